@@ -28,7 +28,7 @@ FOUNDING = Founding(
     chain_id=FOUNDED_CHAIN,
     machine_kind="register",
     founders=tuple((uid, f"birth-of-{uid}") for uid in "ABC"),
-    rules=Rules(sessions_max=Settings().sessions_max, machine_version=3, quota_mib=2048),
+    rules=Rules(sessions_max=Settings().sessions_max, machine_version=4, quota_mib=2048),
 )
 GREETING = Envelope(
     cluster=CLUSTER,

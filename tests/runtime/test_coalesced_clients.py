@@ -11,6 +11,7 @@ from multipaxos.chain.links import Chosen, RequestID
 from multipaxos.machines.pipelines import ALONE, LEFT_OUT, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, apply_safely
+from multipaxos.machines.texts import value_of
 from multipaxos.runtime.redis.commands.own_commands import BATCH_CHARACTERS_MAX
 
 
@@ -131,4 +132,4 @@ def test_texts_are_normalized_before_they_are_proposed() -> None:
 
     connection.dataReceived(shared(["SET", "\U0010ffc3\U0010ffa9"], ["SET", "\U0010ffff"]))
 
-    assert service.commands() == [("PIPELINE", "2", "SET", "é", "2", "SET", "\U0010ffff")]
+    assert service.commands() == [("PIPELINE", "2", "SET", "é", "2", "SET", value_of(b"\xff"))]

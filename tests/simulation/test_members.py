@@ -6,6 +6,7 @@ import pytest
 
 from multipaxos.chain.effects import Timer
 from multipaxos.composition import strategy_names
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
@@ -135,3 +136,27 @@ def test_no_removal_leaves_a_lost_disk_in_a_cluster_of_two(
     plan = replace(busy, variety=variety, focus="windows", founded=True, spares=1)
 
     assert RandomRun(plan).play().happened[FaultKind.LOST_DISK]
+
+
+def test_a_life_that_was_lost_before_counts_as_forgetful_when_it_comes_back() -> None:
+    """A copy may have forgotten more than the disk that it replaces ever held."""
+    cluster = SimulatedCluster(founded=True)
+    copies = OldCopies(cluster)
+    for uid in cluster.servers:
+        cluster.start(uid)
+    cluster.submit("A", ("SET", "first"))
+    cluster.run_for(1.0)
+    copies.take("A")
+    for number in range(3):
+        cluster.submit("B", ("SET", str(number)))
+        cluster.run_for(1.0)
+    reached, disk = cluster.servers["A"].replica.instance, cluster.servers["A"].disk
+    cluster.crash("A")
+    newest = disk.recent[-1]
+    disk.recent[-1] = newest._replace(state=replace(newest.state, birth="later", instance=1))
+
+    assert copies.put_back("A", draw=0)
+
+    assert disk.rollback is not None
+    disk.rollback.has_run = True
+    assert copies.explain(InvariantViolation("I3 PromiseKept", reached - 1, "it voted there"))

@@ -14,6 +14,7 @@ from multipaxos.instruments.cli.progress import progress_bar
 from multipaxos.instruments.cli.simulate_report import (
     Page,
     tell_command,
+    tell_old_copies,
     tell_situations,
     tell_sometimes,
     tell_speed,
@@ -69,6 +70,7 @@ def simulate_many(
         return _tell_failure(page, tally, failed, seconds)
     tell_tally(page, tally)
     has_all = interrupted or folder is not None or tell_sometimes(page, plan, tally.total)
+    tell_old_copies(page, tally.total)
     tell_situations(page, search)
     tell_speed(page, tally.total, seconds)
     page.say()

@@ -122,10 +122,11 @@ def tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Statis
         page.label("operator's steps", taken or "none")
     seen = [f"{statistics.count_of(each)} {each}" for each in Sometimes]
     page.label("seen", ", ".join(seen))
-    _tell_old_copies(page, statistics)
+    tell_old_copies(page, statistics)
 
 
-def _tell_old_copies(page: Page, sums: Statistics) -> None:
+def tell_old_copies(page: Page, sums: Statistics) -> None:
+    """Print the share that the alarm caught, if any were put back."""
     caught = sums.copies_in_time + sums.copies_late
     if copies := caught + sums.copies_missed:
         page.label(
@@ -199,7 +200,6 @@ def tell_sometimes(page: Page, plan: CampaignPlan, total: Statistics) -> bool:
         style = (RED if each in plan.demanded else AMBER) if count == 0 else ""
         line = Text.assemble(INDENT, (f"{count:>{width},} times", style), f"  {MEANINGS[each]}")
         page.console.print(line)
-    _tell_old_copies(page, total)
     missing = [each.value for each in total.missing if each in plan.demanded]
     if missing:
         page.say()

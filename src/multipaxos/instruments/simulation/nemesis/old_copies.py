@@ -53,7 +53,11 @@ class OldCopies:
             return False
         self._cluster.put_back(uid, *copy)
         assert disk.rollback is not None
-        last = max((vote.link for vote in lost.state.early_votes), default=lost.state.instance)
+        # The copy may be of a life that was lost before. How far that got, its disk no longer says.
+        is_earlier_life = copy.state.birth != lost.state.birth
+        disks = [one.disk for one in self._cluster.servers.values()] if is_earlier_life else [disk]
+        states = [lost.state, *(each.recent[-1].state for each in disks if each.recent)]
+        last = max(max([one.instance, *(vote.link for vote in one.early_votes)]) for one in states)
         self._losses.append(_Loss(disk.rollback, range(copy.state.instance, last + 1)))
         return True
 
