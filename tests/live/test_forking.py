@@ -163,6 +163,9 @@ def test_an_embedded_server_stays_with_the_parent(tmp_path: Path) -> None:
     write_config(tmp_path / "alone.toml", Config(cluster="alone", servers=loopback_servers("A")))
 
     assert run(EMBEDDED, directory=tmp_path) == [
-        "server A is not running: it runs in the process that this one was forked from",
+        (
+            "server A is not running: it runs in the process that this one was forked from. "
+            "Use connect() here, or start it after the fork"
+        ),
         "y",
     ]
