@@ -455,13 +455,22 @@ def test_a_half_closed_connection_gets_all_its_replies(dictionary: LiveCluster) 
         assert receive_to_the_end(piped) == b"".join(b":%d\r\n" % n for n in range(1, 1001))
 
 
-def test_retries_without_a_majority_do_not_pile_up(dictionary: LiveCluster) -> None:
+@pytest.fixture
+def in_turn(tmp_path: Path) -> Iterator[LiveCluster]:
+    """Servers with one link in flight: under load, they might take each other for distant."""
+    options = ["--quiet", "--without", "pipelining"]
+    with running_cluster(tmp_path, master=True, options=options) as cluster:
+        cluster.wait("C", lambda status: status["master"] is not None)
+        yield cluster
+
+
+def test_retries_without_a_majority_do_not_pile_up(in_turn: LiveCluster) -> None:
     """A client that retries every second is finally refused; at most one attempt is applied."""
-    master = dictionary.status("A")["master"]
-    others = [dictionary.processes[uid].pid for uid in UIDS if uid != master]
+    master = in_turn.status("C")["master"]
+    others = [in_turn.processes[uid].pid for uid in UIDS if uid != master]
     options: dict[str, Any] = {"socket_timeout": 1.0, "retry": Retry(NoBackoff(), 0)}
     told: list[str] = []
-    with library(dictionary, master, **options) as client:
+    with library(in_turn, master, **options) as client:
         for pid in others:
             os.kill(pid, signal.SIGSTOP)
         try:
@@ -472,7 +481,7 @@ def test_retries_without_a_majority_do_not_pile_up(dictionary: LiveCluster) -> N
         finally:
             for pid in others:
                 os.kill(pid, signal.SIGCONT)
-    with library(dictionary, master, retry=Retry(NoBackoff(), 0)) as client:
+    with library(in_turn, master, retry=Retry(NoBackoff(), 0)) as client:
 
         def is_served() -> bool:
             try:
