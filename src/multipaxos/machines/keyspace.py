@@ -153,10 +153,8 @@ class Keyspace:
 
     # -- writing -----------------------------------------------------------------------------------
 
-    def ending(self, span: Span | None) -> Expiry:
-        """Return the expiry that is *span* from now; nothing for None."""
-        if span is None:
-            return ()
+    def ending(self, span: Span) -> Expiry:
+        """Return the expiry that is *span* from now."""
         end = self.time + span.microseconds
         return (end,) if span.moment is None else (end, span.moment)
 

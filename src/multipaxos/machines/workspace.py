@@ -205,8 +205,8 @@ class Workspace(Keyspace):
         return Keyspace(entries, self.time, self.coding).matching(pattern, part)
 
     @override
-    def ending(self, span: Span | None) -> Expiry:
-        self._endings += span is not None
+    def ending(self, span: Span) -> Expiry:
+        self._endings += 1
         return super().ending(span)
 
     @override

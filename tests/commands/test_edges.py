@@ -1,0 +1,81 @@
+"""What drawn commands miss: loops in scripts, older chains, users' machines, bad packing."""
+
+from typing import Any
+
+from immutables import Map
+from tests.commands.ways import Store
+from typing_extensions import override
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.earlier import with_durations
+from multipaxos.machines.guard import GuardedMachine
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.register import FirstRegister
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.syntax import SYNTAX
+from multipaxos.machines.units import Pipelining, command_from
+
+
+def run(store: Store, script: str) -> Any:
+    """Return the reply of *script*."""
+    return store.send([(b"EVAL", script.encode(), b"0")])[0]
+
+
+def test_a_loop_on_one_key_is_replicated_as_one_write() -> None:
+    """It keeps the key's expiry."""
+    store = Store()
+    store.send([(b"SET", b"n", b"0", b"EX", b"900")])
+
+    run(store, "for _ = 1, 100 do redis.call('incr', 'n') end")
+
+    assert commands_of(store.links[-1].updates[0].command) == (("SET", "n", "100", "KEEPTTL"),)
+    assert store.send([(b"GET", b"n"), (b"TTL", b"n")]) == [b"100", 900]
+
+
+def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
+    """It need not ask for the keys that it has deleted."""
+    store = Store()
+    store.send([(b"SET", b"old", b"1")])
+    script = "redis.call('flushdb') redis.call('set', 'new', 1) return redis.call('keys', '*')"
+
+    assert run(store, script) == [b"new"]
+
+
+def test_beside_the_second_release_a_script_compares_values_and_lists_nothing() -> None:
+    """Its servers know no other condition."""
+    store = Store()
+    store.server.replica.machine = store.server.replica.newest_machine.of_version(2)
+
+    assert run(store, "return redis.call('incr', 'n')") == 1
+    assert store.links[-1].updates[0].command[:4] == ("TRANSACTION", "2", "WATCHED", "n")
+    assert "until all servers are upgraded" in run(store, "return redis.call('dbsize')")
+
+
+def test_what_is_invalid_stays_as_it_is_until_it_is_refused() -> None:
+    """No step before the check stumbles over it."""
+    machine, twice = Pipelining(Dictionary()), ("SET", "k", "v", "NX", "XX", "NOW", "1")
+    malformed = command_from(machine, "TRANSACTION", [b"9", b"\xff"])
+
+    assert with_durations(twice) == twice
+    assert machine.dated(("NONSENSE",), 1) == ("NONSENSE",)
+    assert machine.refusal(("SET", "k", "v", "EX", "5", "NOW", "1")) == SYNTAX
+    assert machine.refusal(malformed) is not None
+
+
+def test_a_subclass_applies_every_command_itself() -> None:
+    """Also many together."""
+
+    class Silent(Dictionary):
+        @override
+        def apply(self, state: Any, command: Command) -> tuple[Any, None]:
+            return super().apply(state, command)[0], None
+
+    assert Silent().apply_all(Map(), [("INCR", "n")] * 2) == (Map(n="2"), (None, None))
+
+
+def test_a_machine_without_time_has_no_ends_and_dates_nothing() -> None:
+    """Guarded, it is its own present version."""
+    machine = GuardedMachine(FirstRegister())
+
+    assert (machine.ends("value"), machine.dated(("GET",), 1)) == ((), ("GET",))
+    assert machine.of_version(1) is machine
