@@ -6,7 +6,7 @@ import pytest
 from tests.chain.support import CHAIN, CHARTER, FOUNDING, Hand, sent, stored
 from tests.strategies.support import MASTER, PLAIN, result_of
 
-from multipaxos.chain.effects import Outbox
+from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import RELEASE, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
@@ -152,3 +152,18 @@ def test_server_that_was_away_asks_a_member_added_since(link: int, asks: bool) -
     outbox = hand.receive(WhereAreYou(birth="birth-of-D"), sender="D", instance=link)
 
     assert sent(outbox, Sync) == [("D", Sync(votes_from=0))] * asks
+
+
+def test_a_member_that_hears_no_voter_asks_the_others_in_its_configuration() -> None:
+    """It may have been removed and added again, and know none of today's members."""
+    charter = replace(CHARTER, members=CHARTER.members[:2])
+    hand = Hand(compose(TEXTBOOK), state=stored(snapshot=Snapshot(value=None, charter=charter)))
+    assert Timer.GREETING in hand.start().timers
+
+    asking = hand.timeout(Timer.GREETING)
+    hand.receive(Sync(votes_from=0), sender="B")
+    later = hand.timeout(Timer.GREETING)
+
+    assert [(one.receiver, type(one.message)) for one in asking.send] == [("C", WhereAreYou)]
+    assert (later.send, Timer.GREETING in asking.timers) == ((), True)
+    assert Timer.GREETING not in later.timers

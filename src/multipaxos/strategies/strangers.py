@@ -4,7 +4,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from composable_paxos import Quorums
+from composable_paxos import PeerID, Quorums
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -27,8 +27,10 @@ class MeetingStrangers(BaseReplicatedValue):
     and halts.
 
     A server that was away learns the new members from a stranger that is ahead in its own chain.
+    If none of the members that it knows answers, it asks the others in its configuration.
 
     *listens*: true until the grace period before founding is over.
+    *_alone_at*: the instance that this server started in, until it hears from a voter.
     """
 
     strategy = Strategy("strangers", is_explored=False)
@@ -36,6 +38,7 @@ class MeetingStrangers(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.listens = self.founding is None and self.settings.founding_grace_seconds > 0
+        self._alone_at: int | None = self.instance
 
     # -- being heard -------------------------------------------------------------------------------
 
@@ -55,6 +58,13 @@ class MeetingStrangers(BaseReplicatedValue):
         """Let all peers hear of this server, and of its chain."""
         if self._plan_greeting():
             self.ask_around()
+        for uid in self._others_to_ask():
+            self.ask_where(uid)
+
+    def _others_to_ask(self) -> list[PeerID]:
+        """Return the configured servers that may know of members who have replaced its peers."""
+        is_alone = self._alone_at == self.instance and self.is_member and bool(self.peers)
+        return [uid for uid in self.membership.servers if uid not in self.voters and is_alone]
 
     def _plan_greeting(self) -> bool:
         """Set the timer, if this server was admitted later and a peer's files may not list it."""
@@ -63,7 +73,7 @@ class MeetingStrangers(BaseReplicatedValue):
         was_added = member is not None and bool(member.peer) and self.votes_from > 0
         seconds = self.settings.founding_grace_seconds / GREETINGS
         is_due = was_added and self.is_member and bool(self.peers) and seconds > 0
-        if is_due:
+        if is_due or self._others_to_ask():
             self.set_timer(Timer.GREETING, max(seconds, GREETING_SECONDS_MIN))
         return is_due
 
@@ -79,7 +89,9 @@ class MeetingStrangers(BaseReplicatedValue):
 
     @override
     def receive(self, envelope: Envelope) -> None:
-        if envelope.sender not in self.voters and envelope.chain_id:
+        if envelope.sender in self.voters:
+            self._alone_at = None
+        elif envelope.chain_id:
             self._meet(envelope)
         super().receive(envelope)
 
