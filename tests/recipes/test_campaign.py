@@ -34,6 +34,11 @@ def test_the_promises_hold_across_disasters(seed: int) -> None:
     assert report.counted["restores"] + report.counted["recoveries"] > 0
 
 
+def test_the_store_has_room_again_before_fairness_is_checked() -> None:
+    """In this run, the last filling is still under way when the faults end."""
+    assert play((46291, None)).violation is None
+
+
 @pytest.mark.parametrize("name", MISTAKES)
 def test_the_checker_finds_each_mistake(name: str) -> None:
     """It names the promise that the mistake breaks."""

@@ -118,6 +118,8 @@ class RecipeRun(RandomRun):
     def _check_results(self) -> None:
         cluster = self.cluster
         if self.world.may_be_full:
+            # A filling that an outage has delayed would bring the ballast back.
+            cluster.run_until(lambda: not self._operator.tasks, limit_seconds=DRAIN_SECONDS_MAX)
             self._operate(lambda operator: operator.execute("DEL", BALLAST))
         # What the faults have left behind must first expire.
         ends = [max(each.paused_until, each.cut_off_until) for each in self.programs]
