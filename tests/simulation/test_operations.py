@@ -129,6 +129,37 @@ def test_a_stray_chain_halts_and_its_server_rejoins() -> None:
     assert cluster.servers["A"].disk.life == 3  # It was wiped twice, and gave up its vote once.
 
 
+@pytest.mark.parametrize("servers, stays_a_copy", [(3, True), (1, False)])
+def test_a_spare_with_an_unnoticed_old_copy_is_added(servers: int, stays_a_copy: bool) -> None:
+    """It may keep that state only if the others can decide without it, should the alarm ring."""
+    copies = []
+    for seed in range(6):
+        run = real_run(Scripted(seed=seed, servers=servers, spares=1, founded=True, seconds=3.0))
+        cluster, spare = run.cluster, run.plan.uids[-1]
+        state = cluster.servers["A"].disk.state
+        assert state is not None
+        cluster.put_back(spare, replace(state, birth="earlier"))
+
+        run.play()
+
+        assert cluster.servers[spare].replica.is_member
+        copies.append(cluster.servers[spare].disk.is_old_copy)
+    assert any(copies) == stays_a_copy
+
+
+@pytest.mark.parametrize("servers, is_permitted", [(2, True), (1, False)])
+def test_no_change_makes_a_majority_depend_on_an_old_copy(servers: int, is_permitted: bool) -> None:
+    """The operator who changes the members at random asks first, too."""
+    run = RandomRun(RunPlan(seed=1, servers=servers, spares=1, founded=True))
+    state, spare = run.cluster.servers["A"].disk.state, run.plan.uids[-1]
+    assert state is not None
+    run.cluster.put_back(spare, replace(state, birth="earlier"))
+
+    add = (MULTIPAXOS, "MEMBERS", "ADD", "0", spare, "spare:1", "spare:2")
+
+    assert run.nemesis.permits(add) == is_permitted
+
+
 @pytest.mark.parametrize("seed, master", [(1, False), (2, True)])
 def test_drawn_steps_break_no_invariant_under_faults(seed: int, master: bool) -> None:
     """On the real storage, codec and address book."""

@@ -201,8 +201,8 @@ class Nemesis:
         others = [other for other in cluster.enabled() if other != uid]
         if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
             return False
-        lost = self._lost_disks | {uid}
-        if not all(can_decide_after_admitting(cluster, others, each) for each in lost):
+        lost, charter = self._lost_disks | {uid}, cluster.charter
+        if not all(can_decide_after_admitting(cluster, others, each, charter) for each in lost):
             return False
         if not all(can_decide_after(cluster, others, change) for change in self._changes):
             return False

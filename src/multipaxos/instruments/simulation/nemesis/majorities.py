@@ -9,14 +9,17 @@ from multipaxos.machines.charter import Charter, amend
 from multipaxos.machines.state_machine import Command
 
 
-def votes(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bool:
+def is_named(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bool:
     """Tell whether *charter* of the current chain names *uid* in the life that its disk records."""
-    disk = cluster.servers[uid].disk
-    # An old copy may be found out at any time, and lose its vote.
-    state = None if disk.is_old_copy else disk.state
+    state = cluster.servers[uid].disk.state
     if state is None or charter is None or state.chain_id != cluster.chains.current.name:
         return False
     return charter.names(uid, state.birth)
+
+
+def votes(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bool:
+    """Tell whether *uid* is sure of its vote. An old copy may be found out at any time."""
+    return is_named(cluster, uid, charter) and not cluster.servers[uid].disk.is_old_copy
 
 
 def can_decide(cluster: SimulatedCluster, uids: Collection[PeerID]) -> bool:
@@ -34,20 +37,28 @@ def can_decide(cluster: SimulatedCluster, uids: Collection[PeerID]) -> bool:
     )
 
 
+def can_decide_beside(
+    cluster: SimulatedCluster, uids: Collection[PeerID], newcomer: PeerID, *, replaces: PeerID
+) -> bool:
+    """Tell whether *uids* are still a majority if *newcomer* gets a vote, and then loses it."""
+    charter = cluster.charter
+    assert charter is not None, "only a chain that knows its members admits one"
+    voters = {*charter.voters, newcomer} - {replaces}
+    return Quorums.majority(voters).can_decide([u for u in uids if votes(cluster, u, charter)])
+
+
 def can_decide_after_admitting(
-    cluster: SimulatedCluster, uids: Collection[PeerID], newcomer: PeerID
+    cluster: SimulatedCluster, uids: Collection[PeerID], newcomer: PeerID, charter: Charter | None
 ) -> bool:
     """
-    Tell whether *uids* are still a majority if *newcomer* gets the vote that it has asked for.
+    Tell whether *uids* are still a majority if *newcomer* gets the vote that *charter* offers it.
 
     Its request may be chosen after its disk is lost, and the lost disk is then a member's.
     """
-    charter = cluster.charter
     member = None if charter is None else charter.member(newcomer)
     if charter is None or member is None or newcomer in charter.voters:
         return True
-    voters = {*charter.voters, newcomer} - {member.replaces}
-    return Quorums.majority(voters).can_decide([u for u in uids if votes(cluster, u, charter)])
+    return can_decide_beside(cluster, uids, newcomer, replaces=member.replaces)
 
 
 def can_decide_after(cluster: SimulatedCluster, uids: Collection[PeerID], change: Command) -> bool:
@@ -56,6 +67,9 @@ def can_decide_after(cluster: SimulatedCluster, uids: Collection[PeerID], change
     after = None if before is None else amend(before, before.since + 1, change)[0]
     if after is None or after is before:
         return True
+    copies = [uid for uid, server in cluster.servers.items() if server.disk.is_old_copy]
+    if not all(can_decide_after_admitting(cluster, uids, uid, after) for uid in copies):
+        return False
     return after.quorums.can_decide([uid for uid in uids if votes(cluster, uid, after)])
 
 

@@ -20,7 +20,13 @@ from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
-from multipaxos.instruments.simulation.nemesis.majorities import can_decide, draw_majority, votes
+from multipaxos.instruments.simulation.nemesis.majorities import (
+    can_decide,
+    can_decide_beside,
+    draw_majority,
+    is_named,
+    votes,
+)
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
 from multipaxos.instruments.simulation.workloads.commands import commands_of
 from multipaxos.machines.charter import MULTIPAXOS, Charter
@@ -146,7 +152,12 @@ class Runbook:
         """Start *uid* with a file that lists all members, or just one; add it before or after."""
         cluster, rng, addresses = self._cluster, self._rng, self._cluster.addresses
         yield from self._shut_down([uid])
-        if self._chain_on_disk(uid) != cluster.chains.current.name or rng.random() < 2 / 3:
+        # An old copy counts as a lost disk, so the others must be able to do without it.
+        is_affordable = not cluster.servers[uid].disk.is_old_copy or can_decide_beside(
+            cluster, self._voting(), uid, replaces=replaces
+        )
+        is_of_this_chain = self._chain_on_disk(uid) == cluster.chains.current.name
+        if not is_of_this_chain or rng.random() < 2 / 3 or not is_affordable:
             cluster.wipe(uid)
         if moves or rng.random() < 1 / 2:
             addresses.move(uid)
@@ -162,7 +173,7 @@ class Runbook:
             is_done=lambda: self._charter.member(uid) is not None,
         )
         yield from self._start_up([uid])
-        while uid not in self._voting():
+        while not is_named(cluster, uid, self._charter):
             yield LOOK_SECONDS
             if self._chain_on_disk(uid) not in ("", cluster.chains.current.name):
                 # A server of an earlier chain has answered it first.
