@@ -11,7 +11,7 @@ from patroni.exceptions import DCSError
 from patroni.postgresql.mpp import get_mpp
 from tests.client.cluster import LOSE, SocketCluster
 
-from multipaxos import Change, Value, connect
+from multipaxos import Change, UnknownOutcomeError, Value, connect
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.patroni import section
 from multipaxos.patroni.connection import Connection
@@ -203,6 +203,29 @@ def test_a_lost_answer_does_not_cost_the_leader_key(make: Make, cluster: SocketC
     assert a.attempt_to_acquire_leader()
     assert a.delete_leader(LEADER)
     assert len({proposal[0] for proposal in cluster.servers[SERVER].proposals()}) == 1
+
+
+@pytest.mark.parametrize("was_applied", [True, False])
+def test_a_claim_to_bootstrap_is_withdrawn_if_its_outcome_is_unknown(
+    make: Make, monkeypatch: pytest.MonkeyPatch, was_applied: bool
+) -> None:
+    """Otherwise all would wait for a Patroni that thinks it has lost. A rival's claim stays."""
+    a, b = make("a"), make("b")
+    transaction = Value.transaction
+
+    def unanswered(*arguments: Any, **options: Any) -> None:
+        if was_applied:
+            transaction(*arguments, **options)
+        raise UnknownOutcomeError("no answer in time")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Value, "transaction", unanswered)
+        assert not a.initialize()
+    assert b.initialize() is not was_applied
+
+    assert a.get_cluster().initialize == (None if was_applied else "")
+    assert a.initialize() is was_applied
+    assert a.get_cluster().initialize == ""
 
 
 @pytest.mark.parametrize("ttl, loop_wait, retry", [(30, 10, 10), (20, 2, 9), (30, 24, 3)])

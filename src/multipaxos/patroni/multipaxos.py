@@ -45,6 +45,7 @@ class Multipaxos(dcs.AbstractDCS):
         """Read our section, *config*. End the program with a sentence if it cannot be used."""
         super().__init__(config, mpp)
         self._ttl = int(config.get("ttl") or TTL_SECONDS)
+        self._unconfirmed_claim: Version | None = None
         try:
             section = read_section(config)
             retry_seconds = config.get("retry_timeout") or RETRY_SECONDS
@@ -102,6 +103,7 @@ class Multipaxos(dcs.AbstractDCS):
         compared = (self.config_path, self.failover_path, self.sync_path)
         keys = [key for key in compared if key.startswith(path)]
         with self._call("read the cluster") as (store, left):
+            self._withdraw_claim(store, left())
             while True:
                 # In this order, a stamp is never newer than the rest of what Patroni sees.
                 stamped = store.get_versions(*keys, timeout_seconds=left())
@@ -184,8 +186,23 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def initialize(self, create_new: bool = True, sysid: str = "") -> bool:
-        watched = {self.initialize_path: None} if create_new else {}
-        return bool(self._write(watched, ("SET", self.initialize_path, sysid)))
+        key = self.initialize_path
+        watched, stamp = {key: None} if create_new else {}, stamping(key)
+        is_done = bool(self._write(watched, ("SET", key, sysid), stamp))
+        if not (is_done or sysid):
+            self._unconfirmed_claim = Version(sysid, stamp[-1])
+        return is_done
+
+    def _withdraw_claim(self, store: Value, seconds: Timeout) -> None:
+        """
+        Delete a claim to bootstrap that Patroni takes for lost, if it was applied after all.
+
+        It never expires, so all Patronis would wait for ever. Its stamp tells it from a rival's.
+        """
+        if self._unconfirmed_claim is not None:
+            key = self.initialize_path
+            store.transaction({key: self._unconfirmed_claim}, ("DEL", key), timeout_seconds=seconds)
+            self._unconfirmed_claim = None
 
     @override
     def cancel_initialization(self) -> bool:
