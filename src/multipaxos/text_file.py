@@ -103,12 +103,14 @@ def read_lines(
                 raise TextFileError(f"it is compressed, and damaged or cut off: {error}") from error
 
 
-def decoded(file: BinaryIO) -> io.TextIOWrapper:
+def decoded(file: BinaryIO | bytes) -> io.TextIOWrapper:
     """
     Return the text in *file*, encoded as its byte-order mark says; without one it is UTF-8.
 
     A byte that cannot be decoded becomes a surrogate.
     """
+    if isinstance(file, bytes):
+        file = io.BufferedReader(io.BytesIO(file))
     encoding = _marked(file, ENCODINGS) or "utf-8"
     return io.TextIOWrapper(file, encoding, errors="surrogateescape")
 

@@ -137,12 +137,12 @@ def test_a_doubtful_layout_is_refused_until_it_is_named(
     assert " ".join(students_in(path, layout)).strip() == students
 
 
-def test_blackboard_s_receipt_tells_the_user_from_the_assignment() -> None:
-    """All users may begin alike."""
-    files = {
-        f"HW_1_s_{n}_{WHEN}.txt": f"Name: Al (Bo) Li (s_{n})\r\nAssignment: HW_1".encode()
-        for n in "12"
-    }
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("end", ["\r\n", "\n", "\r"])
+def test_blackboard_s_receipt_tells_the_user_from_the_assignment(end: str, encoding: str) -> None:
+    """All users may begin alike. It does not matter how the receipt was saved."""
+    receipts = {n: f"Name: Zoë (Bo) Li (s_{n}){end}Assignment: HW_1{end * 1000}" for n in "12"}
+    files = {f"HW_1_s_{n}_{WHEN}.txt": text.encode(encoding) for n, text in receipts.items()}
 
     assert [*students_in(export(files))] == ["s_1", "s_2"]
 

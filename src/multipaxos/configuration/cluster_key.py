@@ -6,7 +6,6 @@ line ``unsealed`` also allows messages without a seal, so that a running cluster
 key.
 """
 
-import io
 import re
 import secrets
 from collections.abc import Sequence
@@ -61,7 +60,7 @@ def read_keys(path: Path, key: str = "cluster_key_file") -> Keys:
     """
     content = read_private(path, key, bytes_max=KEY_FILE_BYTES_MAX)
     try:
-        text = decoded(io.BufferedReader(io.BytesIO(content))).read()
+        text = decoded(content).read()
     except UnicodeDecodeError as error:
         raise ConfigError(f"{key}: {path} is damaged or cut off") from error
     keys: dict[ClusterKey | None, None] = {}

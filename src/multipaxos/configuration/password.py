@@ -1,6 +1,5 @@
 """Reads the clients' password from its file."""
 
-import io
 from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
@@ -38,7 +37,7 @@ def read_password(path: Path, key: str) -> str:
     """
     content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
     try:
-        text = decoded(io.BufferedReader(io.BytesIO(content)))
+        text = decoded(content)
         text.reconfigure(newline="")
         line = text.read().removesuffix("\n").removesuffix("\r")
         password = line.strip(BLANKS)

@@ -26,6 +26,7 @@ from multipaxos.instruments.course.hand_ins import (
     shared_start,
 )
 from multipaxos.instruments.course.starter import SERVERS, sources_among
+from multipaxos.text_file import decoded
 
 PATTERNS = {
     # Ada Lovelace_1234_assignsubmission_file, then /server.py, _/server.py or _server.py
@@ -298,7 +299,7 @@ def _blackboard_users(claims: list[Claim]) -> dict[str, str]:
     for claim in claims:
         if str(claim.path) == RECEIPT:
             with suppress(*ZIP_ERRORS):  # Its first line is "Name: Ada Lovelace (ada_l)".
-                line = claim.file.read(1000).decode(errors="replace").partition("\n")[0]
+                line = decoded(claim.file.read(1000)).readline()
                 user = line.strip().rpartition("(")[2].removesuffix(")")
                 if user and claim.student.endswith(f"_{user}"):
                     users[claim.student] = user
