@@ -5,6 +5,7 @@ import re
 import shlex
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,9 @@ from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS
-from multipaxos.instruments.cli import simulate_campaign
+from multipaxos.instruments.cli import simulate_campaign, simulate_run
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
+from multipaxos.instruments.simulation.campaigns.shrink import shrink
 from multipaxos.instruments.simulation.plan import RunPlan
 
 WIDTH_MAX = 80
@@ -69,6 +71,28 @@ def test_a_custom_state_machine_is_simulated() -> None:
     assert simulate("--runs", "3", "--jobs", "1", "--state", name, "--seconds", "3").exit_code == 0
     assert simulate("--state", "tests.simulation.machines:Mute").exit_code == 2
     assert simulate("--state", "list").exit_code == 2
+
+
+@pytest.mark.parametrize("options", [(), ("--runs", "2", "--jobs", "1")])
+def test_an_error_in_a_custom_state_machine_is_shown_once(options: tuple[str, ...]) -> None:
+    """The command fails alike on all servers, so no invariant would reveal the mistake."""
+    name = "tests.simulation.machines:Careless"
+
+    result = simulate("--seed", "1", "--state", name, "--seconds", "5", *options)
+
+    assert result.exit_code == 0
+    assert result.output.count("IndexError: tuple index out of range") == 1
+    assert "return (state[2], True)" in result.output
+
+
+def test_a_long_search_for_a_smaller_run_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a terminal there is no spinner, and the search may take many minutes."""
+    monkeypatch.setattr(simulate_run, "SILENT_SECONDS", 0.0)
+    monkeypatch.setattr(simulate_run, "shrink", partial(shrink, attempts_max=2))
+
+    result = simulate("--bug", "own-value", "--seed", "1", "--rate", "10", "--seconds", "10")
+
+    assert "shrinking the run: 1 of at most 400 tries" in result.stderr
 
 
 def test_a_session_expiry_bug_is_found_and_reproduced() -> None:

@@ -46,6 +46,16 @@ class Bids(StateMachine):
                 return state, state
 
 
+class Careless(Bids):
+    """Fails at every bid."""
+
+    kind = "careless"
+
+    @override
+    def apply(self, state: Any, command: Command) -> tuple[Any, Result]:
+        return (state[2], True) if command[0] == "BID" else (state, state)
+
+
 class Mute(Bids):
     """Refuses everything."""
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import chain
 
 import pytest
+from tests.simulation.campaigns import all_runs
 
 from composable_paxos import PeerID, ProposalID
 from multipaxos.instruments.simulation.campaigns.campaign import (
@@ -44,7 +45,7 @@ def disks_of(_plan: RunPlan) -> Callable[[PeerID], Disk]:
 
 def play_all(plan: CampaignPlan) -> list[RunReport]:
     """Return the reports of all runs of *plan*."""
-    return [play(run, disks_of=disks_of) for run in plan.all_runs()]
+    return [play(run, disks_of=disks_of) for run in all_runs(plan)]
 
 
 def test_a_campaign_goes_through_all_levels_and_combinations() -> None:
@@ -52,7 +53,7 @@ def test_a_campaign_goes_through_all_levels_and_combinations() -> None:
     rounds = 2 * len(LEVELS) * len(COMBINATIONS)
     plan = CampaignPlan(seed=1, runs=rounds, settled=frozenset({"focus"}))
 
-    runs = list(plan.all_runs())
+    runs = list(all_runs(plan))
 
     pairs = Counter((run.plan.faults, run.combination) for run in runs)
     assert set(pairs.values()) == {2}
@@ -65,7 +66,7 @@ def test_a_campaign_goes_through_all_levels_and_combinations() -> None:
 
 def test_the_same_seed_gives_the_same_runs_and_another_gives_others() -> None:
     """A run depends on the campaign's seed and its own number only, not on how many there are."""
-    few, many = (list(CampaignPlan(seed=7, runs=runs).all_runs()) for runs in (10, 50))
+    few, many = (list(all_runs(CampaignPlan(seed=7, runs=runs))) for runs in (10, 50))
 
     assert many[:10] == few
     assert CampaignPlan(seed=8, runs=10).run(3).plan.seed != few[3].plan.seed
@@ -75,7 +76,7 @@ def test_given_options_hold_in_all_runs() -> None:
     """The pattern's seconds, storage and clients hold in every run."""
     pattern = RunPlan(seed=0, seconds=5, clients=2, founded=True)
 
-    runs = CampaignPlan(seed=1, runs=30, levels=("calm",), rates=(2.0,), pattern=pattern).all_runs()
+    runs = all_runs(CampaignPlan(seed=1, runs=30, levels=("calm",), rates=(2.0,), pattern=pattern))
 
     for run in runs:
         plan = run.plan

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 from benchmarks.mistakes import MISTAKES, first_failure, reports
+from tests.simulation.campaigns import all_runs
 
 from composable_paxos import Accepted, Promise
 from multipaxos.composition import strategy_names
@@ -82,14 +83,14 @@ def test_the_table_of_mistakes_names_what_broke() -> None:
 def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:
     """Elections and windows need a master. A fixed length or level means no focus."""
     plan = CampaignPlan(seed=1, runs=100)
-    focused = [run.plan for run in plan.all_runs() if run.plan.focus is not None]
+    focused = [run.plan for run in all_runs(plan) if run.plan.focus is not None]
 
     assert 30 < len(focused) < 50
     assert {each.focus for each in focused} == set(FOCUSES)
     assert {each.faults for each in focused} == {"rough"}
     assert all("master" in each.strategies for each in focused if each.focus == "elections")
     for fixed in (replace(plan, settled=frozenset({"seconds"})), replace(plan, levels=("calm",))):
-        assert not any(run.plan.focus for run in fixed.all_runs())
+        assert not any(run.plan.focus for run in all_runs(fixed))
 
 
 def test_a_focus_is_described_and_can_be_switched_off_part_by_part() -> None:

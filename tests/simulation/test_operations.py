@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 from benchmarks.mistakes import MISTAKES
+from tests.simulation.campaigns import all_runs
 from typing_extensions import override
 
 from multipaxos.instruments.cli.simulated_storage import real_run
@@ -196,12 +197,12 @@ def test_an_operator_needs_a_cluster_that_makes_progress() -> None:
 
 def test_campaigns_draw_operators_unless_the_user_has_chosen_what_they_need() -> None:
     """Such runs have real storage and spare servers."""
-    plans = [run.plan for run in CampaignPlan(seed=1, runs=200).all_runs() if run.plan.operations]
+    plans = [run.plan for run in all_runs(CampaignPlan(seed=1, runs=200)) if run.plan.operations]
     settled = CampaignPlan(seed=1, runs=200, settled=frozenset({"storage"}))
 
     assert 5 < len(plans) < 40
     assert all(plan.spares and plan.storage != "simulated" for plan in plans)
-    assert not any(run.plan.operations for run in settled.all_runs())
+    assert not any(run.plan.operations for run in all_runs(settled))
 
 
 def test_any_majority_is_drawn() -> None:

@@ -4,6 +4,8 @@ import json
 from itertools import chain
 from random import Random
 
+from tests.simulation.campaigns import all_runs
+
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, Combination
 from multipaxos.instruments.simulation.campaigns.search import (
     EXAMPLES_MAX,
@@ -56,7 +58,7 @@ def test_a_run_depends_on_the_generations_before_its_own() -> None:
 
     first, *later = PLAN.generations(late)
 
-    assert list(first) == list(PLAN.all_runs())[:FIRST_GENERATION]
+    assert list(first) == list(all_runs(PLAN))[:FIRST_GENERATION]
     assert list(later[0]) == [PLAN.run(n) for n in generation_of(FIRST_GENERATION)]
     assert list(later[1]) != [PLAN.run(n) for n in generation_of(2 * FIRST_GENERATION)]
 

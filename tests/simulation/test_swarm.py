@@ -4,6 +4,7 @@ from dataclasses import fields, replace
 from random import Random
 
 import pytest
+from tests.simulation.campaigns import all_runs
 
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import INDISPENSABLE, strategy_names
@@ -319,14 +320,14 @@ def test_every_trigger_occurs_in_some_run() -> None:
 def test_most_runs_of_a_campaign_are_varied_unless_that_is_settled() -> None:
     """What an option says holds in each run."""
     plan = CampaignPlan(seed=1, runs=100, settled=frozenset({"focus"}))
-    varied = [run.plan for run in plan.all_runs() if run.plan.variety is not None]
+    varied = [run.plan for run in all_runs(plan) if run.plan.variety is not None]
 
     assert 60 < len(varied) < 90
     assert {each.state for each in varied} == {"register", "dictionary"}
     assert {each.storage for each in varied} == {"simulated", "json", "log"}
     assert {each.sessions for each in varied} == {None, 1, 2, 3}
     settled = replace(plan, settled=frozenset({"state", "seconds", "variety"}))
-    for run in settled.all_runs():
+    for run in all_runs(settled):
         assert (run.plan.state, run.plan.seconds, run.plan.variety) == ("register", 60, None)
 
 

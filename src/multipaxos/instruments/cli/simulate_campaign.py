@@ -14,6 +14,7 @@ from multipaxos.instruments.cli.progress import progress_bar
 from multipaxos.instruments.cli.simulate_report import (
     Page,
     tell_command,
+    tell_machine_error,
     tell_old_copies,
     tell_situations,
     tell_sometimes,
@@ -66,6 +67,7 @@ def simulate_many(
     search = Search() if folder is None else folder.search
     tally, failed, interrupted = _play_all(page, plan, search, jobs=jobs, dask=dask, folder=folder)
     seconds = time.monotonic() - began
+    tell_machine_error(page, tally.machine_error)
     if failed is not None:
         return _tell_failure(page, tally, failed, seconds)
     tell_tally(page, tally)

@@ -125,6 +125,12 @@ def tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Statis
     tell_old_copies(page, statistics)
 
 
+def tell_machine_error(page: Page, traceback: str | None) -> None:
+    """Print the first error of a user's state machine. It fails a command, but no invariant."""
+    if traceback is not None:
+        page.console.print(Text(f"At least once, {traceback}\n", style=AMBER), soft_wrap=True)
+
+
 def tell_old_copies(page: Page, sums: Statistics) -> None:
     """Print the share that the alarm caught, if any were put back."""
     caught = sums.copies_in_time + sums.copies_late

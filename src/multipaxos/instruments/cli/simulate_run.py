@@ -1,5 +1,6 @@
 """Run one simulation, from its plan to its exit code."""
 
+import time
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -11,17 +12,21 @@ from multipaxos.instruments.cli.simulate_report import (
     Page,
     tell_command,
     tell_counterexample,
+    tell_machine_error,
     tell_plan,
     tell_result,
     tell_violation,
 )
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaigns.shrink import shrink
+from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, shrink
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.statistics import Counting
 from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER
+
+SILENT_SECONDS = 10.0
+"""Without a terminal, a search for a smaller run reports this often."""
 
 
 def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
@@ -35,6 +40,7 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
     if trace is not None:
         with writing(trace):
             write_trace(trace, run.cluster.trace.events)
+    tell_machine_error(page, run.machine_error)
     if violation is not None:
         tell_violation(page, violation)
         tell_smallest(page, plan, violation)
@@ -54,17 +60,21 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
 
 def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> None:
     """Shrink the run, draw what is left as a diagram, and print how to repeat it."""
-    smallest = plan
+    smallest, told_at = plan, time.monotonic()
 
     def tell_attempt(attempts: int, smaller: RunPlan) -> None:
-        nonlocal smallest
+        nonlocal smallest, told_at
         smallest = smaller
-        status.update(
-            f"shrinking the run: {attempts} tries, {len(smaller.fault_schedule())} faults and "
-            f"{len(smaller.request_schedule())} requests left"
+        text = (
+            f"shrinking the run: {attempts} of at most {ATTEMPTS_MAX} tries, "
+            f"{len(smaller.fault_schedule())} faults and {len(smaller.request_schedule())} "
+            "requests left; Ctrl+C shows the smallest so far"
         )
+        status.update(text)
+        if not status.console.is_terminal and time.monotonic() >= told_at + SILENT_SECONDS:
+            status.console.print(text, soft_wrap=True)
+            told_at = time.monotonic()
 
-    # Ctrl+C stops the search and shows the smallest run so far.
     with suppress(KeyboardInterrupt), status_line("shrinking the run") as status:
         smallest = shrink(plan, violation, play=play_plan, on_attempt=tell_attempt)
     tell_counterexample(page, smallest, plan)

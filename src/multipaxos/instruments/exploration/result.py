@@ -21,7 +21,6 @@ class Progress:
     states: int
     transitions: int
     depth: int
-    frontier: int
     seconds: float
     memory_bytes: int
 

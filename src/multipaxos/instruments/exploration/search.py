@@ -103,7 +103,6 @@ class Search(ABC, Generic[State, Action]):
             transitions=self.total("transitions"),
             # The next level counts as soon as it has a state.
             depth=self.levels + bool(self.total("discovered")),
-            frontier=self.total("discovered"),
             seconds=time.monotonic() - self._started,
             memory_bytes=self.memory_bytes(),
         )

@@ -40,6 +40,7 @@ from multipaxos.instruments.simulation.workloads.commands import Commands, comma
 from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.instruments.simulation.workloads.scripts import ScriptClient
 from multipaxos.instruments.simulation.workloads.timed_history import check_timed
+from multipaxos.machines import find_machine
 from multipaxos.runtime.driver import Driver
 
 __all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult", "collecting_seldom"]
@@ -121,6 +122,8 @@ class RandomRun:
     ) -> None:
         """Build the cluster, its clients and its faults."""
         self.plan = plan
+        self.machine_error: str | None = None
+        """The traceback of the first error in a user's state machine."""
         self.fault_plan = plan.fault_plan()
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
@@ -147,7 +150,7 @@ class RandomRun:
             and swarm.equipment(
                 plan.strategies, plan.sized_settings, bug=plan.bug, inherited=plan.inherited
             ),
-            machine=plan.machine,
+            machine=find_machine(plan.state, self._note_machine_error),
             founded=plan.founded or plan.inherited,
             inherited=plan.inherited,
             founders=plan.founders,
@@ -253,6 +256,9 @@ class RandomRun:
             old_copies=self.nemesis.old_copies.counts(),
             harm=self._harm,
         )
+
+    def _note_machine_error(self, traceback: str) -> None:
+        self.machine_error = self.machine_error or traceback
 
     def _disturb(self) -> None:
         """Go through the safety phase: the invariants are watched in every event."""

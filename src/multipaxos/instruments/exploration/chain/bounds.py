@@ -3,6 +3,7 @@
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
+from logging import getLogger
 from random import Random
 
 from typing_extensions import override
@@ -20,6 +21,8 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.units import inner
+
+_LOG = getLogger("multipaxos")
 
 NAMES = "ABCDEFGHI"
 KEY = "k"
@@ -190,7 +193,7 @@ class ChainBounds:
 
 @lru_cache
 def _machine(state: str) -> StateMachine:
-    return Register() if state == Register.kind else find_machine(state)
+    return Register() if state == Register.kind else find_machine(state, _LOG.warning)
 
 
 class _OnOneKey(AnyCommands):

@@ -223,10 +223,6 @@ class CampaignPlan:
     def _is_free(self, name: str) -> bool:
         return name not in self.settled and getattr(self.pattern, name) == getattr(_USUAL, name)
 
-    def all_runs(self) -> Iterator["CampaignRun"]:
-        """Yield the runs, without steering by a search."""
-        return map(self.run, range(self.runs))
-
     def generations(self, search: Search, first: int = 0) -> Iterator[Iterator["CampaignRun"]]:
         """
         Yield the runs from number *first* on, led by *search*, generation by generation.
@@ -280,7 +276,8 @@ class RunReport:
 
     *situations* are the rare ones it reached. *violation* is the invariant it broke, and *fault*
     the traceback of an unexpected exception; both are None if it passed. *undecided* gives the
-    reason if the linearizability check gave up.
+    reason if the linearizability check gave up, and *machine_error* the first traceback of a user's
+    state machine.
     """
 
     run: CampaignRun
@@ -289,6 +286,7 @@ class RunReport:
     violation: InvariantViolation | None = None
     fault: str | None = None
     undecided: str | None = None
+    machine_error: str | None = None
 
     @property
     def failed(self) -> bool:
@@ -333,6 +331,7 @@ def play(
         violation=violation,
         fault=fault,
         undecided=random_run.undecided,
+        machine_error=random_run.machine_error,
     )
 
 
@@ -352,19 +351,22 @@ class Tally:
     """
     Running totals: overall, by fault level, and by combination.
 
-    *undecided* counts the runs on which the linearizability check gave up.
+    *undecided* counts the runs on which the linearizability check gave up. *machine_error* is the
+    first one of any run.
     """
 
     total: Statistics = field(default_factory=Statistics)
     by_level: dict[str, Statistics] = field(default_factory=dict)
     by_combination: dict[str, Statistics] = field(default_factory=dict)
     undecided: int = 0
+    machine_error: str | None = None
 
     def add(self, report: RunReport) -> None:
         """Add one run."""
         statistics = report.statistics
         self.total += statistics
         self.undecided += report.undecided is not None
+        self.machine_error = self.machine_error or report.machine_error
         for sums, key in (
             (self.by_level, report.run.plan.faults),
             (self.by_combination, report.run.combination),

@@ -1,0 +1,10 @@
+"""The runs of a campaign, for tests of what it draws."""
+
+from collections.abc import Iterator
+
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, CampaignRun
+
+
+def all_runs(plan: CampaignPlan) -> Iterator[CampaignRun]:
+    """Yield the runs of *plan*, without steering by a search."""
+    return map(plan.run, range(plan.runs))
