@@ -14,10 +14,10 @@ from tests.scripting import servers
 from multipaxos.chain.ledger import apply_link
 from multipaxos.machines import units
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import SECOND, TIED
+from multipaxos.machines.expiry import SECOND, TIED, by_key
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.quota import ENTRY_BYTES, MIB, size_of
-from multipaxos.machines.register import Register, by_key
+from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands.interpreter import TABLE

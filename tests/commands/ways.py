@@ -13,8 +13,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from multipaxos.chain.links import Chosen, Refused
 from multipaxos.embedding import ReplicatedValue
-from multipaxos.machines.expiry import text_at
-from multipaxos.machines.register import by_key
+from multipaxos.machines.expiry import by_key, text_at
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.values import result_from_plain

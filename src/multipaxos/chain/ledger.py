@@ -1,7 +1,8 @@
 """Applying links: the state that the chain leads to, as pure functions."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from typing import NamedTuple
 
 from multipaxos.chain.links import (
     FORGOTTEN,
@@ -37,8 +38,7 @@ PIPELINED_RESULTS_MAX = 128
 """A pipeline with more results than this is not remembered one by one."""
 
 
-@dataclass(frozen=True, slots=True)
-class Effect:
+class Effect(NamedTuple):
     """
     What a link does: the *snapshot* after it, and the *outcomes* of its requests.
 
@@ -64,12 +64,12 @@ def apply_link(
     if *machine* lacks that version.
     """
     match link:
+        case Updates():
+            return _apply_updates(snapshot, number, link, machine, sessions_max)
         case Founding():
             return Effect(replace(snapshot, charter=charter_of(link)))
         case NewMaster():
             return Effect(replace(snapshot, master=link))
-        case Updates():
-            return _apply_updates(snapshot, number, link, machine, sessions_max)
         case _:
             return Effect(snapshot)
 
@@ -133,7 +133,10 @@ def _apply_updates(
             if not is_read:
                 done.append(command)
                 sessions.pop(request_id.client, None)
-                result = _remembered(result, is_pipeline=_is_pipeline(command, charter, quota_mib))
+                if result is not True and characters_of(result) > RESULT_CHARACTERS_MAX:
+                    result = _shortened(
+                        result, is_pipeline=_is_pipeline(command, charter, quota_mib)
+                    )
                 sessions[request_id.client] = Session(
                     sequence=request_id.sequence, link=number, result=result
                 )
@@ -174,10 +177,8 @@ def _is_pipeline(command: Command, charter: Charter | None, quota_mib: int) -> b
     )
 
 
-def _remembered(result: Result, *, is_pipeline: bool) -> Result:
-    """Return what a session keeps of *result*; of a pipeline's, at least the short ones."""
-    if result is True or characters_of(result) <= RESULT_CHARACTERS_MAX:
-        return result
+def _shortened(result: Result, *, is_pipeline: bool) -> Result:
+    """Return what a session keeps of a long *result*; of a pipeline's, the short ones."""
     if is_pipeline and isinstance(result, tuple) and len(result) <= PIPELINED_RESULTS_MAX:
         return tuple(
             one if characters_of(one) <= PIPELINED_CHARACTERS_MAX else TOO_LARGE for one in result

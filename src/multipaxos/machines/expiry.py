@@ -43,6 +43,13 @@ class Span(NamedTuple):
     moment: int | None = None
 
 
+def by_key(state: Any) -> Entries:
+    """Return the entries of a *state*. A register's only value has the empty key."""
+    if type(state) is Map:
+        return state
+    return Map() if state is None else Map({"": state})
+
+
 def text_at(time: int, entry: Entry) -> str | None:
     """Return the value of *entry* at *time*; None if it has expired."""
     if isinstance(entry, tuple):

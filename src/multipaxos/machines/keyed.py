@@ -8,7 +8,7 @@ from typing_extensions import override
 
 from multipaxos.machines import earlier, escapes, lifetimes, lines, listing, strings
 from multipaxos.machines.declarations import Commands
-from multipaxos.machines.expiry import Entries, due, text_at
+from multipaxos.machines.expiry import Entries, by_key, due, text_at
 from multipaxos.machines.keyspace import Coding, Keyspace
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
@@ -21,7 +21,14 @@ from multipaxos.machines.state_machine import (
     State,
     StateMachine,
 )
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, NO_TIME_OF_DAY, NOW, FailedError, integer
+from multipaxos.machines.syntax import (
+    KEY_AND_VALUE,
+    KEY_CHARACTERS_MAX,
+    NO_TIME_OF_DAY,
+    NOW,
+    FailedError,
+    integer,
+)
 from multipaxos.machines.texts import value_of
 
 COMMANDS: Commands = {
@@ -70,18 +77,13 @@ class KeyedMachine(StateMachine):
 
     # -- what a register changes -------------------------------------------------------------------
 
-    def entries_of(self, state: State) -> Entries:
-        """Return the entries of *state*."""
-        entries: Entries = state
-        return entries
-
     def state_of(self, entries: Entries) -> State:
         """Return the state that has these *entries*."""
         return entries
 
-    def with_keys(self, commands: Iterable[Command]) -> Iterable[Command]:
-        """Return *commands* as they are declared."""
-        return commands
+    def with_key(self, command: Command) -> Command:
+        """Return *command* as it is declared."""
+        return command
 
     # -- before a command is proposed --------------------------------------------------------------
 
@@ -126,9 +128,7 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None or declared.waits is None or not self.is_built_in:
             return False
-        return declared.form.fits(len(command) - 1) and declared.waits(
-            self.entries_of(state), command
-        )
+        return declared.form.fits(len(command) - 1) and declared.waits(by_key(state), command)
 
     # -- applying ----------------------------------------------------------------------------------
 
@@ -136,12 +136,12 @@ class KeyedMachine(StateMachine):
     def at(self, time: int) -> Self:
         """Return the machine at *time*."""
         there = object.__new__(type(self))
-        there.__dict__.update(self.__dict__, time=time)
+        there.__dict__ = {**self.__dict__, "time": time}
         return there
 
     def keyspace_of(self, state: State) -> Keyspace:
         """Return a keyspace in which commands can change a copy of *state*."""
-        return Keyspace(self.entries_of(state), self.time, self.coding)
+        return Keyspace(by_key(state), self.time, self.coding)
 
     def state_after(self, state: State, keys: Keyspace) -> State:
         """Return what has become of *state* in *keys*."""
@@ -151,18 +151,32 @@ class KeyedMachine(StateMachine):
     def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
         """Run *commands* in *keys*, and return their results. Every way in ends here."""
         results: list[Result] = []
-        for command in self.with_keys(commands):
-            declared = self.commands.get(command[0])
+        find = self.commands.get
+        for command in commands:
+            declared = find(command[0])
             try:
-                if declared is None:
-                    results.append(Failure(f"ERR unknown command '{command[0]}'"))
-                elif len(command) == declared.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
-                    results.append(declared.function(keys, *command[1:]))
+                if (
+                    declared is None
+                    or len(command) != (words := declared.plain_words)
+                    or len(command[1]) > KEY_CHARACTERS_MAX
+                ):
+                    results.append(self._parse_and_run(keys, self.with_key(command)))
+                    continue
+                # Most commands need no parser. A call with a star would take twice as long.
+                function = declared.function
+                if words == KEY_AND_VALUE:
+                    results.append(function(keys, command[1], command[2]))
                 else:
-                    results.append(declared.run(keys, command))
+                    results.append(function(keys, command[1]))
             except FailedError as error:
                 results.append(Failure(str(error)))
         return results
+
+    def _parse_and_run(self, keys: Keyspace, command: Command) -> Result:
+        declared = self.commands.get(command[0])
+        if declared is None:
+            raise FailedError(f"ERR unknown command '{command[0]}'")
+        return declared.run(keys, command)
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
@@ -187,7 +201,7 @@ class KeyedMachine(StateMachine):
         """Convert *state* to this version: the fourth packs binary values."""
         if self.version != FOURTH_VERSION or self.coding is not KeyedMachine.coding:
             return state
-        entries = self.entries_of(state)
+        entries = by_key(state)
         packed = {
             key: (value, *entry[1:]) if type(entry) is tuple else value
             for key, entry in entries.items()
@@ -202,8 +216,9 @@ class KeyedMachine(StateMachine):
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
         keys: dict[str, None] = {}
-        for command in self.with_keys(commands):
-            declared = self.commands.get(command[0])
+        find = self.commands.get
+        for command in commands:
+            declared = find(command[0])
             if declared is not None and len(command) == declared.plain_words:
                 keys[command[1]] = None
             elif declared is not None and declared.clears:
@@ -220,7 +235,7 @@ class KeyedMachine(StateMachine):
 
     def differences(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return those keys of *command* whose values differ, each with its value *after*."""
-        before, after = self.entries_of(before), self.entries_of(after)
+        before, after = by_key(before), by_key(after)
         declared = self.commands.get(command[0])
         keys = sorted(before) if declared is not None and declared.clears else self.keys(command)
         values = [(key, text_at(0, before.get(key)), text_at(0, after.get(key))) for key in keys]
@@ -231,17 +246,18 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None or declared.announces is None or self.refusal(command) is not None:
             return ()
-        return declared.announces(self.entries_of(before), self.entries_of(after), command)
+        return declared.announces(by_key(before), by_key(after), command)
 
     @override
     def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
         """Return the expiry times of keys."""
         if not isinstance(state, Map):
             return ()
+        find = state.get
         return [
             (end, key)
             for key in (state if keys is None else keys)
-            if type(entry := state.get(key)) is tuple and (end := due(state.get, entry)) is not None
+            if type(entry := find(key)) is tuple and (end := due(find, entry)) is not None
         ]
 
     @override

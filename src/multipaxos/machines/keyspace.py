@@ -66,7 +66,6 @@ class Keyspace:
     spent = growth = peak = exempt = 0
     work_max: float = inf
     order: ScanOrder | None = None
-    _changed: Any = None
     _measured = "", 0
 
     def __init__(self, entries: Entries, time: int, coding: Coding) -> None:
@@ -75,6 +74,7 @@ class Keyspace:
         self.coding = coding
         self._before = entries
         self._entries: Any = entries
+        self._changed: Any = None
 
     def spend(self, work: int) -> None:
         """Record *work*; raise TooCostlyError once there is more than *work_max* in all."""
@@ -94,8 +94,8 @@ class Keyspace:
 
     def get(self, key: str) -> str | None:
         """Return the value of *key*, to pass on as it is; None if it is missing."""
-        entry = self.entry(key)
-        return text_at(self.time, entry) if type(entry) is tuple else entry  # type: ignore[return-value]
+        entry = self._entries.get(key)
+        return text_at(self.time, entry) if type(entry) is tuple else entry
 
     def holds(self, key: str, value: str) -> bool:
         """Tell whether *key* has the same bytes as *value*."""
@@ -230,18 +230,20 @@ class Keyspace:
     def _store(self, key: str, entry: Entry) -> None:
         entries = self._entries
         old = entries.get(key)
-        if type(entry) is tuple and entry[1] <= self.time:
-            entry = None
-        if entry is None and old is None:
-            return
+        if type(old) is str and type(entry) is str and old.isascii() and entry.isascii():
+            growth = len(entry) - len(old)
+        else:
+            if type(entry) is tuple and entry[1] <= self.time:
+                entry = None
+            if entry is None and old is None:
+                return
+            growth = growth_of(key, old, entry)
         if entries is not self._changed:
             entries = self._entries = self._changed = entries.mutate()
         if entry is None:
             del entries[key]
         else:
             entries[key] = entry
-        is_plain = type(old) is type(entry) is str and old.isascii() and entry.isascii()
-        growth = len(entry) - len(old) if is_plain else growth_of(key, old, entry)  # type: ignore[arg-type]
         if growth:
             self.growth += growth
             self.peak = max(self.peak, self.growth)

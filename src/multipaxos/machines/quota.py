@@ -21,7 +21,16 @@ ITEM_BYTES = 8
 
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
-_sizes: dict[int, tuple[int, "ref[Map[str, State]]"]] = {}
+
+class _Size(ref[Map[str, State]]):
+    """The size of a state, which is forgotten with the state."""
+
+    __slots__ = ("bytes", "identity")
+    bytes: int
+    identity: int
+
+
+_sizes: dict[int, _Size] = {}
 """The sizes of the states in use, by identity. To measure a large one takes a long time."""
 
 
@@ -34,7 +43,7 @@ def size_of(state: State) -> int:
     """
     known = _sizes.get(id(state))
     if known is not None:
-        return known[0]
+        return known.bytes
     size = _size_of_item(state)
     return _remember(state, size) if isinstance(state, Map) else size
 
@@ -53,13 +62,17 @@ def note_growth(before: State, after: Map[str, State], growth: int) -> None:
     """Record that *after* is *growth* bytes larger than *before*, if the size of that is known."""
     known = _sizes.get(id(before))
     if known is not None:
-        _remember(after, known[0] + growth)
+        _remember(after, known.bytes + growth)
 
 
 def _remember(state: Map[str, State], size: int) -> int:
-    identity, forget = id(state), _sizes.pop
-    _sizes[identity] = size, ref(state, lambda _: forget(identity, None))
+    known = _sizes[id(state)] = _Size(state, _forget)
+    known.bytes, known.identity = size, id(state)
     return size
+
+
+def _forget(known: _Size, sizes: dict[int, _Size] = _sizes) -> None:
+    sizes.pop(known.identity, None)
 
 
 def _size_of_entry(key: str, item: State) -> int:

@@ -1,6 +1,5 @@
 """The register: a single value without a key, and further values by key."""
 
-from collections.abc import Iterable
 from dataclasses import replace
 from typing import ClassVar
 
@@ -10,6 +9,7 @@ from typing_extensions import override
 from multipaxos.machines import earlier as old
 from multipaxos.machines.declarations import Commands
 from multipaxos.machines.expiry import Entries
+from multipaxos.machines.expiry import by_key as by_key  # noqa: PLC0414
 from multipaxos.machines.keyed import COMMANDS, KeyedMachine, forms_of
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
@@ -90,18 +90,13 @@ class Register(KeyedMachine):
         return None
 
     @override
-    def entries_of(self, state: State) -> Entries:
-        return state if type(state) is Map else by_key(state)
-
-    @override
     def state_of(self, entries: Entries) -> State:
         alone = entries.get("")
         return entries if len(entries) > (alone is not None) or isinstance(alone, tuple) else alone
 
     @override
-    def with_keys(self, commands: Iterable[Command]) -> Iterable[Command]:
-        # Most have a key, and a call for each would cost more than the rest of the work.
-        return [one if len(one) > _BARE.get(one[0], 0) else with_key(one) for one in commands]
+    def with_key(self, command: Command) -> Command:
+        return with_key(command)
 
     @override
     def refusal(self, command: Command) -> str | None:
@@ -159,10 +154,3 @@ def with_key(command: Command) -> Command:
     if name == "CAS" and len(arguments) == 1:
         return ("SET", "", *arguments, "NX")
     return (name, "", *arguments)
-
-
-def by_key(state: State) -> Entries:
-    """Return the *state* of a register or a dictionary in the dictionary's form."""
-    if isinstance(state, Map):
-        return state
-    return Map() if state is None else Map({"": state})

@@ -40,12 +40,13 @@ def _set(
     lifetime: Span | str | None = None,
 ) -> Result:
     old = keys.get(key) if only or get else None
-    is_done = only is None or (only == "NX") == (old is None)
-    if is_done and lifetime is None:
+    if only and (only == "NX") != (old is None):
+        return old if get else False
+    if lifetime is None:
         keys.put(key, value)
-    elif is_done:
+    else:
         keys.put(key, value, keys.ending(lifetime) if type(lifetime) is Span else keys.expiry(key))
-    return old if get else is_done
+    return old if get else True
 
 
 @writes("SETEX key seconds value", "PSETEX key milliseconds value", is_light=True)

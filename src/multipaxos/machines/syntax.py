@@ -16,6 +16,8 @@ from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm, Failure
 
 KEY_CHARACTERS_MAX = 4096
+KEY_AND_VALUE = 3
+"""The words of a command that has just these."""
 
 NOW = "NOW"
 """
@@ -142,7 +144,7 @@ class Syntax:
         self._positional = [self._kind(name) for name in self.needed]
         used = [*self._positional, *(self._kind(name) for _, name in self.options.values())]
         self.takes_moment = any(isinstance(kind, Time) and kind.is_absolute for kind in used)
-        is_plain = self._positional[:1] == [KINDS["key"]] and {*self._positional[1:]} <= {str}
+        is_plain = self._positional in ([KINDS["key"]], [KINDS["key"], str])
         is_whole = not (check or self.supplied == "now")
         self.plain_words = 1 + len(self.needed) if is_plain and is_whole else 0
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
-from typing import cast
+from typing import Any
 
 from typing_extensions import override
 
@@ -30,6 +30,7 @@ from multipaxos.machines.pipelines import (
     READS,
     TRANSACTION,
     WATCHED,
+    characters_in,
     commands_of,
     conditions_of,
     each_in,
@@ -157,7 +158,7 @@ def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -
 
 def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
     """Return *command* with all words escaped that are not values."""
-    if machine.with_keys([command]) != [command]:
+    if machine.with_key(command) != command:
         return command  # A register's command without a key has only values.
     declared = machine.commands.get("SET" if command[0] == WATCHED else command[0])
     is_value = declared.syntax.is_value if declared else lambda _: False
@@ -167,7 +168,7 @@ def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
 
 def work_allowed(command: Command) -> int:
     """Return what the pipeline *command* may spend."""
-    return min(WORK_OF_LONGEST, WORK_MAX * max(1, sum(map(len, command)) // SHORT_CHARACTERS))
+    return min(WORK_OF_LONGEST, WORK_MAX * max(1, characters_in(command) // SHORT_CHARACTERS))
 
 
 def walk(
@@ -222,12 +223,14 @@ def apply_within(
     # A single command is checked as it runs.
     is_runnable = command[0] not in NAMES or machine.refusal(command) is None
     if is_runnable and is_bounded(machine):
-        after, result, keys = _apply_unit(cast("KeyedMachine", inner(machine)), state, command)
-        # A pipeline must fit at every step. A register's only value counts more as an entry.
-        is_stepwise = (
-            command[0] == PIPELINE and after is not state and keys.peak + ENTRY_BYTES > room
+        keyed: Any = inner(machine)
+        after, result, keys = _apply_unit(keyed, state, command)
+        # A register's only value counts more as an entry. A pipeline must fit at every step.
+        fits = (
+            after is state
+            or keys.peak + ENTRY_BYTES <= room
+            or (command[0] != PIPELINE and size_of(after) - size - keys.exempt <= room)
         )
-        fits = not is_stepwise and size_of(after) - size - keys.exempt <= room
     elif quota_mib and earlier.exceeds_by_padding(command, room):
         after, result, fits = None, None, False
     else:
@@ -279,6 +282,7 @@ class Pipelining(StateMachine):
         self.version = machine.version  # type: ignore[misc]
         self.is_built_in = machine.is_built_in  # type: ignore[misc]
         self._names = NAMES if knows_transactions(machine) else NAMES - {TRANSACTION}
+        self._reads = {READS, *(name for name, form in machine.forms.items() if form.reads)}
         self.keeps_time = machine.keeps_time  # type: ignore[misc]
 
     @override
@@ -302,7 +306,7 @@ class Pipelining(StateMachine):
         if not self.keeps_time:
             return self
         there = object.__new__(type(self))
-        there.__dict__.update(self.__dict__, machine=self.machine.at(time))
+        there.__dict__ = {**self.__dict__, "machine": self.machine.at(time)}
         return there
 
     @override
@@ -382,7 +386,7 @@ class Pipelining(StateMachine):
     @override
     def is_read(self, command: Command) -> bool:
         """Tell whether *command* leaves every state as it is."""
-        return command[0] == READS or self.machine.is_read(command)
+        return command[0] in self._reads
 
     @override
     def can_wait(self, state: State, command: Command) -> bool:
@@ -404,11 +408,12 @@ class Pipelining(StateMachine):
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
         asked = type(self.machine), tuple(commands)
-        known, keys = _newest_keys[0]
-        if asked != known:
-            keys = self.machine.keys_of_all(chain.from_iterable(map(commands_of, asked[1])))
-            _newest_keys[0] = asked, keys
-        return keys
+        if asked != (known := _newest_keys[0])[0]:
+            each: list[Command] = []
+            for command in asked[1]:
+                each += commands_of(command) if command[0] in NAMES else (command,)
+            known = _newest_keys[0] = asked, self.machine.keys_of_all(each)
+        return known[1]
 
     @override
     def steps(self, command: Command) -> tuple[Command, ...]:

@@ -172,6 +172,10 @@ class Workspace(Keyspace):
         return super().entry(key)
 
     @override
+    def get(self, key: str) -> str | None:
+        return text_at(self.time, self.entry(key))
+
+    @override
     def left(self, expiry: Expiry) -> int | None:
         left = super().left(expiry)
         # An expiry that the scripts have set is as far away at any time.

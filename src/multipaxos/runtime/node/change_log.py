@@ -8,13 +8,14 @@ on all servers, so a watcher can resume on another server.
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain, islice
+from itertools import islice
 from typing import NamedTuple, TypeAlias
 
 from immutables import Map
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.machines.pipelines import characters_in
 from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import State, changes_of
 
@@ -73,7 +74,7 @@ class ChangeLog:
     def __init__(self, instance: int) -> None:
         """Start at link *instance*; earlier changes are unknown."""
         self._complete_after = Position(instance - 1, END_OF_LINK)
-        self._applied: deque[tuple[Applied, int]] = deque()
+        self._applied: deque[tuple[Applied, int, int]] = deque()
         self._applied_commands = self._applied_characters = 0
         self._changes: deque[PlacedChange] = deque()
         self._first = 0
@@ -89,9 +90,9 @@ class ChangeLog:
         if self.on_link is not None:
             self.on_link(news)
         if isinstance(news, Applied):
-            characters = _characters_held_by(news)
-            self._applied.append((news, characters))
-            self._applied_commands += _weight(news)
+            weight, characters = _held_by(news)
+            self._applied.append((news, weight, characters))
+            self._applied_commands += weight
             self._applied_characters += characters
             while len(self._applied) > 1 and (
                 self._applied_commands > CHANGES_MAX or self._applied_characters > CHARACTERS_MAX
@@ -174,16 +175,16 @@ class ChangeLog:
             self._listeners[who] = listener
 
     def _forget_oldest(self) -> None:
-        forgotten, characters = self._applied.popleft()
-        self._applied_commands -= _weight(forgotten)
+        forgotten, weight, characters = self._applied.popleft()
+        self._applied_commands -= weight
         self._applied_characters -= characters
-        self._remember(Changes(link=forgotten.link, changes=None))
+        self._leave_gap(forgotten.link)
 
     def _find_out(self) -> Changes:
         """Compute the changes of all deferred links; return those of the newest."""
         newest = Changes(link=0, changes=())
         while self._applied:
-            applied, _ = self._applied.popleft()
+            applied, _, _ = self._applied.popleft()
             found = changes_of(applied.commands, applied.before, applied.machine, applied.after)
             newest = Changes(link=applied.link, changes=found)
             self._remember(newest)
@@ -192,13 +193,16 @@ class ChangeLog:
 
     def _remember(self, changes: Changes) -> None:
         if changes.changes is None:
-            self._forget(len(self._changes))
-            # The gap uses up a number, so that even an up-to-date watcher notices it.
-            self._first += 1
-            self._complete_after = Position(changes.link, END_OF_LINK)
+            self._leave_gap(changes.link)
         else:
             for place, (key, value) in enumerate(changes.changes):
                 self._append(PlacedChange(Position(changes.link, place), key, value))
+
+    def _leave_gap(self, link: int) -> None:
+        # The gap uses up a number, so that even an up-to-date watcher notices it.
+        self._first += len(self._changes) + 1
+        self._changes.clear()
+        self._characters, self._complete_after = 0, Position(link, END_OF_LINK)
 
     def _wake_for(self, news: Changes) -> None:
         if news.changes is None:
@@ -216,31 +220,28 @@ class ChangeLog:
         self._characters += _characters(change)
         while len(self._changes) > CHANGES_MAX or self._characters > CHARACTERS_MAX:
             # A link is incomplete once any of its changes is dropped.
-            self._complete_after = max(self._complete_after, self._changes[0].position)
-            self._forget(1)
-
-    def _forget(self, count: int) -> None:
-        for _ in range(count):
-            self._characters -= _characters(self._changes.popleft())
-        self._first += count
+            oldest = self._changes.popleft()
+            self._complete_after = max(self._complete_after, oldest.position)
+            self._characters -= _characters(oldest)
+            self._first += 1
 
 
-def _weight(applied: Applied) -> int:
-    """Estimate a link's changes. Each keeps about a kilobyte of the previous state alive."""
-    return max(len(applied.commands), sum(map(len, applied.commands)) // WORDS_PER_CHANGE)
+def _held_by(applied: Applied) -> tuple[int, int]:
+    """
+    Estimate a link's changes, each of which keeps about a kilobyte of the previous state alive.
 
-
-def _characters_held_by(applied: Applied) -> int:
-    """Return the size of a link's commands, or of the values that it replaced if that is more."""
-    carried = sum(map(len, chain.from_iterable(applied.commands)))
-    before = applied.before
-    if not (applied.machine.is_keyed and isinstance(before, Map)):
-        return carried
-    keys = applied.machine.keys_of_all(applied.commands)
-    if keys is None:
-        return size_of(before)
-    replaced = filter(None, map(before.get, keys))
-    return max(carried, sum([len(old) if type(old) is str else size_of(old) for old in replaced]))
+    Also return the size of its commands, or of the values that it replaced if that is more.
+    """
+    commands, before = applied.commands, applied.before
+    words = carried = replaced = 0
+    for command in commands:
+        words += len(command)
+        carried += characters_in(command)
+    if type(before) is Map and applied.machine.is_keyed:
+        keys = applied.machine.keys_of_all(commands)
+        for old in (before,) if keys is None else map(before.get, keys):
+            replaced += len(old) if type(old) is str else size_of(old)
+    return max(len(commands), words // WORDS_PER_CHANGE), max(carried, replaced)
 
 
 def _characters(change: PlacedChange) -> int:

@@ -10,8 +10,8 @@ from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
+from multipaxos.machines.expiry import by_key
 from multipaxos.machines.keyed import WALKING, KeyedMachine
-from multipaxos.machines.register import by_key
 from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.units import inner, walk
 from multipaxos.machines.walks import ScanOrder, Steps

@@ -9,8 +9,7 @@ from typing import Protocol, TypeAlias, TypeGuard
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
-from multipaxos.machines.expiry import Entries, Entry, text_at
-from multipaxos.machines.register import by_key
+from multipaxos.machines.expiry import Entries, Entry, by_key, text_at
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.workspace import is_unchanged, keys_in
