@@ -3,8 +3,10 @@
 import pytest
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import SHARED
+from multipaxos.chain.messages import SHARED, snake_name
+from multipaxos.composition import MESSAGES as DECLARED
 from multipaxos.instruments.lab.explain import explain
+from multipaxos.instruments.lab.explain.why import EXPLAINERS
 from multipaxos.trace import KINDS, TraceEvent
 
 UPDATE = {"type": "Update", "request_id": "ann/1", "command": ["SET", "x"], "since": 1}
@@ -129,6 +131,14 @@ def test_every_message_has_a_sentence_and_a_reason(kind: str, name: str) -> None
 def test_these_tests_cover_every_message() -> None:
     """The table above has all shared messages; those of one strategy need no words of their own."""
     assert {message.__name__ for message in SHARED} <= MESSAGES.keys()
+
+
+def test_every_explainer_of_a_message_is_named_after_one() -> None:
+    """It is found by its name, so a misspelt or renamed one would never be asked."""
+    stages = (name.rpartition("_") for name in EXPLAINERS)
+    named = {message for message, _, stage in stages if stage in ("sent", "arrived")}
+
+    assert named <= set(map(snake_name, DECLARED.values()))
 
 
 @pytest.mark.parametrize("timer", list(Timer))

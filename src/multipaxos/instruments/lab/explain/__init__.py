@@ -3,7 +3,7 @@ Explains a trace: which rule decided each event, and how.
 
 This package runs no protocol, and does not describe events: :mod:`multipaxos.trace.words`
 says what happened, and this package adds why. Each module of ``topics`` holds a few rules, beside
-the functions that apply them to an event. ``why`` maps each kind of event to its function.
+the functions that apply them to an event. ``why`` finds the function for each event.
 
 Reading order: ballots, state, folding, context; rules, topics, bug_rules, why; choice, lens,
 explanation.

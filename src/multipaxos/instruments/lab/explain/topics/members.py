@@ -1,8 +1,5 @@
 """The rules for founding a chain, changing its members and detecting lost votes, and their use."""
 
-from collections.abc import Mapping
-from typing import Any
-
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     APPLIED_ONCE,
@@ -206,11 +203,9 @@ def why_differs(now: EventContext) -> Why:
 # --------------------------------------------------------------------------- questions and answers
 
 
-def why_asked_where(now: EventContext) -> Why:
-    """Explain a position request or its reply."""
-    message, receiver = now.fields["message"], name(now.fields["receiver"])
-    if message["type"] == "IAmAt":
-        return _why_told_where(now, message, receiver)
+def why_where_are_you_sent(now: EventContext) -> Why:
+    """Explain a position request."""
+    receiver = name(now.fields["receiver"])
     if now.server.members is not None:
         return "forgot", (
             f"{now.who} asks {receiver} where it is, and what it has heard from {now.who}. "
@@ -223,7 +218,9 @@ def why_asked_where(now: EventContext) -> Why:
     )
 
 
-def _why_told_where(now: EventContext, message: Mapping[str, Any], receiver: str) -> Why:
+def why_i_am_at_sent(now: EventContext) -> Why:
+    """Explain the reply to a position request."""
+    message, receiver = now.fields["message"], name(now.fields["receiver"])
     at = message["may_have_voted_on"]
     if message["newborn"]:
         return "waiting", (
@@ -240,7 +237,7 @@ def _why_told_where(now: EventContext, message: Mapping[str, Any], receiver: str
     )
 
 
-def why_question_arrived(now: EventContext) -> Why:
+def why_where_are_you_arrived(now: EventContext) -> Why:
     """Explain the arrival of a position request."""
     sender = name(now.fields["sender"])
     return "waiting", (
@@ -249,7 +246,7 @@ def why_question_arrived(now: EventContext) -> Why:
     )
 
 
-def why_answer_arrived(now: EventContext) -> Why:
+def why_i_am_at_arrived(now: EventContext) -> Why:
     """Explain an answer that decides nothing."""
     return "waiting", (
         f"{name(now.fields['sender'])} says where it is. That alone decides nothing: {now.who} "
@@ -269,7 +266,7 @@ def why_asks_to_be_named(now: EventContext) -> Why:
     )
 
 
-def why_naming_arrived(now: EventContext) -> Why:
+def why_naming_is_asked(now: EventContext) -> Why:
     """Explain what a member does with that request."""
     sender = name(now.fields["sender"])
     return "rejoined", (

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.topics.members import (
     why_asks_to_be_named,
-    why_naming_arrived,
+    why_naming_is_asked,
 )
 from multipaxos.trace.words.events import PAIRS_MAX
 from multipaxos.trace.words.messages import is_to_be_named, label
@@ -66,6 +66,13 @@ def why_duplicated(now: EventContext) -> Why:
     )
 
 
+def why_datagram_refused(now: EventContext) -> Why:
+    """Explain why an invalid message does no harm."""
+    return "network", (
+        f"{now.who} got an invalid message and ignores it: {text(now.fields['reason'], 200)}."
+    )
+
+
 def why_wires(now: EventContext) -> Why:
     """Explain what a partition allows, and what it does not."""
     blocked = {(one, other) for one, other in now.fields["blocked"][:PAIRS_MAX] if one != other}
@@ -97,7 +104,7 @@ def _reached(voters: Sequence[str], uid: str, blocked: set[tuple[str, str]]) -> 
     return sum(not {(uid, other), (other, uid)} & blocked for other in voters)
 
 
-def why_greeting(now: EventContext) -> Why:
+def why_sync_sent(now: EventContext) -> Why:
     """Explain a greeting that is sent."""
     receiver, link = name(now.fields["receiver"]), now.fields["instance"]
     if now.fields["message"]["votes_from"] > link:
@@ -123,7 +130,7 @@ def why_greeting(now: EventContext) -> Why:
     )
 
 
-def why_greeting_arrived(now: EventContext) -> Why:
+def why_sync_arrived(now: EventContext) -> Why:
     """Explain what the receiver learns from a greeting."""
     sender, theirs, ours = name(now.fields["sender"]), now.fields["instance"], now.server.link
     if ours is None:
@@ -152,7 +159,7 @@ def why_help(now: EventContext) -> Why:
     )
 
 
-def why_forward(now: EventContext) -> Why:
+def why_forward_sent(now: EventContext) -> Why:
     """Explain a request on its way to the master, or of a newcomer to the members."""
     if is_to_be_named(now.fields["message"]):
         return why_asks_to_be_named(now)
@@ -164,7 +171,7 @@ def why_forward(now: EventContext) -> Why:
     )
 
 
-def why_read_answered(now: EventContext) -> Why:
+def why_answered_sent(now: EventContext) -> Why:
     """Explain the result of a read that another server's client asked for."""
     message, receiver = now.fields["message"], name(now.fields["receiver"])
     return "local-read", (
@@ -191,7 +198,7 @@ def why_known_already(now: EventContext) -> Why:
     )
 
 
-def why_part_arrived(_now: EventContext) -> Why:
+def why_snapshot_part_arrived(_now: EventContext) -> Why:
     """Explain a part of a snapshot."""
     return "help", (
         "A state too large for one message is sent in parts, which the lagging server requests one "
@@ -202,7 +209,7 @@ def why_part_arrived(_now: EventContext) -> Why:
 def why_forward_arrived(now: EventContext) -> Why:
     """Explain what the master does with forwarded requests."""
     if is_to_be_named(now.fields["message"]):
-        return why_naming_arrived(now)
+        return why_naming_is_asked(now)
     sender, server = name(now.fields["sender"]), now.server
     holds = "is master" if server.lease is not None else "may no longer be master"
     return "forward", (
@@ -212,10 +219,15 @@ def why_forward_arrived(now: EventContext) -> Why:
     )
 
 
-def why_read_result_arrived(now: EventContext) -> Why:
+def why_answered_arrived(now: EventContext) -> Why:
     """Explain a read's result on its way back to the client."""
     message = now.fields["message"]
     return "local-read", (
         f"{name(now.fields['sender'])}, the master, has answered the read that {now.who} "
         f"forwarded: as of link {message['link']}. {now.who} tells its client."
     )
+
+
+why_catch_up_sent = why_decided_sent = why_snapshot_part_sent = why_help
+why_catch_up_arrived = why_decided_arrived = why_known_already
+why_prepare_arrived = why_accept_arrived = why_nothing_came

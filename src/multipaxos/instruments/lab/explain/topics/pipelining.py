@@ -61,7 +61,7 @@ RULES = (
 )
 
 
-def why_proposed_early(now: EventContext) -> Why:
+def why_accept_early_sent(now: EventContext) -> Why:
     """Explain an AcceptEarly."""
     message = now.fields["message"]
     link = message["link"]
@@ -72,7 +72,7 @@ def why_proposed_early(now: EventContext) -> Why:
     )
 
 
-def why_early_vote_sent(now: EventContext) -> Why:
+def why_accepted_early_sent(now: EventContext) -> Why:
     """Explain an AcceptedEarly."""
     link = now.fields["message"]["link"]
     return "vote-early", (
@@ -110,9 +110,14 @@ def why_condition_is_false(now: EventContext) -> Why:
     )
 
 
-def why_probe(_: EventContext) -> Why:
+def why_probe_sent(_: EventContext) -> Why:
     """Explain a Probe, or its answer."""
     return "probe", (
         "A probe and its answer tell the master that this peer can vote early, and how far away "
         "it is."
     )
+
+
+why_accept_early_arrived = why_accept_early_sent
+why_accepted_early_arrived = why_accepted_early_sent
+why_probe_arrived = why_probed_sent = why_probed_arrived = why_probe_sent

@@ -216,7 +216,7 @@ def why_resumed(now: EventContext) -> Why:
     )
 
 
-def why_clock(now: EventContext) -> Why:
+def why_clock_rate(now: EventContext) -> Why:
     """Explain why a clock's rate matters."""
     rate = now.fields["rate"]
     how = "too fast" if rate > 1 else "too slow" if rate < 1 else "at the true rate"
@@ -235,6 +235,14 @@ def why_disk(now: EventContext) -> Why:
     return "disk", (
         f"The disk of {now.who}: {fault}. What is not durable must not be revealed: if the "
         f"next save fails, {now.who} stops before a message leaves."
+    )
+
+
+def why_other_chain_sent(now: EventContext) -> Why:
+    """Explain the answer to a message of another chain."""
+    return "refuse-other-chain", (
+        f"{now.who} got a message about another chain and says which one it keeps. If a majority "
+        f"says so, {name(now.fields['receiver'])} stops: it has the wrong chain."
     )
 
 

@@ -156,7 +156,7 @@ RULES = (
 )
 
 
-def why_prepare(now: EventContext) -> Why:
+def why_prepare_sent(now: EventContext) -> Why:
     """Explain a Prepare: its number, or that it is a retransmission."""
     if now.past.was_sent(now.fields):
         return _repeated(now)
@@ -204,7 +204,7 @@ def _repeated(now: EventContext) -> Why:
     )
 
 
-def why_accept(now: EventContext) -> Why:
+def why_accept_sent(now: EventContext) -> Why:
     """Explain an Accept: the choice of value, or that it is a retransmission."""
     link, message = now.fields["instance"], now.fields["message"]
     ballot = now.past.ballots.of(link, message["proposal_id"])
@@ -284,7 +284,7 @@ def _is_late(now: EventContext, link: int) -> str:
     )
 
 
-def why_acceptance_arrived(now: EventContext) -> Why:
+def why_accepted_arrived(now: EventContext) -> Why:
     """Explain what an acceptance means to the learner."""
     message, link = now.fields["message"], now.fields["instance"]
     acceptor, n = name(message["acceptor"]), number(message["proposal_id"])

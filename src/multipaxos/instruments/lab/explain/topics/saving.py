@@ -79,7 +79,7 @@ def _around(now: EventContext) -> tuple[bool, list[str]]:
     return early, list(waiting)
 
 
-def why_vote_sent(now: EventContext) -> Why:
+def why_vote_leaves(now: EventContext) -> Why:
     """Explain why the answer of an acceptor may leave."""
     message, receiver = now.fields["message"], name(now.fields["receiver"])
     n = number(message["proposal_id"])
@@ -97,6 +97,9 @@ def why_vote_sent(now: EventContext) -> Why:
         "what is chosen"
     )
     return "save-before-send", f"{tells}. {safe}"
+
+
+why_promise_sent = why_accepted_sent = why_vote_leaves
 
 
 def unsaved_promise(now: EventContext) -> str:
