@@ -12,9 +12,9 @@ PAGE = """\
 <html lang="en">
 <head>
 <title>small</title>
-<link rel="stylesheet" href="/static/one.css">
-<link rel="stylesheet" href="/static/two.css">
-<script type="module" src="/static/main.js"></script>
+<link rel="stylesheet" href="one.css">
+<link rel="stylesheet" href="two.css">
+<script type="module" src="main.js"></script>
 </head>
 <body><h1>A run</h1></body>
 </html>

@@ -4,6 +4,7 @@ import json
 import re
 from base64 import b64encode
 from hashlib import sha256
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,7 +14,6 @@ from multipaxos.instruments.lab import export
 from multipaxos.instruments.lab.export import PageError, bundle, frame, page_of
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
-from multipaxos.instruments.lab.web import files
 
 HOSTILE = "# </script><script>alert(1)</script><!--\npropose A </script><!--<script>\ndeliver all\n"
 
@@ -122,11 +122,13 @@ def test_files_that_cannot_be_bundled_are_refused(
 # ------------------------------------------------------------------------------------ the lab's own
 
 
+STATIC = Path(export.__file__).with_name("static")
+NAMES = [path.name for path in STATIC.iterdir()]
+
+
 def own(name: str) -> str:
     """Return the page's file *name*."""
-    found = files.read(name)
-    assert found is not None, name
-    return found[0].decode()
+    return (STATIC / name).read_text(encoding="utf-8")
 
 
 def test_the_labs_own_files_can_be_bundled(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,9 +144,9 @@ def test_the_labs_own_files_can_be_bundled(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_every_module_of_the_lab_is_one_that_the_page_imports() -> None:
     """One that nothing imports is left over, but for those that the three pages begin with."""
-    used = set(re.findall(r'"\./([\w-]+\.js)"', "".join(map(own, files.names()))))
+    used = set(re.findall(r'"\./([\w-]+\.js)"', "".join(map(own, NAMES))))
 
-    assert {name for name in files.names() if name.endswith(".js")} - used == {
+    assert {name for name in NAMES if name.endswith(".js")} - used == {
         "attack.js",
         "lab.js",
         "story.js",
@@ -157,5 +159,5 @@ def test_the_page_never_parses_text_as_html_or_code() -> None:
         r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|DOMParser"
         r"|srcdoc|setTimeout\(\s*[\"'`]|javascript:|\bstyle=\"|https?://(?!127\.0\.0\.1|www\.w3\.org)"
     )
-    for name in files.names():
+    for name in NAMES:
         assert risky.findall(own(name)) == [], name

@@ -1,8 +1,8 @@
 """The lab over HTTP, in memory: whom it answers, what it refuses, and that nothing stops it."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,7 +17,6 @@ from twisted.web import http
 
 from multipaxos.instruments.lab.json_api import Reply
 from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.lab.web import files
 from multipaxos.instruments.lab.web.guard import Guard
 from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages
 from multipaxos.instruments.lab.web.port import BOUNDS, CONNECTIONS_MAX
@@ -220,7 +219,7 @@ def test_the_service_is_asked_with_post_only_and_files_are_only_read() -> None:
     lab = Lab()
 
     asked = lab.get("/api/catalogue", headers=f"{OWN}X-Lab-Token: {lab.guard.token}\r\n")
-    written = lab.get("/static/api.js", method="POST", headers=f"{OWN}Content-Length: 0\r\n")
+    written = lab.get("/lab", method="POST", headers=f"{OWN}Content-Length: 0\r\n")
 
     assert asked.status == written.status == 405
 
@@ -234,52 +233,27 @@ def test_the_service_is_asked_with_post_only_and_files_are_only_read() -> None:
         "/static",
         "/api.js",
         "/favicon.ico",
-        "/static//api.js",
+        "/static/api.js",
     ],
 )
-def test_only_the_pages_own_files_are_handed_out(path: str) -> None:
-    """By their names, and nothing beside them."""
+def test_only_the_pages_are_handed_out(path: str) -> None:
+    """And no file beside them."""
     assert Lab().get(path).status == 404
 
 
-def test_every_file_of_the_page_has_its_type_and_the_policy() -> None:
-    """No script but the page's own files runs, and nothing is fetched from elsewhere."""
-    assert "api.js" in files.names()
+@pytest.mark.parametrize("path", ["/story", "/lab"])
+def test_a_page_is_one_file_with_its_policy(path: str) -> None:
+    """No script but the page's own runs, and it asks nobody but the lab."""
+    answer = Lab().get(path)
 
-    for name in files.names():
-        answer = Lab().get(f"/static/{name}")
-        assert answer.status == 200
-        assert answer.headers["Content-Type"] == files.TYPES[name.rpartition(".")[2]]
-        policy = answer.headers["Content-Security-Policy"]
-        assert "default-src 'none'; script-src 'self'; style-src 'self'" in policy
-        assert "unsafe" not in policy
-        assert answer.headers["X-Content-Type-Options"] == "nosniff"
-
-
-def test_the_browser_keeps_the_pages_files_until_one_of_them_changes(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    """Their addresses change with what is in them; the page itself is asked for each time."""
-    (tmp_path / "story.html").write_text('<script src="/static/main.js"></script>')
-    (tmp_path / "main.js").write_text("before")
-    monkeypatch.setattr(files, "folder", lambda: tmp_path)
-
-    def fetched() -> tuple[str, Answer]:
-        page = Lab().get("/")
-        assert page.headers["Cache-Control"] == "no-store"
-        _, address, _ = page.body.decode().split('"')
-        return address, Lab().get(address)
-
-    address, script = fetched()
-    assert script.body == b"before"
-    assert "immutable" in script.headers["Cache-Control"]
-    assert fetched()[0] == address
-
-    (tmp_path / "main.js").write_text("after")
-
-    assert fetched()[0] != address
-    assert fetched()[1].body == b"after"
-    assert Lab().get("/static/main.js").headers["Cache-Control"] == "no-store"
+    page = Parsed(answer.body.decode())
+    rules = dict(rule.split(" ", 1) for rule in page.policy.split("; "))
+    assert answer.headers["Content-Type"] == "text/html; charset=utf-8"
+    assert answer.headers["Content-Security-Policy"] == "frame-ancestors 'none'"
+    assert answer.headers["X-Content-Type-Options"] == "nosniff"
+    assert (rules["default-src"], rules["connect-src"]) == ("'none'", "'self'")
+    assert re.fullmatch(r"'sha256-\S+'", rules["script-src"])
+    assert page.fetched == []
 
 
 def test_the_page_opens_with_the_story_unless_there_is_something_else_to_see() -> None:

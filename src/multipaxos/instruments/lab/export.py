@@ -1,5 +1,5 @@
 """
-Export a run and the viewer as one HTML file that needs no server.
+Make each page one HTML file: to be served, or exported with a run in it that needs no server.
 
 The page's modules are concatenated in dependency order. That relies on rules which :func:`bundle`
 checks: imports come first, list their names and rename nothing, and top-level names are unique
@@ -10,6 +10,7 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Iterator
+from functools import cache
 from hashlib import sha256
 from importlib.resources import files
 from typing import NamedTuple
@@ -20,10 +21,15 @@ IMPORT = re.compile(r'^import\s*\{([^}]*)\}\s*from\s*"\./([\w-]+\.js)";\s*\n', r
 EXPORT = re.compile(r"^export (?=(?:async )?(?:function|class|const|let)\b)", re.MULTILINE)
 GIVEN = re.compile(r"^(?:export )?(?:async )?(?:function\*?|class|const|let)\s+(\w+)", re.MULTILINE)
 EXPORTED = re.compile(r"^export (?:async )?(?:function\*?|class|const|let)\s+(\w+)", re.MULTILINE)
-STYLESHEET = re.compile(r'<link rel="stylesheet" href="/static/([\w-]+\.css)"\s*/?>\s*')
-MODULE = re.compile(r'<script type="module" src="/static/([\w-]+\.js)"></script>\s*')
+STYLESHEET = re.compile(r'<link rel="stylesheet" href="([\w-]+\.css)"\s*/?>\s*')
+MODULE = re.compile(r'<script type="module" src="([\w-]+\.js)"></script>\s*')
 
-PYTHON_MAY = " 'self' 'wasm-unsafe-eval'; connect-src 'self'"
+POLICY = (
+    "default-src 'none'; script-src {script}; style-src {styles}; img-src data: blob:; "
+    "form-action 'none'; base-uri 'none'"
+)
+SERVED_MAY = "; connect-src 'self'"
+PYTHON_MAY = f" 'self' 'wasm-unsafe-eval'{SERVED_MAY}"
 """Extra permissions for a page that runs Python: files of its own site, and WebAssembly."""
 
 
@@ -56,6 +62,19 @@ def frame(name: str = "index.html", *, holds: str = "run", site: str = "") -> Fr
 
     In an exported site, *site* holds the elements that point to its root and its Python worker.
     """
+    opening = f'<script type="application/json" id="{holds}">'
+    may = PYTHON_MAY if 'name="worker"' in site else ""
+    before, _, after = _whole(name, may, head=site, held=f"{opening}</script>\n").partition(opening)
+    return Frame(before=before + opening, after=after)
+
+
+@cache
+def served(name: str) -> str:
+    """Return the page *name* as one file that asks the lab's server. Raises PageError."""
+    return _whole(name, SERVED_MAY)
+
+
+def _whole(name: str, may: str, *, head: str = "", held: str = "") -> str:
     page = _read(name)
     styles = "\n".join(_read(name) for name in STYLESHEET.findall(page))
     if "</style" in styles.lower():
@@ -65,16 +84,10 @@ def frame(name: str = "index.html", *, holds: str = "run", site: str = "") -> Fr
         raise PageError(f"{name} has {len(entries)} modules to begin with, and needs one")
     script = bundle(entries[0])
     page = MODULE.sub("", STYLESHEET.sub("", page))
-    policy = _policy(styles, script, PYTHON_MAY if 'name="worker"' in site else "")
-    head = (
-        f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n{site}'
-        f"<style>{styles}</style>\n"
-    )
-    opening, closing = f'<script type="application/json" id="{holds}">', "</script>"
-    page = _insert(page, head, before="</head>")
-    page = _insert(page, f"{opening}{closing}\n<script>{script}</script>\n", before="</body>")
-    before, _, after = page.partition(opening)
-    return Frame(before=before + opening, after=after)
+    policy = POLICY.format(script=_hash(script) + may, styles=_hash(styles))
+    head = f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n{head}'
+    page = _insert(page, f"{head}<style>{styles}</style>\n", before="</head>")
+    return _insert(page, f"{held}<script>{script}</script>\n", before="</body>")
 
 
 def bundle(entry: str) -> str:
@@ -123,19 +136,6 @@ def _in_order(entry: str) -> Iterator[str]:
         yield name
 
     return visit(entry)
-
-
-def _policy(styles: str, script: str, more: str) -> str:
-    return "; ".join(
-        (
-            "default-src 'none'",
-            f"script-src {_hash(script)}{more}",
-            f"style-src {_hash(styles)}",
-            "img-src data: blob:",
-            "form-action 'none'",
-            "base-uri 'none'",
-        )
-    )
 
 
 def _hash(text: str) -> str:

@@ -13,7 +13,7 @@ from multipaxos.instruments.lab.service import NoSuchPageError, Service
 
 class Reply(NamedTuple):
     """
-    A *body* of *content_type*, and its *status*; the browser may keep what *never_changes*.
+    A *body* of *content_type*, and its *status*.
 
     Unless the status is OK, the body is JSON with an ``error`` message.
     """
@@ -21,7 +21,6 @@ class Reply(NamedTuple):
     body: bytes
     status: HTTPStatus = HTTPStatus.OK
     content_type: str = "application/json"
-    never_changes: bool = False
 
 
 def answer_to(service: Service, name: str, body: bytes) -> Reply:

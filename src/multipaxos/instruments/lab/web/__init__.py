@@ -1,5 +1,5 @@
 """
 The lab's web server.
 
-It listens on loopback and answers only its own page. Reading order: files, guard, pages, port.
+It listens on loopback and answers only its own page. Reading order: guard, pages, port.
 """

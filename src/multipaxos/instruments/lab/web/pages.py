@@ -1,6 +1,5 @@
-"""Serve the page's files and the service over HTTP."""
+"""Serve the pages and the service over HTTP."""
 
-import re
 from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
@@ -10,26 +9,23 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 from typing_extensions import override
 
+from multipaxos.instruments.lab.export import served
 from multipaxos.instruments.lab.json_api import Reply, answer_to, refusal
 from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.lab.web import files
 from multipaxos.instruments.lab.web.guard import Guard
 
 BODY_BYTES_MAX = 5_000_000
-POLICY = (
-    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: blob:; "
-    "connect-src 'self'; form-action 'none'; base-uri 'none'; frame-ancestors 'none'"
-)
+HTML = "text/html; charset=utf-8"
 HEADERS = {
     "Server": "multipaxos",
     "Cache-Control": "no-store",
-    "Content-Security-Policy": POLICY,
+    "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
-KEPT = {"Cache-Control": "max-age=31536000, immutable"}
-FILE = re.compile(r"/static/(?P<version>[0-9a-f]{64}/)?(?P<name>[^/]+)")
+OF_A_PAGE = {"Content-Security-Policy": "frame-ancestors 'none'"}
+"""A page has the rest of its policy in it, with the hashes of its script and its styles."""
 NOT_BY_THE_LINK = (
     "The link to the lab has a token, and this request has not. Open the link that "
     "`multipaxos lab` printed, and then this page again."
@@ -63,29 +59,19 @@ class Pages(Resource):
             return _send(request, refusal(HTTPStatus.FORBIDDEN, why_not))
         path = request.path.decode("utf-8", "replace")
         if not path.startswith("/api/"):
-            return _send(request, self._file(request, path))
+            return _send(request, self._page(request, path))
         refused = self._why_not_asked(request)
         if refused is not None:
             return _send(request, refused)
         return self._ask(request, path.removeprefix("/api/"))
 
-    def _file(self, request: Request, path: str) -> Reply:
+    def _page(self, request: Request, path: str) -> Reply:
         if request.method not in (b"GET", b"HEAD"):
-            return refusal(HTTPStatus.METHOD_NOT_ALLOWED, "The page's files can be read only.")
-        page = self._page(path)
-        if page is not None:
-            return Reply(body=files.page(page), content_type=files.TYPES["html"])
-        asked = FILE.fullmatch(path)
-        found = files.read(asked["name"]) if asked else None
-        if asked is None or found is None:
-            return refusal(HTTPStatus.NOT_FOUND, "The lab's page has no such file.")
-        body, content_type = found
-        return Reply(
-            body=body, content_type=content_type, never_changes=asked["version"] is not None
-        )
-
-    def _page(self, path: str) -> str | None:
-        return {"/": self._service.first_page, "/lab": files.LAB, "/story": files.STORY}.get(path)
+            return refusal(HTTPStatus.METHOD_NOT_ALLOWED, "The lab's pages can be read only.")
+        pages = {"/": self._service.first_page, "/lab": "index.html", "/story": "story.html"}
+        if path not in pages:
+            return refusal(HTTPStatus.NOT_FOUND, "The lab has no such page.")
+        return Reply(body=served(pages[path]).encode(), content_type=HTML)
 
     def _why_not_asked(self, request: Request) -> Reply | None:
         if not self._guard.is_known(_header(request, b"X-Lab-Token")):
@@ -118,7 +104,7 @@ def _header(request: Request, name: bytes) -> str | None:
 def _send(request: Request, reply: Reply) -> bytes:
     request.setResponseCode(reply.status, reply.status.phrase.encode())
     own = {"Content-Type": reply.content_type, "Content-Length": str(len(reply.body))}
-    kept = KEPT if reply.never_changes else {}
-    for name, value in (HEADERS | own | kept).items():
+    policy = OF_A_PAGE if reply.content_type == HTML else {}
+    for name, value in (HEADERS | own | policy).items():
         request.responseHeaders.setRawHeaders(name, [value])
     return b"" if request.method == b"HEAD" else reply.body
