@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.acceptors import PromisesWithoutRecord
-from multipaxos.instruments.cli.bugs import code_of, story, table
+from multipaxos.instruments.cli.bugs import code_of
 
 ALL = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
 
@@ -34,9 +34,11 @@ def test_the_list_has_a_line_for_each_bug() -> None:
     )
 
 
-def test_a_narrow_screen_breaks_lines_and_loses_nothing() -> None:
+def test_a_narrow_screen_breaks_lines_and_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """What does not fit stands below, under its column."""
-    lines = [line.plain for line in table(50)]
+    monkeypatch.setattr("multipaxos.cli.output.PIPE_WIDTH", 50)
+
+    lines = run().output.splitlines()
 
     assert max(map(len, lines)) <= 54
     assert len(lines) > len(BUGS) + 1
@@ -45,7 +47,7 @@ def test_a_narrow_screen_breaks_lines_and_loses_nothing() -> None:
 @pytest.mark.parametrize("bug", ALL)
 def test_the_description_of_a_bug_is_complete(bug: Bug) -> None:
     """It has the mistake, the rule, where it occurs, what breaks, what finds it, and the code."""
-    lines = [line.plain for line in story(bug, 80)]
+    lines = run(bug.name).output.splitlines()
     text = " ".join(" ".join(lines).split())
 
     assert lines[0] == f"{bug.name}: {bug.summary}"

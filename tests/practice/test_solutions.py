@@ -1,11 +1,11 @@
 """Each exercise tells a right solution from plausible wrong ones, and shows what these do."""
 
 import re
+from contextlib import redirect_stdout
 from io import StringIO
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from multipaxos.instruments.cli.practice_run import tell_assessment
 from multipaxos.instruments.invariants.names import HARMS
@@ -188,11 +188,9 @@ def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 def report_of(assessment: Assessment) -> str:
     """Return what a terminal of 80 columns shows of *assessment*."""
-    screen = StringIO()
     script = Path("run.txt") if assessment.script else None
-    tell_assessment(
-        Console(file=screen, width=80), assessment, printed="", script=script, following=""
-    )
+    with redirect_stdout(StringIO()) as screen:
+        tell_assessment(assessment, printed="", script=script, following="")
     return screen.getvalue()
 
 

@@ -3,26 +3,20 @@
 import dataclasses
 import inspect
 import json
-import textwrap
-from collections.abc import Iterator
 from typing import Any
 
 import click
 from rich.text import Text
 
-from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import json_option
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Counterexample
 from multipaxos.instruments.cli.options import bug_named
+from multipaxos.instruments.cli.page import GAP, Page, aligned
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.trace.colours import ERROR_STYLE
 from multipaxos.trace.words.values import capitalized
 
-PROSE_WIDTH_MAX = 80
-"""Longer lines are hard to read."""
-
-GAP = "  "
 TITLES = ("bug", "breaks", "what it does")
 
 
@@ -40,11 +34,10 @@ def bugs(name: str | None, as_json: bool) -> None:
     if as_json:
         told = list(map(described, BUGS.values())) if bug is None else described(bug)
         click.echo(json.dumps(told))
-        return
-    console = open_console()
-    width = min(console.width, PROSE_WIDTH_MAX)
-    for line in table(width) if bug is None else story(bug, width):
-        console.print(line)
+    elif bug is None:
+        _tell_list(Page())
+    else:
+        _tell_bug(Page(), bug)
 
 
 def described(bug: Bug) -> dict[str, Any]:
@@ -71,21 +64,15 @@ NUMBERS_MAX = 3
 # -- the list --------------------------------------------------------------------------------------
 
 
-def table(width: int) -> Iterator[Text]:
-    """Yield the lines of the list, at most *width* wide unless a single word is longer."""
+def _tell_list(page: Page) -> None:
     rows = [
         (bug.name, " ".join(numbers_of(bug).split()[:NUMBERS_MAX]), bug.summary.rstrip("."))
         for bug in BUGS.values()
     ]
-    first, second = (max(len(row[column]) for row in (TITLES, *rows)) for column in (0, 1))
-    indent = first + second + 2 * len(GAP)
-    yield Text(f"{TITLES[0]:<{first}}{GAP}{TITLES[1]:<{second}}{GAP}{TITLES[2]}", style="bold")
-    for name, numbers, summary in rows:
-        lines = textwrap.wrap(summary, max(20, width - indent))
-        yield Text.assemble(
-            (f"{name:<{first}}", "bold"), GAP, (f"{numbers:<{second}}", ERROR_STYLE), GAP, lines[0]
-        )
-        yield from (Text(" " * indent + line) for line in lines[1:])
+    titles, *lines = aligned([TITLES, *rows])
+    page.say(GAP.join(titles), "bold")
+    for name, numbers, summary in lines:
+        page.say(summary, head=Text.assemble((name, "bold"), GAP, (numbers, ERROR_STYLE), GAP))
 
 
 def numbers_of(bug: Bug) -> str:
@@ -96,9 +83,8 @@ def numbers_of(bug: Bug) -> str:
 # -- one bug ---------------------------------------------------------------------------------------
 
 
-def story(bug: Bug, width: int) -> Iterator[Text]:
-    """Yield the description of *bug*, at most *width* wide, and its code."""
-    yield Text.assemble((bug.name, "bold"), f": {bug.summary}")
+def _tell_bug(page: Page, bug: Bug) -> None:
+    page.console.print(Text.assemble((bug.name, "bold"), f": {bug.summary}"))
     for title, paragraphs in (
         ("mistake", [bug.mistake]),
         ("rule", [bug.rule]),
@@ -111,10 +97,12 @@ def story(bug: Bug, width: int) -> Iterator[Text]:
         ("shortest", [in_words(example) for example in bug.shortest]),
     ):
         if any(paragraphs):
-            yield Text()
-            yield from _section(title, paragraphs, width)
-    yield Text()
-    yield from (Text(line, style="dim") for line in code_of(bug).splitlines())
+            page.say()
+        for place, paragraph in enumerate(filter(None, paragraphs)):
+            head = ("" if place else title).ljust(len("shortest")) + GAP
+            page.say(capitalized(paragraph), head=Text(head, "bold"))
+    page.say()
+    page.console.print(Text(code_of(bug), style="dim"))
 
 
 def in_words(example: Counterexample) -> str:
@@ -123,16 +111,6 @@ def in_words(example: Counterexample) -> str:
         f"{example.steps} steps until {example.breaks} breaks, found after "
         f"{example.states:,} states"
     )
-
-
-def _section(title: str, paragraphs: list[str], width: int) -> Iterator[Text]:
-    indent = len("shortest") + len(GAP)
-    head = f"{title:<{indent}}"
-    for paragraph in paragraphs:
-        sentence = capitalized(paragraph)
-        for line in textwrap.wrap(sentence, max(20, width - indent), break_on_hyphens=False):
-            yield Text.assemble((head, "bold"), line)
-            head = " " * indent
 
 
 def code_of(bug: Bug) -> str:

@@ -5,13 +5,10 @@ import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from threading import Lock
 
 import click
-from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError
-from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
     bad_config_refused,
     config_option,
@@ -30,15 +27,13 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.strategies import check_strategies, strategy_options, written
 from multipaxos.composition import compose, describe
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
+from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option
 from multipaxos.instruments.cli.processes import (
     POLL_SECONDS,
-    ServerProcess,
-    end_all,
     interrupt_at_end,
     write_config,
 )
-from multipaxos.instruments.cli.server_lines import end_of, start_on
 from multipaxos.runtime.operations.log_output import free_output
 from multipaxos.trace.console import more_with_verbose, stack_lines
 
@@ -153,29 +148,23 @@ def _prepare(
 
 def _run(config: Config, options: Sequence[str], strategies: Sequence[str]) -> int:
     """Run the servers as child processes until they end or Ctrl+C; return the exit code."""
-    console, lock = open_console(), Lock()
-
-    def write(line: Text) -> None:
-        with lock:
-            console.print(line)
-
-    running: list[ServerProcess] = []
+    children = Children()
+    console = children.console
     try:
-        write(Text(f"cluster {config.cluster}: servers {', '.join(config.servers)}", style="bold"))
+        console.print(
+            f"cluster {config.cluster}: servers {', '.join(config.servers)}", style="bold"
+        )
         stack = stack_lines(describe(compose(strategies)), console)
         for line in stack if "--verbose" in options else [more_with_verbose()]:
-            write(line)
-        running.extend(start_on(console, uid, options, on_line=write) for uid in config.servers)
-        while running:
-            for child in list(running):
-                if (exit_code := child.exit_code) is not None:
-                    running.remove(child)
-                    write(end_of(child.uid, exit_code))
+            console.print(line)
+        for uid in config.servers:
+            children.start(uid, options)
+        while children.report_ends():
             time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         # A second Ctrl+C must not stop us from ending the children.
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         return 0
     finally:
-        end_all(running)
+        children.end()
     return EXIT_FAILED

@@ -9,17 +9,19 @@ from pathlib import Path
 from typing import Any
 
 import click
+from twisted.internet.task import LoopingCall
+from typing_extensions import override
 
-from multipaxos.cli.output import open_console
 from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config
+from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.lab_page import open_lab
-from multipaxos.instruments.cli.processes import ServerProcess, end_all, take_ends
-from multipaxos.instruments.cli.server_lines import end_of, start_on
+from multipaxos.instruments.cli.processes import take_ends
 from multipaxos.instruments.lab.live import LiveCluster
 from multipaxos.instruments.lab.live.stream import Stream
 from multipaxos.instruments.lab.live.tail import TraceTail
+from multipaxos.instruments.lab.service import Service
 from multipaxos.machines.register import Register
 from multipaxos.system.clock import boot_seconds
 from multipaxos.trace import printable
@@ -41,27 +43,18 @@ def run_with_lab(
     """
     with ExitStack() as stack:
         traces = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="multipaxos-lab-")))
-        children = _Children(
-            config, [*options, "--faults-from-stdin"], traces, has_keys=state != Register.kind
-        )
+        children = _Controlled(config, options, traces, has_keys=state != Register.kind)
         stack.callback(children.end)
-        children.start_all()
+        for uid in config.servers:
+            children.strike("restart", uid)
         tails = [TraceTail(path) for path in children.traces.values()]
         live = LiveCluster(tuple(config.servers), Stream(tails, seconds=boot_seconds), children)
-        _serve(live, children, port, opens_browser=opens_browser)
+        notice = "The page can make the servers drop, delay and block messages on purpose."
+        loop = open_lab(Service(live=live), port, opens_browser=opens_browser, notice=notice)
+        take_ends(lambda *_: loop.callFromThread(_stop, loop))
+        LoopingCall(children.report_ends).start(LOOK_SECONDS)
+        loop.run(installSignalHandlers=False)
     return 0
-
-
-def _serve(live: LiveCluster, children: "_Children", port: int, *, opens_browser: bool) -> None:
-    from twisted.internet.task import LoopingCall
-
-    from multipaxos.instruments.lab.service import Service
-
-    notice = "The page can make the servers drop, delay and block messages on purpose."
-    loop = open_lab(Service(live=live), port, opens_browser=opens_browser, notice=notice)
-    take_ends(lambda *_: loop.callFromThread(_stop, loop))
-    LoopingCall(children.look).start(LOOK_SECONDS)
-    loop.run(installSignalHandlers=False)
 
 
 def _stop(loop: Any) -> None:
@@ -69,66 +62,48 @@ def _stop(loop: Any) -> None:
         loop.stop()
 
 
-class _Children:
-    """
-    The servers as child processes that the lab controls.
-
-    State: the newest process of each server; the paused servers; the processes whose end was
-    reported; the threads that wait for answers.
-    """
+class _Controlled(Children):
+    """Servers that the lab controls. State: the paused ones; the threads that wait for answers."""
 
     def __init__(
         self, config: Config, options: Sequence[str], directory: Path, *, has_keys: bool
     ) -> None:
+        super().__init__()
         self.traces = {uid: directory / f"{uid}.ndjson" for uid in config.servers}
         self._config = config
-        self._options = list(options)
-        self._console = open_console()
-        self._processes: dict[str, ServerProcess] = {}
+        self._options = options
         self._has_keys = has_keys
         self._paused: set[str] = set()
-        self._reported: set[int] = set()
         self._asking = ThreadPoolExecutor(ASKED_AT_ONCE_MAX, "ask")
 
-    def start_all(self) -> None:
-        for uid in self._config.servers:
-            self._start(uid)
-
+    @override
     def end(self) -> None:
-        end_all(list(self._processes.values()))
+        super().end()
         # Requests that still wait now learn that the servers are gone.
         self._asking.shutdown(cancel_futures=True)
-
-    def look(self) -> None:
-        """Report each process that has ended."""
-        for uid, process in list(self._processes.items()):
-            if process.exit_code is not None and process.pid not in self._reported:
-                self._reported.add(process.pid)
-                self._console.print(end_of(uid, process.exit_code))
 
     # -- requests of the lab -----------------------------------------------------------------------
 
     def state(self, uid: str) -> str:
-        if self._processes[uid].exit_code is not None:
+        if self.processes[uid].exit_code is not None:
             return "down"
         return "paused" if uid in self._paused else "up"
 
     def strike(self, action: str, uid: str) -> None:
-        process = self._processes[uid]
+        self._paused.discard(uid)
         if action == "restart":
-            self._start(uid)
+            options = [*self._options, "--faults-from-stdin", "--trace", str(self.traces[uid])]
+            self.start(uid, options, listens=True)
         elif action == "pause":
             self._paused.add(uid)
-            process.stop()
+            self.processes[uid].stop()
         elif action == "resume":
-            self._paused.discard(uid)
-            process.go_on()
+            self.processes[uid].go_on()
         else:
-            self._paused.discard(uid)
-            process.kill()
+            self.processes[uid].kill()
 
     def tell(self, uid: str, line: str) -> None:
-        self._processes[uid].tell(line)
+        self.processes[uid].tell(line)
 
     def ask(self, uid: str, value: str) -> str:
         answer = self._asking.submit(self._set, uid, value)
@@ -150,12 +125,3 @@ class _Children:
             return str(error)
         milliseconds = (time.monotonic() - began) * 1000
         return f"{uid} has set {printable(value, length_max=60)} after {milliseconds:.1f} ms."
-
-    def _start(self, uid: str) -> None:
-        self._processes[uid] = start_on(
-            self._console,
-            uid,
-            [*self._options, "--trace", str(self.traces[uid])],
-            on_line=self._console.print,
-            listens=True,
-        )

@@ -1,17 +1,17 @@
 """``multipaxos conform``: check the traces of a cluster against the invariants."""
 
 import sys
-import textwrap
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 import click
 from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError, refusing, writing
-from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import file_option, machine_option, refuse_overwriting
 from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
+from multipaxos.instruments.cli.page import Page
+from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.invariants.conformance import BadTracesError, Verdict, judge
 from multipaxos.instruments.invariants.linearizability import (
     NotExpressibleError,
@@ -29,7 +29,6 @@ from multipaxos.trace.words.values import counted
 
 NAME_WIDTH = max(map(len, NAMES)) + 2
 STATE_WIDTH = 14
-WIDTH = 80
 
 EXPORTS: Mapping[str, Callable[[Verdict], Iterable[str]]] = {
     "merge": lambda verdict: map(format_line, verdict.merged),
@@ -87,9 +86,7 @@ def conform(
         if (path := outputs[name]) is not None:
             with writing(path), refusing(NotExpressibleError):
                 path.write_text("".join(f"{line}\n" for line in lines(verdict)), encoding="utf-8")
-    console = open_console()
-    for line in lines_of(verdict):
-        console.print(line)
+    _tell(Page(), verdict)
     if verdict.violation is not None:
         sys.exit(EXIT_FAILED)
     if verdict.undecided is not None:
@@ -99,39 +96,39 @@ def conform(
 def _check(
     paths: tuple[Path, ...], state: str | None, *, extra: tuple[str, ...], without: tuple[str, ...]
 ) -> Verdict:
-
-    is_watched = sys.stderr.isatty()
-
-    def tell(events: int) -> None:
-        if is_watched:
-            click.echo(f"\r{events} events", nl=False, err=True)
-
+    machine = None if state is None else find_machine(state)
     try:
-        machine = None if state is None else find_machine(state)
-        return judge(paths, machine=machine, extra=extra, without=without, on_progress=tell)
+        with status_line() as line:
+            return judge(
+                paths,
+                machine=machine,
+                extra=extra,
+                without=without,
+                on_progress=lambda events: line.update(f"{events:,} events"),
+            )
     except BadTracesError as error:
         raise BadInputError(printable(str(error))) from error
-    finally:
-        if is_watched:
-            click.echo("\r\x1b[K", nl=False, err=True)
 
 
-def lines_of(verdict: Verdict) -> Iterator[Text]:
-    """Yield the lines that show *verdict*: a table, its limits, and what is broken."""
+def _tell(page: Page, verdict: Verdict) -> None:
+    """Print *verdict*: a table, its limits, and what is broken."""
     files = counted(verdict.files, "trace")
-    yield Text(
+    page.console.print(
         f"{files} of {in_words(verdict.servers)}: {counted(verdict.events, 'event')}, "
         f"{counted(verdict.links, 'link')} chosen, {counted(verdict.calls, 'call')}"
     )
     broken = None if verdict.violation is None else verdict.violation.name
     for name in NAMES:
-        yield _row(verdict, name, broken)
+        page.console.print(_row(verdict, name, broken))
     if verdict.undecided is not None:
-        yield from _wrapped(f"{LINEARIZABLE}: {verdict.undecided}.", style=WAITS_STYLE)
+        page.say(f"{LINEARIZABLE}: {verdict.undecided}.", style=WAITS_STYLE)
     for remark in verdict.remarks:
-        yield from _wrapped(remark, style="dim")
+        page.say(remark, style="dim")
     if verdict.violation is not None:
-        yield from _explained(verdict)
+        page.say()
+        page.say(printable(str(verdict.violation)), style=ERROR_STYLE)
+        for line in verdict.evidence:
+            page.console.print(f"  {printable(line)}")
 
 
 def _row(verdict: Verdict, name: str, broken: str | None) -> Text:
@@ -150,17 +147,3 @@ def _row(verdict: Verdict, name: str, broken: str | None) -> Text:
         row.append(f"{'holds':<{STATE_WIDTH}}", style=SERVES_STYLE)
     row.append(verdict.seen[name], style="dim")
     return row
-
-
-def _explained(verdict: Verdict) -> Iterator[Text]:
-    violation = verdict.violation
-    assert violation is not None, "only a violation is explained"
-    yield Text("")
-    yield from _wrapped(printable(str(violation)), style=ERROR_STYLE)
-    for line in verdict.evidence:
-        yield Text(f"  {printable(line)}")
-
-
-def _wrapped(sentence: str, style: str) -> Iterator[Text]:
-    for line in textwrap.wrap(sentence, WIDTH, break_long_words=False, break_on_hyphens=False):
-        yield Text(line, style=style)

@@ -3,17 +3,18 @@
 import shutil
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 import click
 
 from multipaxos.cli.entry import EXIT_FAILED
-from multipaxos.cli.output import open_console
 from multipaxos.instruments.cli.demo_cluster import DemoCluster, StepFailedError
 from multipaxos.instruments.cli.demo_steps import STEPS
-from multipaxos.instruments.cli.narration import Narrator
-from multipaxos.instruments.cli.processes import interrupt_at_end
+from multipaxos.instruments.cli.narration import INDENT, Narrator
+from multipaxos.instruments.cli.processes import has_colour, interrupt_at_end
 from multipaxos.instruments.example import example_folder
+from multipaxos.trace.colours import GREEN, RED
 
 
 @click.command(short_help="Watch three servers agree, fail and recover.")
@@ -26,25 +27,28 @@ def demo() -> None:
     Exit code 1: a step failed.
     """
     interrupt_at_end()
-    sys.exit(_run(Narrator(open_console())))
+    sys.exit(_run(Narrator()))
 
 
 def _run(narrator: Narrator) -> int:
-    narrator.title("Three servers, one value: multi-Paxos on this machine")
+    began = time.monotonic()
+    narrator.say("Three servers, one value: multi-Paxos on this machine", "bold")
     with (
         tempfile.TemporaryDirectory(prefix="multipaxos-demo-") as directory,
-        DemoCluster(Path(directory), colour=narrator.has_colour) as cluster,
+        DemoCluster(Path(directory), colour=has_colour(narrator.console)) as cluster,
     ):
         for number, (title, play) in enumerate(STEPS, start=1):
             narrator.step(number, title)
             try:
                 play(cluster, narrator)
             except StepFailedError as error:
-                narrator.failed(f"Step {number} failed: {error}.")
+                narrator.say(f"Step {number} failed: {error}.", f"bold {RED}", head=INDENT)
                 return EXIT_FAILED
-    narrator.end(f"All {len(STEPS)} steps were verified by asking the servers.")
-    narrator.next("Next, step through runs like this in your browser", f"{_program()} lab")
-    narrator.next("Or read all of it in one sitting", _example())
+    verified = f"All {len(STEPS)} steps were verified by asking the servers."
+    narrator.say()
+    narrator.say(f"{verified} ({time.monotonic() - began:.0f} seconds)", f"bold {GREEN}")
+    narrator.suggest("Next, step through runs like this in your browser", f"{_program()} lab")
+    narrator.suggest("Or read all of it in one sitting", _example())
     return 0
 
 

@@ -2,10 +2,12 @@
 
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, TypeVar
 
 from rich.text import Text
+from typing_extensions import override
 
 from multipaxos.chain.links import Chosen
 from multipaxos.client import Client, ClientError, HistoryLink
@@ -31,7 +33,7 @@ class StepFailedError(Exception):
     """A step did not go as announced; the message says why."""
 
 
-class DemoCluster:
+class DemoCluster(AbstractContextManager["DemoCluster"]):
     """
     Three servers on free ports of this machine, with their state in *directory*.
 
@@ -44,15 +46,12 @@ class DemoCluster:
         self.config = Config(cluster="demo", servers=loopback_servers(UIDS))
         self.processes: dict[str, ServerProcess] = {}
         self._colour = colour
-        self._started: list[ServerProcess] = []
         self._config_path = directory / "cluster.toml"
         write_config(self._config_path, self.config)
 
-    def __enter__(self) -> Self:
-        return self
-
+    @override
     def __exit__(self, *_: object) -> None:
-        end_all(self._started)
+        end_all(list(self.processes.values()))
 
     # -- processes ---------------------------------------------------------------------------------
 
@@ -62,7 +61,6 @@ class DemoCluster:
         options += ["--elect-master"] * master
         for uid in uids:
             self.processes[uid] = ServerProcess(uid, options, colour=self._colour)
-            self._started.append(self.processes[uid])
         for uid in uids:
             process = self.processes[uid]
             self.wait(lambda process=process: process.is_ready, f"{uid} did not get ready")  # type: ignore[misc]

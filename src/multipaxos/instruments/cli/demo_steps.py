@@ -20,7 +20,7 @@ FOURTH = "the chain goes on"
 
 def found_a_chain(cluster: DemoCluster, narrator: Narrator) -> None:
     """Start three servers without any state."""
-    narrator.say(
+    narrator.explain(
         "A server without state may have made a promise and forgotten it, so it does not vote. It "
         "first asks the others. Here all are new, so they found a chain."
     )
@@ -37,7 +37,7 @@ def found_a_chain(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
     """Propose a value through A, and read it through every server."""
-    narrator.say(
+    narrator.explain(
         f'A client asks A for "{FIRST}". Phase 1: A prepares proposal 2.A, and the others promise '
         "to ignore lower ones. Phase 2: A asks them to accept it. As soon as two of the three "
         "have, the value is chosen for good."
@@ -50,7 +50,7 @@ def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def let_one_win(cluster: DemoCluster, narrator: Narrator) -> None:
     """Let two clients change the same value at once."""
-    narrator.say(
+    narrator.explain(
         f'Two clients, one of A and one of C, have read "{FIRST}", and each wants to replace it '
         "with its own value. With compare-and-set, the chain puts them in order: the second one "
         "finds another value, and changes nothing."
@@ -70,7 +70,7 @@ def let_one_win(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def lose_a_server(cluster: DemoCluster, narrator: Narrator) -> None:
     """Kill B without warning."""
-    narrator.say(
+    narrator.explain(
         "B is killed with kill -9, as in a power cut: it cannot say goodbye or save anything."
     )
     cluster.kill("B")
@@ -81,7 +81,7 @@ def lose_a_server(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def choose_without_it(cluster: DemoCluster, narrator: Narrator) -> None:
     """Propose a value while B is dead."""
-    narrator.say(
+    narrator.explain(
         "Two of three are still a majority. Any two majorities share a server, so no chosen value "
         "can be missed."
     )
@@ -93,7 +93,7 @@ def choose_without_it(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def return_and_catch_up(cluster: DemoCluster, narrator: Narrator) -> None:
     """Restart B with its saved state."""
-    narrator.say(
+    narrator.explain(
         "B restarts. Its promises are on its disk, because it saved each one before sending it. "
         "The others tell it what it missed."
     )
@@ -111,7 +111,7 @@ def return_and_catch_up(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def elect_a_master(cluster: DemoCluster, narrator: Narrator) -> None:
     """Restart all servers with master leases."""
-    narrator.say(
+    narrator.explain(
         "All three stop cleanly and restart with --elect-master. A link of the chain names a "
         "master for the length of a lease. Proposal number 1 of each link is reserved for the "
         "master, so it need not prepare."
@@ -126,7 +126,7 @@ def elect_a_master(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def choose_in_one_round_trip(cluster: DemoCluster, narrator: Narrator) -> None:
     """Propose through a server that is not master."""
-    narrator.say(
+    narrator.explain(
         "A client asks a server that is not the master, which forwards the request. No Prepare, "
         "no Promise: one round trip."
     )
@@ -150,7 +150,7 @@ def lose_the_master(cluster: DemoCluster, narrator: Narrator) -> None:
     """Kill the master."""
     old = cluster.wait_for_master()
     left = [uid for uid in UIDS if uid != old]
-    narrator.say(
+    narrator.explain(
         f"The master, {old}, is killed with kill -9. The others respect its lease until it ends, "
         f"because {old} might still be alive and answering reads. Then they elect one of "
         "themselves."
@@ -169,7 +169,7 @@ def lose_the_master(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def agree_on_everything(cluster: DemoCluster, narrator: Narrator) -> None:
     """Bring the old master back, and compare all histories."""
-    narrator.say("The old master returns, learns that it is no longer master, and catches up.")
+    narrator.explain("The old master returns, learns that it is no longer master, and catches up.")
     dead = next(uid for uid in UIDS if cluster.status(uid) is None)
     cluster.start(dead, master=True)
     cluster.wait_for_status(

@@ -1,14 +1,12 @@
 """``multipaxos diagram``: the space-time diagram of a trace."""
 
 import math
-import sys
 from contextlib import suppress
 from pathlib import Path
 
 import click
 
 from multipaxos.cli.entry import BadInputError, writing
-from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
     Parsed,
     file_option,
@@ -17,9 +15,9 @@ from multipaxos.cli.parameters import (
     refuse_overwriting,
 )
 from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
+from multipaxos.instruments.cli.page import Page
 from multipaxos.trace import TraceError
 
-WIDTH_IN_A_PIPE = 80
 WIDTH_MIN, WIDTH_MAX = 60, 400
 LINK_MAX = 999_999_999
 
@@ -91,7 +89,7 @@ def diagram(
                 path.write_text(draw(scene), encoding="utf-8")
             click.echo(f"wrote {path}")
     if mermaid_path is None and svg_path is None:
-        console = open_console()
-        width = width or (console.width if sys.stdout.isatty() else WIDTH_IN_A_PIPE)
-        console.print(drawing.draw_text(scene, width=min(width, WIDTH_MAX)))
-        console.print(drawing.legend(scene))
+        page = Page()
+        width = min(width or page.diagram_width, WIDTH_MAX)
+        page.console.print(drawing.draw_text(scene, width=width))
+        page.console.print(drawing.legend(scene))

@@ -8,7 +8,6 @@ from typing import Any, TypeAlias
 import click
 
 from multipaxos.cli.entry import BadInputError, refusing
-from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import F, elect_master_option, file_option, number_option, state_kind
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import SHORTCUTS
@@ -122,8 +121,7 @@ def explore(  # noqa: PLR0917 - click passes them by name
         cases = _cases(model, given, found, stack)
     if jobs > 1 and cases[0].jobs_max == 1:
         raise BadInputError("The chain model runs in one process: leave out --jobs.")
-    page = open_console()
-    sys.exit(explore_cases(page, cases, found, jobs=jobs, states_max=states_max, path=trace_path))
+    sys.exit(explore_cases(cases, found, jobs=jobs, states_max=states_max, path=trace_path))
 
 
 def _stack(

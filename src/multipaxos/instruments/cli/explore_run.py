@@ -1,13 +1,11 @@
 """Run ``multipaxos explore``, and print what it finds."""
 
-import sys
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
-from rich.console import Console
 from rich.status import Status
 
 from multipaxos.cli.entry import (
@@ -20,9 +18,9 @@ from multipaxos.cli.entry import (
 )
 from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.cli.options import check_replaceable
+from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.cli.progress import status_line
-from multipaxos.instruments.cli.simulate_report import Page
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.exploration.chain.contents import UncopiableError, UnexploredChanceError
 from multipaxos.instruments.exploration.engine import explore
@@ -34,11 +32,8 @@ from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted
 
-WIDTH = 80
-
 
 def explore_cases(
-    console: Console,
     cases: Sequence[Case],
     bug: Bug | None,
     *,
@@ -51,7 +46,7 @@ def explore_cases(
 
     Prints the progress and the result of each.
     """
-    page = Page(console)
+    page = Page()
     if path is not None:
         check_replaceable(path, "exploration")
     interrupt_at_end()
@@ -145,8 +140,7 @@ def _tell_counterexample(
         with writing(path):
             write_trace(path, events)
     page.say()
-    width = page.console.width if sys.stdout.isatty() else WIDTH
-    page.console.print(text_diagram(events, width=width))
+    page.console.print(text_diagram(events, width=page.diagram_width))
     if path is not None:
         page.say()
         page.say(f"wrote {path}")

@@ -3,16 +3,14 @@
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from textwrap import dedent, wrap
+from textwrap import dedent
 
 import click
-from rich.console import Console
 from rich.text import Text
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError
-from multipaxos.cli.output import open_console
+from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError, refusing
 from multipaxos.cli.parameters import read_user_text
-from multipaxos.instruments.cli.simulate_report import INDENT, LABEL_WIDTH, Page
+from multipaxos.instruments.cli.page import GAP, INDENT, WIDTH_MAX, Page, aligned, labelled
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import ExerciseError, exercises
 from multipaxos.instruments.practice.exercise import Exercises
@@ -23,8 +21,6 @@ from multipaxos.instruments.practice.yours import SOURCE_LENGTH_MAX
 from multipaxos.trace import printable
 from multipaxos.trace.colours import AMBER, GREEN, RED
 
-GAP = "  "
-WIDTH_MIN = 80
 PRINTED_LINES_MAX = 10
 
 USAGE = (
@@ -44,10 +40,8 @@ STYLES = {
 
 def run_practice(action: str | None, names: tuple[str, ...], *, as_csv: bool) -> None:
     """Do what the words after ``practice`` ask for."""
-    try:
+    with refusing(ExerciseError):
         known = exercises()
-    except ExerciseError as error:
-        raise BadInputError(str(error)) from error
     match action, names:
         case None, ():
             _list(known)
@@ -94,7 +88,6 @@ def _check(exercises: Exercises, name: str) -> None:
             f"There is no {path} here: create it with 'multipaxos practice start {name}'."
         )
     source = read_user_text(path, "a solution", length_max=SOURCE_LENGTH_MAX)
-    console = open_console()
     assessment, printed = check_apart(name, source)
     try:
         note_progress(Path(), name, source, assessment.outcome)
@@ -102,7 +95,7 @@ def _check(exercises: Exercises, name: str) -> None:
         click.echo(f"Your progress cannot be saved here: {error.strerror}.", err=True)
     script = _save_script(name, assessment.script)
     following = next((other for other in exercises if not Path(f"{other}.py").exists()), "")
-    tell_assessment(console, assessment, printed=printed, script=script, following=following)
+    tell_assessment(assessment, printed=printed, script=script, following=following)
     sys.exit(0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED)
 
 
@@ -124,13 +117,11 @@ def _save_script(name: str, script: str) -> Path | None:
 
 def _list(exercises: Exercises) -> None:
     """Print the exercises: name, title, and the user's progress."""
-    console = open_console()
     rows = [(name, each.title, progress(Path(), name)) for name, each in exercises.items()]
-    _tell_table(console, [("exercise", "what you write", "progress"), *rows])
+    _tell_table([("exercise", "what you write", "progress"), *rows])
     name, _, so_far = next((row for row in rows if row[2] != Outcome.RIGHT), ("", "", ""))
     if name:
-        console.print()
-        console.print(Text(f"Next: multipaxos practice {'check' if so_far else 'start'} {name}"))
+        click.echo(f"\nNext: multipaxos practice {'check' if so_far else 'start'} {name}")
 
 
 def _grade(exercises: Exercises, folder: Path, names: Sequence[str], *, as_csv: bool) -> None:
@@ -142,31 +133,27 @@ def _grade(exercises: Exercises, folder: Path, names: Sequence[str], *, as_csv: 
     if as_csv:
         click.echo(table(grades), nl=False)
         return
-    console = open_console()
     rows = [each.cells for each in grades]
-    _tell_table(console, [HEAD, *rows])
+    _tell_table([HEAD, *rows])
     right = sum(row[2] == Outcome.RIGHT for row in rows)
-    console.print()
-    console.print(Text(f"{right} of {len(rows)} are right."))
+    click.echo(f"\n{right} of {len(rows)} are right.")
 
 
-def _tell_table(console: Console, rows: Sequence[Sequence[str]]) -> None:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for place, row in enumerate(rows):
-        cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=True)]
-        line = Text(GAP.join(cells).rstrip(), style="bold" if place == 0 else "")
-        for cell in row:
-            if cell in STYLES:
-                line.highlight_words([cell], STYLES[cell])
-        line.truncate(max(console.width, WIDTH_MIN), overflow="ellipsis")
+def _tell_table(rows: Sequence[Sequence[str]]) -> None:
+    console = Page().console
+    for place, row in enumerate(aligned(rows)):
+        cells = (Text(cell, STYLES.get(cell.rstrip(), "")) for cell in row)
+        line = Text(GAP, style="bold" if place == 0 else "").join(cells)
+        line.rstrip()
+        line.truncate(max(console.width, WIDTH_MAX), overflow="ellipsis")
         console.print(line, soft_wrap=True)
 
 
 def tell_assessment(
-    console: Console, assessment: Assessment, *, printed: str, script: Path | None, following: str
+    assessment: Assessment, *, printed: str, script: Path | None, following: str
 ) -> None:
     """Print *assessment*, the output in *printed*, and the next exercise, *following*."""
-    page = Page(console)
+    page = Page()
     _tell_printed(page, printed)
     if assessment.outcome is Outcome.RIGHT:
         page.say("Right.", style=f"bold {GREEN}")
@@ -176,10 +163,7 @@ def tell_assessment(
         return
     page.say(printable(assessment.headline), style=f"bold {RED}")
     for line in assessment.story.splitlines():
-        for part in wrap(
-            printable(line), page.width, initial_indent=INDENT, subsequent_indent=INDENT
-        ):
-            console.print(Text(part))
+        page.say(printable(line), head=INDENT)
     if assessment.situation:
         page.say()
         page.say(printable(assessment.situation))
@@ -198,8 +182,7 @@ def _tell_code(page: Page, code: str) -> None:
     numbered = [line.partition(": ") for line in code.splitlines()]
     texts = dedent("\n".join(text.expandtabs(4) for *_, text in numbered)).split("\n")
     for (number, *_), text in zip(numbered, texts, strict=False):
-        label = f"line {printable(number)}".ljust(LABEL_WIDTH)
-        line = Text.assemble(INDENT, (label, "dim"), printable(text))
+        line = labelled(f"line {printable(number)}") + printable(text)
         line.truncate(page.width, overflow="ellipsis")
         page.console.print(line)
 

@@ -19,6 +19,7 @@ from types import FrameType
 from typing import NoReturn
 
 import click
+from rich.console import Console
 from rich.text import Text
 
 from multipaxos.configuration.config import Address, Config, ServerConfig
@@ -321,6 +322,11 @@ def write_config(
     if settings:
         lines += ["", "[settings]", *(f"{name} = {value}" for name, value in settings.items())]
     path.write_text("\n".join(lines) + "\n", encoding="utf-8")
+
+
+def has_colour(console: Console) -> bool:
+    """Return whether the servers whose lines *console* shows should colour them."""
+    return console.is_terminal and not console.no_color
 
 
 def _environment(*, colour: bool, width: int | None) -> dict[str, str]:

@@ -11,7 +11,6 @@ import click
 
 from multipaxos.chain.settings import Settings
 from multipaxos.cli.entry import BadInputError, refusing
-from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
     FilePath,
     Parsed,
@@ -29,6 +28,7 @@ from multipaxos.cli.strategies import check_strategies, reporting_strategy_error
 from multipaxos.composition import needs_of, strategy_names
 from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.cli.options import bug_named, bug_option
+from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS, PARTS
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
@@ -194,7 +194,6 @@ def simulate(**options: Any) -> None:
     """
     from multipaxos.instruments.cli.campaign_folder import CampaignFolder
     from multipaxos.instruments.cli.simulate_campaign import simulate_many
-    from multipaxos.instruments.cli.simulate_report import Page
     from multipaxos.instruments.cli.simulate_run import simulate_one
 
     if options["recipes"]:
@@ -209,7 +208,7 @@ def simulate(**options: Any) -> None:
         seed = folder.seed
     if seed is None:
         seed = SystemRandom().randrange(SEED_MAX + 1)
-    page = Page(open_console())
+    page = Page()
     searches = bug is not None and is_drawn and options["trace"] is None
     if options["runs"] is None and not searches:
         sys.exit(simulate_one(page, _run_plan(seed, bug, options), options["trace"]))
@@ -221,14 +220,13 @@ def simulate(**options: Any) -> None:
 
 def _simulate_recipes(options: dict[str, Any]) -> int:
     from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
-    from multipaxos.instruments.cli.simulate_report import Page
 
     others = [name for name in options if name not in RECIPE_OPTIONS]
     refuse_options(others, "{option} does not go with --recipes: leave it out.")
     seed, bug = options["seed"], options["bug"]
     runs = options["runs"] or (BUG_RUNS if bug is not None and seed is None else 1)
     return simulate_recipes(
-        Page(open_console()),
+        Page(),
         seed=SystemRandom().randrange(SEED_MAX + 1) if seed is None else seed,
         runs=runs,
         jobs=options["jobs"] or _processors(),

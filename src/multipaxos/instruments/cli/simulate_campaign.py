@@ -10,9 +10,9 @@ from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
 from multipaxos.instruments.cli.campaign_folder import CampaignFolder
+from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.progress import progress_bar
 from multipaxos.instruments.cli.simulate_report import (
-    Page,
     tell_command,
     tell_machine_error,
     tell_old_copies,

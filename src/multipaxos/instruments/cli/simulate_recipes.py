@@ -6,7 +6,7 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from multipaxos.cli.entry import BadInputError
-from multipaxos.instruments.cli.simulate_report import Page
+from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.workers import Workers
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES

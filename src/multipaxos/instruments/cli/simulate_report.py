@@ -1,13 +1,11 @@
 """Print the results of ``multipaxos simulate``: plans, totals, tables and violations."""
 
-import sys
-import textwrap
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from rich.console import Console
 from rich.text import Text
 
+from multipaxos.instruments.cli.page import GAP, INDENT, Page, aligned
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.invariants.names import RULES
@@ -21,49 +19,12 @@ from multipaxos.machines.register import Register
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted
 
-WIDTH_MAX = 80
-INDENT = "  "
-LABEL_WIDTH = 18
 DIAGRAM_LINES_MAX = 120
 
-COLUMNS = (
-    ("", "runs"),
-    ("", "links"),
-    ("", "messages"),
-    ("", "crashes"),
-    ("parti-", "tions"),
-    ("wasted", "rounds"),
-    ("simulated", "time"),
+HEADS = (
+    ("", "", "", "", "", "parti-", "wasted", "simulated"),
+    ("", "runs", "links", "messages", "crashes", "tions", "rounds", "time"),
 )
-GAP = "  "
-
-
-class Page:
-    """Prints on *console*: paragraphs and labelled lines, none wider than a page."""
-
-    def __init__(self, console: Console) -> None:
-        """Print to *console*."""
-        self.console = console
-
-    @property
-    def width(self) -> int:
-        """The width of prose in columns."""
-        return min(self.console.width, WIDTH_MAX)
-
-    def say(self, text: str = "", style: str = "") -> None:
-        """Print a paragraph."""
-        for line in textwrap.wrap(text, self.width, break_on_hyphens=False) or [""]:
-            self.console.print(Text(line, style=style))
-
-    def label(self, label: str, text: str, style: str = "") -> None:
-        """Print *label* and *text*, with a hanging indent."""
-        indent = len(INDENT) + LABEL_WIDTH
-        lines = textwrap.wrap(text, max(20, self.width - indent), break_on_hyphens=False)
-        for place, line in enumerate(lines or [""]):
-            head = label if place == 0 else ""
-            self.console.print(
-                Text.assemble(INDENT, (f"{head:<{LABEL_WIDTH}}", "dim"), (line, style))
-            )
 
 
 # -- one run ---------------------------------------------------------------------------------------
@@ -147,29 +108,24 @@ def tell_old_copies(page: Page, sums: Statistics) -> None:
 
 def tell_tally(page: Page, tally: Tally) -> None:
     """Print the table of what was covered."""
+    blank = [""] * len(HEADS[0])
     rows = [
-        *((f"faults: {name}", sums) for name, sums in tally.by_level.items()),
-        None,
-        *tally.by_combination.items(),
-        None,
-        ("all", tally.total),
+        *HEADS,
+        *(_cells(f"faults: {name}", sums) for name, sums in tally.by_level.items()),
+        blank,
+        *(_cells(name, sums) for name, sums in tally.by_combination.items()),
+        blank,
+        _cells("all", tally.total),
     ]
-    cells = [None if row is None else [row[0], *_cells(row[1])] for row in rows]
-    heads = [["", *(column[line] for column in COLUMNS)] for line in (0, 1)]
-    widths = [
-        max(len(line[place]) for line in (*heads, *filter(None, cells)))
-        for place in range(len(COLUMNS) + 1)
-    ]
-    gap = GAP if sum(widths) + len(GAP) * len(COLUMNS) <= page.width else " "
-    for line in heads:
-        page.console.print(Text(_row(line, widths, gap), style="bold"))
-    for cells_of_row in cells:
-        shown = "" if cells_of_row is None else _row(cells_of_row, widths, gap)
-        page.console.print(Text(shown, style="bold" if cells_of_row is cells[-1] else ""))
+    for place, row in enumerate(aligned(rows, are_numbers=True)):
+        gap = GAP if len(GAP.join(row)) <= page.width else " "
+        is_bold = place < len(HEADS) or place == len(rows) - 1
+        page.console.print(Text(gap.join(row).rstrip(), style="bold" if is_bold else ""))
 
 
-def _cells(sums: Statistics) -> list[str]:
+def _cells(name: str, sums: Statistics) -> list[str]:
     return [
+        name,
         f"{sums.runs:,}",
         f"{sums.links:,}",
         f"{sums.delivered:,}",
@@ -178,14 +134,6 @@ def _cells(sums: Statistics) -> list[str]:
         f"{sums.wasted_rounds:,}",
         duration(sums.seconds),
     ]
-
-
-def _row(cells: Sequence[str], widths: Sequence[int], gap: str) -> str:
-    first, *rest = (
-        cell.ljust(width) if place == 0 else cell.rjust(width)
-        for place, (cell, width) in enumerate(zip(cells, widths, strict=True))
-    )
-    return gap.join([first, *rest]).rstrip()
 
 
 def duration(seconds: float) -> str:
@@ -264,8 +212,8 @@ def tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     if steps := plan.step_schedule():
         page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
     page.say()
-    width = page.console.width if sys.stdout.isatty() else WIDTH_MAX
-    for line in _shortened([*text_diagram(run.cluster.trace.events, width=width).split("\n")]):
+    diagram = text_diagram(run.cluster.trace.events, width=page.diagram_width)
+    for line in _shortened([*diagram.split("\n")]):
         page.console.print(line)
 
 

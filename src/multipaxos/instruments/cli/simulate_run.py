@@ -7,9 +7,9 @@ from pathlib import Path
 
 from multipaxos.cli.entry import EXIT_FAILED, writing
 from multipaxos.instruments.cli.options import check_replaceable
+from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.cli.simulate_report import (
-    Page,
     tell_command,
     tell_counterexample,
     tell_machine_error,

@@ -1,0 +1,52 @@
+"""Print prose on a terminal: paragraphs, labelled lines and tables, none wider than a page."""
+
+import sys
+import textwrap
+from collections.abc import Iterator, Sequence
+
+from rich.text import Text
+
+from multipaxos.cli.output import open_console
+
+WIDTH_MAX = 80
+"""Longer lines are hard to read."""
+
+TEXT_WIDTH_MIN = 20
+INDENT = GAP = "  "
+LABEL_WIDTH = 18
+
+
+class Page:
+    """Prints on a *console*, in *width* columns. A diagram may take a whole terminal."""
+
+    def __init__(self) -> None:
+        """Print to standard output."""
+        self.console = open_console()
+        self.width = min(self.console.width, WIDTH_MAX)
+        self.diagram_width = self.console.width if sys.stdout.isatty() else WIDTH_MAX
+
+    def say(self, text: str = "", style: str = "", *, head: Text | str = "") -> None:
+        """Print a paragraph. It begins after *head*, and its other lines are indented as far."""
+        room = max(TEXT_WIDTH_MIN, self.width - len(head))
+        # A path or an option stays whole, so that it can be copied.
+        lines = textwrap.wrap(text, room, break_long_words=False, break_on_hyphens=False)
+        for line in lines or [""]:
+            self.console.print(Text.assemble(head, (line, style)))
+            head = " " * len(head)
+
+    def label(self, label: str, text: str, style: str = "") -> None:
+        """Print *text* beside its *label*."""
+        self.say(text, style, head=labelled(label))
+
+
+def labelled(label: str) -> Text:
+    """Return the beginning of a line with this *label*."""
+    return Text.assemble(INDENT, (label.ljust(LABEL_WIDTH), "dim"))
+
+
+def aligned(rows: Sequence[Sequence[str]], *, are_numbers: bool = False) -> Iterator[list[str]]:
+    """Yield *rows* with the cells of each column equally wide; numbers follow a name."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    pad = str.rjust if are_numbers else str.ljust
+    for name, *cells in rows:
+        yield [name.ljust(widths[0]), *map(pad, cells, widths[1:])]
