@@ -6,6 +6,7 @@ from multipaxos.instruments.bench.plan import Content, Load
 
 OURS, ETCD, REDIS, PYSYNCOBJ = "multipaxos", "etcd", "Redis", "PySyncObj"
 UNBATCHED = "PySyncObj, unbatched"
+FLOOR = "the floor"
 SHARED, AETCD = "etcd, 4 connections", "etcd, one Python client"
 TASKS, THREADS = "multipaxos, one AsyncValue", "multipaxos, one Value"
 OF_ETCD = (ETCD, SHARED, AETCD)

@@ -17,6 +17,7 @@ from multipaxos.instruments.bench.plan import Content, Endpoint, LoadPlan
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
+from multipaxos.instruments.cli.processes import PROGRAM
 
 
 class Ours(System):
@@ -33,6 +34,7 @@ class Ours(System):
         options: Sequence[str] = (),
         has_key: bool = False,
         is_distant: bool = False,
+        program: Sequence[str] = PROGRAM,
     ) -> None:
         """Choose ports; start nothing yet."""
         self.servers = servers
@@ -48,6 +50,7 @@ class Ours(System):
             options=[*options, *(["--listen", "0.0.0.0"] if is_distant else [])],  # noqa: S104 - isolated
             key_file=key_file,
             peer_host=FAR if is_distant else "127.0.0.1",
+            program=program,
         )
 
     @override

@@ -16,6 +16,7 @@ from multipaxos.instruments.bench.plan import Content, Endpoint
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.processes import (
+    PROGRAM,
     ServerProcess,
     end_all,
     loopback_servers,
@@ -44,11 +45,12 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         settings: Mapping[str, str] | None = None,
         key_file: Path | None = None,
         peer_host: str = "127.0.0.1",
+        program: Sequence[str] = PROGRAM,
     ) -> None:
         """
         Choose ports, but start nothing yet.
 
-        *options* are passed to each server. The servers reach each other at *peer_host*.
+        *options* are passed to each server of *program*. They reach each other at *peer_host*.
         """
         self.config = Config(
             cluster="bench",
@@ -57,6 +59,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         )
         self.processes: dict[str, ServerProcess] = {}
         self.master = ""
+        self._program = program
         config_path = directory / "cluster.toml"
         write_config(config_path, self.config, dict(settings or {}))
         # Report an invalid setting before a server fails on it.
@@ -76,7 +79,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
     def start(self) -> None:
         """Start all servers, and wait until they serve and have a master."""
         for uid in self.config.servers:
-            self.processes[uid] = ServerProcess(uid, self._options)
+            self.processes[uid] = ServerProcess(uid, self._options, program=self._program)
         wait_until(lambda: all(map(self._is_ready, self.processes)), seconds=START_SECONDS_MAX)
         for uid in self.processes:
             self._check(uid)

@@ -24,6 +24,7 @@ from rich.text import Text
 
 from multipaxos.configuration.config import Address, Config, ServerConfig
 
+PROGRAM = (sys.executable, "-m", "multipaxos")
 STOP_SECONDS_MAX = 5.0
 """How long to wait for servers that do not end, before killing them."""
 CLEAN_END_SECONDS_MAX = 120.0
@@ -56,7 +57,7 @@ class ServerProcess:
         colour: bool = False,
         width: int | None = None,
         listens: bool = False,
-        program: Sequence[str] = (sys.executable, "-m", "multipaxos"),
+        program: Sequence[str] = PROGRAM,
     ) -> None:
         """
         Start *program*'s ``server`` with *arguments*; its output has *width* columns.

@@ -1,0 +1,190 @@
+"""
+What a change gains: ``python benchmarks/pairs.py src ../before/src "src --without express" floor``.
+
+Each argument is a cluster: the directory that its servers import ``multipaxos`` from; then, if
+needed, another Python and more options. All clusters run at once, and take a load in turns of a
+fraction of a second. Each turn is compared with the first cluster's turn beside it, which cancels
+most of a machine's noise.
+"""
+
+import argparse
+import random
+import select
+import shlex
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from heapq import heappop, heappush
+from itertools import cycle
+from math import exp, log, sqrt
+from operator import methodcaller
+from pathlib import Path
+from statistics import median, quantiles
+
+import click
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from benchmarks.rivals.cases import CASES, Case
+from benchmarks.rivals.floor import Floor
+from benchmarks.rivals.network import distance, isolate
+from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.system import RivalError, System
+
+from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.requests import Entry, tape
+
+WARM_UP_SECONDS = 0.6
+FIGURES = ("p50, ms", "p99, ms", "requests/s", "processor, µs")
+
+
+class Clients:
+    """The clients of a *case* at the leader of a *system*. They stay connected between turns."""
+
+    def __init__(self, system: System, case: Case) -> None:
+        plan = LoadPlan(
+            addresses=(), load=case.load, content=case.content, warm_up_seconds=0, seconds=0
+        )
+        address = system.plan(plan, everywhere=False).addresses[0]
+        if case.load.reads:
+            system.fill(case.content)
+        self._pids = system.target.pids.values()
+        self._case = case
+        self._rng = random.Random(1)
+        self._tape = cycle(tape(case.load, case.content, self._rng))
+        self._poll = select.epoll()
+        self._sockets: dict[int, socket.socket] = {}
+        for _ in range(case.load.clients):
+            client = socket.create_connection(system.follower() if case.is_at_follower else address)
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._sockets[client.fileno()] = client
+            self._poll.register(client, select.EPOLLIN)
+
+    def close(self) -> None:
+        """Disconnect."""
+        for client in self._sockets.values():
+            client.close()
+        self._poll.close()
+
+    def turn(self, seconds: float, *, rests: bool = True) -> tuple[float, ...]:
+        """Put the load on for so many *seconds*; return the FIGURES."""
+        began, spent = time.monotonic(), self._processor_seconds()
+        waits = list(self._waits(began + seconds, self._case.rest_seconds * rests))
+        requests = len(waits) * self._case.load.pipeline
+        percentiles = quantiles(waits * 2, n=100, method="inclusive")
+        return (
+            1e3 * percentiles[49],
+            1e3 * percentiles[98],
+            requests / (time.monotonic() - began),
+            1e6 * (self._processor_seconds() - spent) / requests,
+        )
+
+    def _waits(self, end: float, rest_seconds: float) -> Iterator[float]:
+        """Yield the latency of each request that is due before *end*."""
+        due: list[tuple[float, int]] = []
+        asked: dict[int, tuple[float, Entry]] = {}
+
+        def rest(descriptor: int) -> None:
+            at = time.monotonic() + rest_seconds * self._rng.expovariate(1)
+            if at < end:
+                heappush(due, (at, descriptor))
+
+        for descriptor in self._sockets:
+            rest(descriptor)
+        while due or asked:
+            while due and due[0][0] <= (now := time.monotonic()):
+                descriptor, entry = heappop(due)[1], next(self._tape)
+                asked[descriptor] = now, entry
+                self._sockets[descriptor].sendall(entry.request)
+            for descriptor, _ in self._poll.poll(max(0, due[0][0] - now) if due else -1):
+                since, entry = asked.pop(descriptor)
+                self._read(self._sockets[descriptor], entry.expected or b"")
+                yield time.monotonic() - since
+                rest(descriptor)
+
+    def _read(self, client: socket.socket, expected: bytes) -> None:
+        reply = client.recv(len(expected), socket.MSG_WAITALL)
+        if reply != expected:
+            raise RivalError(f"A wrong reply: {reply!r:.60}")
+
+    def _processor_seconds(self) -> float:
+        files = (
+            file for pid in self._pids for file in Path(f"/proc/{pid}").glob("task/*/schedstat")
+        )
+        return sum(int(file.read_text().split()[0]) for file in files) / 1e9
+
+
+def cluster_of(words: str, directory: Path, *, is_distant: bool) -> System:
+    """Return the cluster that an argument describes."""
+    if words == "floor":
+        return Floor(directory, is_distant=is_distant)
+    source, *options = shlex.split(words)
+    python = options.pop(0) if options and Path(options[0]).is_file() else sys.executable
+    if not Path(source, "multipaxos").is_dir():
+        raise RivalError(f"There is no package multipaxos in {source}.")
+    program = ("env", f"PYTHONPATH={Path(source).absolute()}", python, "-m", "multipaxos")
+    return Ours(directory, options=options, is_distant=is_distant, program=program)
+
+
+def compare(systems: Sequence[System], case: Case, turns: int, seconds: float) -> list[list[str]]:
+    """Return the FIGURES of each of *systems*, with their ratios to the first one's."""
+    with ExitStack() as stack:
+        loads = [stack.enter_context(closing(Clients(system, case))) for system in systems]
+        found: dict[Clients, list[tuple[float, ...]]] = {load: [] for load in loads}
+        for load in loads:
+            load.turn(WARM_UP_SECONDS, rests=False)
+        for _ in range(turns):
+            for load in random.sample(loads, len(loads)):
+                found[load].append(load.turn(seconds))
+    first, *_ = columns = [list(zip(*found[load], strict=True)) for load in loads]
+    return [list(map(_beside, own, first)) for own in columns]
+
+
+def _beside(own: Sequence[float], first: Sequence[float]) -> str:
+    """Return the median of *own*, and of its ratios to *first* with a 95 % interval."""
+    figure = f"{median(own):,.{2 if median(own) < 100 else 0}f}"  # noqa: PLR2004
+    if own is first:
+        return figure
+    ratios = [log(one / other) for one, other in zip(own, first, strict=True)]
+    low, middle, high = quantiles(ratios)
+    # The notch of a box plot (McGill, Tukey and Larsen, 1978).
+    return f"{figure} ({exp(middle):.2f} ± {1.58 * (high - low) / sqrt(len(ratios)):.2f})"
+
+
+def main() -> None:
+    """Compare the clusters of the command line, and print a table."""
+    cases = {case.name: case for case in CASES}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("clusters", nargs="+")
+    parser.add_argument("--load", action="append", choices=cases, help="one and many, by default")
+    parser.add_argument("--turns", type=int, default=200, choices=range(2, 1001), metavar="N")
+    parser.add_argument("--seconds", type=float, default=0.03, help="of one turn")
+    parser.add_argument("--round-trip", type=float, default=0, metavar="MS")
+    options = parser.parse_args()
+    with ExitStack() as stack:
+        if options.round_trip:
+            isolate()
+            stack.enter_context(distance(options.round_trip / 1000))
+        systems = []
+        for words in options.clusters:
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            system = cluster_of(words, directory, is_distant=options.round_trip > 0)
+            systems.append(stack.enter_context(system))
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(methodcaller("start"), systems))
+        click.echo(f"| load | cluster | {' | '.join(FIGURES)} |\n|{'---|' * (2 + len(FIGURES))}")
+        for case in map(cases.__getitem__, options.load or ("one", "many")):
+            rows = compare(systems, case, options.turns, options.seconds)
+            for words, row in zip(options.clusters, rows, strict=True):
+                click.echo(f"| {case.title} | {words} | {' | '.join(row)} |")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except RivalError as error:
+        sys.exit(str(error))
