@@ -1,23 +1,28 @@
 """
 What a server counts and measures, in Prometheus' terms; docs/reference/metrics.md lists all of it.
 
-Every server has a registry of its own: a process may hold several.
+Every server has a registry of its own: a process may hold several. The counts are plain numbers,
+because the library's counters take a lock each time, which adds a tenth to the cost of a write.
 """
 
-from collections.abc import Callable, Collection, Mapping
-from itertools import product
+import time
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import accumulate, product
+from math import inf
+from operator import itemgetter
+from typing import TypeAlias
 
-from prometheus_client import CollectorRegistry, Counter, Histogram
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+from typing_extensions import override
 
 from multipaxos.chain.events import Event, EventKind, Reason
-from multipaxos.chain.links import (
-    Chosen,
-    Outcome,
-    Refused,
-    RequestID,
-    Unknown,
-)
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import MESSAGES
 from multipaxos.machines.pipelines import commands_of
@@ -53,38 +58,66 @@ REQUEST_SECONDS = (
 )
 SAVE_SECONDS = "Time to make the state durable."
 
+Labels: TypeAlias = tuple[str, ...]
+
 OUTCOMES = {Chosen: "chosen", Refused: "refused", Unknown: "unknown"}
 SAVE_BUCKETS = (1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 REQUEST_BUCKETS = (*SAVE_BUCKETS[1:], 5.0, 10.0)
 
 
-class Metrics:
+class Histogram:
+    """State: how many times were within each of the *bounds*, and not an earlier one; their sum."""
+
+    def __init__(self, bounds: Sequence[float]) -> None:
+        self.bounds = (*bounds, inf)
+        self.counts = [0] * len(self.bounds)
+        self.sum = 0.0
+
+    def observe(self, seconds: float) -> None:
+        """Count a time."""
+        self.counts[bisect_left(self.bounds, seconds)] += 1
+        self.sum += seconds
+
+
+class Metrics(Collector):
     """
     Counts what a driver and a client port do, as an observer of both.
 
-    State: the counts, in *registry*; and when each pending request arrived.
+    State: the counts, which *registry* collects; and when each pending request arrived.
     """
 
     def __init__(self, *, seconds: Callable[[], float], machine: StateMachine) -> None:
         """Begin at zero; *seconds* is the server's clock, *machine* knows its commands."""
-        self.registry = CollectorRegistry()
         self._seconds = seconds
         self._machine = machine
+        self._created = time.time()
         self._called: dict[RequestID, list[float]] = {}
-        self._happened = {kind: self._counter(*counted) for kind, counted in COUNTED.items()}
-        reasons: dict[object, str] = {reason: reason.value for reason in Reason}
-        self._refused = _each(self._counter("messages_refused", REFUSED, "reason"), reasons)
-        self._sent = _ByType(self._counter("messages_sent", SENT, "type"))
-        self._received = _ByType(self._counter("messages_received", RECEIVED, "type"))
-        self._requests = self._counter("requests", REQUESTS, "command", "outcome")
+        self._happened: Counter[EventKind] = Counter()
+        self._refused: Counter[object] = Counter()
+        self._sent: Counter[type] = Counter(dict.fromkeys(MESSAGES.values(), 0))
+        self._received = self._sent.copy()
         # Labels that clients could invent would let them fill the memory.
-        self._ended = {
-            labels: self._requests.labels(*labels)
-            for labels in product((*machine.forms, "other"), OUTCOMES.values())
-        }
-        requests = self._histogram("request", REQUEST_SECONDS, REQUEST_BUCKETS, "kind")
-        self._read_seconds, self._write_seconds = requests.labels("read"), requests.labels("write")
-        self.save_seconds = self._histogram("save", SAVE_SECONDS, SAVE_BUCKETS)
+        labels = product((*machine.forms, "other"), OUTCOMES.values())
+        self._ended: dict[Labels, int] = dict.fromkeys(labels, 0)
+        self._read_seconds = Histogram(REQUEST_BUCKETS)
+        self._write_seconds = Histogram(REQUEST_BUCKETS)
+        self.save_seconds = Histogram(SAVE_BUCKETS)
+        self.registry = CollectorRegistry()
+        self.registry.register(self)
+
+    @override
+    def collect(self) -> Iterator[Metric]:
+        """Yield the counters and the histograms. Unused labels are shown as zero."""
+        for kind, (name, text) in COUNTED.items():
+            yield self._counter(name, text, (), {(): self._happened[kind]})
+        refused = {(reason.value,): self._refused[reason] for reason in Reason}
+        yield self._counter("messages_refused", REFUSED, ["reason"], refused)
+        yield self._counter("messages_sent", SENT, ["type"], _by_name(self._sent))
+        yield self._counter("messages_received", RECEIVED, ["type"], _by_name(self._received))
+        yield self._counter("requests", REQUESTS, ["command", "outcome"], self._ended)
+        requests = {("read",): self._read_seconds, ("write",): self._write_seconds}
+        yield self._histogram("request", REQUEST_SECONDS, ["kind"], requests)
+        yield self._histogram("save", SAVE_SECONDS, (), {(): self.save_seconds})
 
     def render(self, accept: str) -> tuple[bytes, str]:
         """Return all metrics as text, and the content type, chosen by the *accept* header."""
@@ -98,18 +131,17 @@ class Metrics:
 
     def sent(self, envelope: Envelope) -> None:
         """Count a message."""
-        self._sent[type(envelope.message)].inc()
+        self._sent[type(envelope.message)] += 1
 
     def delivered(self, envelope: Envelope) -> None:
         """Count a message."""
-        self._received[type(envelope.message)].inc()
+        self._received[type(envelope.message)] += 1
 
     def happened(self, event: Event) -> None:
         """Count a protocol event."""
+        self._happened[event.kind] += 1
         if event.kind is EventKind.REFUSED:
-            self._refused[event.details["reason"]].inc()
-        elif event.kind in self._happened:
-            self._happened[event.kind].inc()
+            self._refused[event.details["reason"]] += 1
 
     # -- clients -----------------------------------------------------------------------------------
 
@@ -128,36 +160,35 @@ class Metrics:
     def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
         """Count *commands* that ended together; measure their time once, if they were chosen."""
         ended = OUTCOMES[kind]
-        names = [command[0] for command in commands]
+        names = list(map(itemgetter(0), commands))
         for name in set(names):
-            self._ended.get((name, ended), self._ended["other", ended]).inc(names.count(name))
+            label = name if (name, ended) in self._ended else "other"
+            self._ended[label, ended] += names.count(name)
         if kind is Chosen:
             is_read = all(map(self._machine.is_read, commands))
             (self._read_seconds if is_read else self._write_seconds).observe(seconds)
 
     # -- own affairs -------------------------------------------------------------------------------
 
-    def _counter(self, name: str, text: str, *labels: str) -> Counter:
-        return Counter(f"multipaxos_{name}", text, labels, registry=self.registry)
+    def _counter(
+        self, name: str, text: str, labels: Sequence[str], counts: Mapping[Labels, int]
+    ) -> Metric:
+        family = CounterMetricFamily(f"multipaxos_{name}", text, labels=labels)
+        for values, count in counts.items():
+            family.add_metric(values, count, self._created)
+        return family
 
     def _histogram(
-        self, what: str, text: str, buckets: tuple[float, ...], *labels: str
-    ) -> Histogram:
-        name = f"multipaxos_{what}_seconds"
-        return Histogram(name, text, labels, buckets=buckets, registry=self.registry)
+        self, what: str, text: str, labels: Sequence[str], histograms: Mapping[Labels, Histogram]
+    ) -> Metric:
+        family = HistogramMetricFamily(f"multipaxos_{what}_seconds", text, labels=labels)
+        for values, each in histograms.items():
+            buckets = zip(map(floatToGoString, each.bounds), accumulate(each.counts), strict=True)
+            family.add_metric(values, list(buckets), each.sum)
+            named = dict(zip(labels, values, strict=True))
+            family.add_sample(f"{family.name}_created", named, self._created)
+        return family
 
 
-class _ByType(dict[type, Counter]):
-    """A counter for each class of message. A user's own gets one when it first appears."""
-
-    def __init__(self, counter: Counter) -> None:
-        super().__init__({kind: counter.labels(name) for name, kind in MESSAGES.items()})
-        self._counter = counter
-
-    def __missing__(self, kind: type) -> Counter:
-        return self.setdefault(kind, self._counter.labels(kind.__name__))
-
-
-def _each(counter: Counter, labels: Mapping[object, str]) -> dict[object, Counter]:
-    """Return a counter for each of *labels*, so that unused ones are shown as zero."""
-    return {value: counter.labels(label) for value, label in labels.items()}
+def _by_name(counts: Mapping[type, int]) -> dict[Labels, int]:
+    return {(kind.__name__,): count for kind, count in counts.items()}
