@@ -1,7 +1,5 @@
-"""A client notices nothing when an I/O worker serves its connection."""
+"""A client notices nothing when the I/O worker serves its connection."""
 
-import os
-import signal
 import socket
 import sys
 from collections.abc import Iterator
@@ -19,18 +17,18 @@ from multipaxos.runtime.redis.port.connection import SIMPLE_IN_A_ROW
 pytestmark = [
     pytest.mark.live,
     pytest.mark.usefixtures("forked"),
-    pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux"),
+    pytest.mark.skipif(sys.platform != "linux", reason="the worker needs Linux"),
 ]
 
 
 class BusyClient:
-    """A connection to server A, and the processes of that server's *io_workers*."""
+    """A connection to server A."""
 
     def __init__(self, cluster: LiveCluster) -> None:
-        address, parent = cluster.config.servers["A"].client, cluster.processes["A"].pid
+        address = cluster.config.servers["A"].client
         self.socket = socket.create_connection((address.host, address.port), WAIT_SECONDS_MAX)
         self.replies = self.socket.makefile("rb")
-        self.io_workers = [each for each in Path("/proc").glob("[0-9]*") if is_child(each, parent)]
+        self._descriptors = Path(f"/proc/{cluster.processes['A'].pid}/fdinfo")
 
     def expect(self, sent: bytes, reply: bytes) -> None:
         """Send bytes, and demand this *reply*."""
@@ -38,12 +36,14 @@ class BusyClient:
         assert self.replies.read(len(reply)) == reply
 
     def get_handed_off(self) -> None:
-        """Write until an I/O worker has the connection: a third socket beside its two channels."""
+        """Write until the worker has the connection: its epoll, too, then watches something."""
 
         def is_handed_off() -> bool:
             for _ in range(SIMPLE_IN_A_ROW + 2):
                 self.expect(request("SET", "k", "v"), b"+OK\r\n")
-            return all(sum(map(Path.is_socket, each.glob("fd/*"))) >= 3 for each in self.io_workers)
+            with suppress(FileNotFoundError):
+                return sum("tfd:" in each.read_text() for each in self._descriptors.iterdir()) == 2
+            return False
 
         assert wait_until(is_handed_off, seconds=WAIT_SECONDS_MAX)
 
@@ -53,20 +53,12 @@ class BusyClient:
         self.socket.close()
 
 
-def is_child(process: Path, parent: int) -> bool:
-    """Tell whether *parent* started *process*."""
-    try:
-        return b"\nPPid:\t%d\n" % parent in (process / "status").read_bytes()
-    except OSError:
-        return False
-
-
 @pytest.fixture
-def cluster(tmp_path: Path, io_workers: int) -> Iterator[LiveCluster]:
-    """Run three servers, of which A has so many *io_workers* as processes."""
+def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
+    """Run three servers. A gets an option of earlier releases, which has no effect."""
     cluster = LiveCluster(tmp_path, master=True, settings={})
     try:
-        cluster.start("A", options=["--quiet", f"--io-workers={io_workers}"])
+        cluster.start("A", options=["--quiet", "--io-workers=2"])
         cluster.start("B", "C", options=["--quiet"])
         cluster.wait_until_all_vote("A", "B", "C")
         yield cluster
@@ -74,7 +66,6 @@ def cluster(tmp_path: Path, io_workers: int) -> Iterator[LiveCluster]:
         cluster.end()
 
 
-@pytest.mark.parametrize("io_workers", [0, 1])
 def test_a_handed_off_connection_supports_all_commands(cluster: LiveCluster) -> None:
     """Pipelines, transactions, any bytes and long replies work; a lost majority is reported."""
     long = "x" * 1_000_000
@@ -98,18 +89,3 @@ def test_a_handed_off_connection_supports_all_commands(cluster: LiveCluster) -> 
         assert b"too few servers answer" in client.replies.readline()
         client.socket.shutdown(socket.SHUT_WR)
         assert client.replies.read() == b""
-
-
-@pytest.mark.parametrize("io_workers", [1])
-def test_a_server_outlives_its_worker(cluster: LiveCluster) -> None:
-    """The worker's clients are disconnected, and can connect again."""
-    with closing(BusyClient(cluster)) as client:
-        client.get_handed_off()
-        (worker,) = client.io_workers
-        os.kill(int(worker.name), signal.SIGKILL)
-        with suppress(ConnectionError):
-            assert client.replies.read() == b""
-
-    with closing(BusyClient(cluster)) as client:
-        client.get_handed_off()
-        client.expect(request("GET", "k"), bulk("v"))

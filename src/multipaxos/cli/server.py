@@ -69,8 +69,7 @@ from multipaxos.cli.strategies import check_strategies, strategy_options
     metavar="N",
     type=click.IntRange(0, 32),
     default=0,
-    help="Serve busy Redis clients in N more processes. Use it when the server fills one core and "
-    "N others are idle. Needs Linux; not with TLS.",
+    help="No effect: the server itself reads busy clients in batches.",
 )
 @click.option(
     "--restored",

@@ -34,8 +34,8 @@ class ServerOptions:
     old copy, so the server begins a new life.
 
     *owns_process* is false for an embedded server. If it is true, the server may save in a thread,
-    and start *io_workers* to serve its clients. What it prints or traces has no effect on how it
-    works.
+    and read its clients' sockets in batches. *io_workers* has no effect; nor has what it prints or
+    traces.
     """
 
     config: Config

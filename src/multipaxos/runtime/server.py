@@ -1,5 +1,6 @@
 """One server: a node, with its ports for peers, clients and monitors."""
 
+import select
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +17,7 @@ from multipaxos.runtime.peers.messenger import (
 )
 from multipaxos.runtime.peers.resolver import look_up_own
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.io_workers.hand_offs import HandOffs, why_no_io_workers
+from multipaxos.runtime.redis.io_worker import IoWorker
 from multipaxos.runtime.redis.port.file_limit import make_room_for
 from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX, ClientPort
 from multipaxos.runtime.redis.scripting.scripts import Scripts
@@ -74,7 +75,10 @@ class Server(Node):
         self._tcp = self._listen_tcp(self.options.client_address, port)
         if self.monitor:
             self.monitor.listen(self, self._serve_http, lambda: len(self.port.connections))
-        self._start_io_workers()
+        is_open_to_epoll = hasattr(select, "epoll") and self.certificate is None
+        if is_open_to_epoll and self.options.owns_process and not self.is_plain:
+            served = self.monitor.metrics.served if self.monitor else lambda *_: None
+            self.port.io_worker = IoWorker(self.port, on_served=served)
 
     @override
     def start(self) -> None:
@@ -159,19 +163,6 @@ class Server(Node):
             raise NotStartedError(
                 f"cannot listen on TCP {address}: {why_not_listening(error)}"
             ) from error
-
-    def _start_io_workers(self) -> None:
-        if self.is_plain and not self.options.io_workers:
-            return
-        obstacle = why_no_io_workers(self.options)
-        if obstacle is None:
-            served = self.monitor.metrics.served if self.monitor else lambda *_: None
-            try:
-                self.port.io_workers = HandOffs(self.port, on_served=served)
-            except OSError as error:
-                raise NotStartedError(f"cannot start an I/O worker: {error.strerror}") from error
-        elif self.options.io_workers:
-            raise NotStartedError(f"--io-workers {obstacle}")
 
     def _await_clients(self, looks: int, then: Callable[[], None]) -> None:
         is_busy = self.port.connections or not self.replica.is_ready_to_stop

@@ -1,14 +1,9 @@
 """
 Parses a connection's bytes into requests: arrays of bulk strings, and inline commands.
 
-hiredis parses the arrays. But it was written for clients, which trust their server: it allocates
-memory for an array's announced length up front (17 bytes can stall it for seconds), accepts types
-that no request contains, and does not support inline commands. Therefore:
-
-- it never sees a large count unchecked: where one might occur, we walk the request's headers first,
-  and then give it only that request;
-- its result counts as a request only if packing it again gives exactly the bytes received;
-- everything else is judged by walking the headers, with Redis' error messages.
+A request is read by walking its headers, which gives Redis' error messages and reserves no memory
+for an announced length. Short requests are first tried in a way that is several times quicker: they
+are split at their line endings, and count if packing them again gives exactly the bytes received.
 
 An oversized request is skipped: we walk its headers and keep none of it. The client gets an error,
 and the connection stays open.
@@ -39,18 +34,16 @@ PASSED_BYTES_MAX = 512 * 1024 * 1024
 """A larger request also closes the connection. This is Redis' limit for an argument."""
 
 _HEADER_BYTES_MAX = 32
-PIECE_BYTES = 4096
-"""How much the parser is fed at a time without checking the headers."""
-_LINES = {b"%d\r" % count: 2 * count for count in range(1, 10)}
+_PIECE_BYTES = 4096
+"""How much is split into lines at a time."""
+_LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
+"""How many lines a request has, by its first one, unless an argument contains a line ending."""
+_SPLITS = {b"%d\r" % count: 2 * count for count in range(1, 10)}
 """How many lines precede the last argument of a request, by the start of its header."""
-ALONE_BYTES = 16 * 1024
-"""A request up to this size is first tried with :func:`read_alone`."""
 
 _ARRAY = ord("*")
 _TLS = 0x16
 """The first byte of a TLS handshake, and of no command. Without a reply the client would hang."""
-_LARGE_COUNT = re.compile(rb"[*%~>|](?:[0-9]{3}|[0-9]{0,2}\Z)")
-"""Matches the possible start of an aggregate of 100 or more elements, even if still incomplete."""
 _NUMBER = re.compile(rb"0|-?[1-9][0-9]*")
 
 # Its type hint allows only a one-element tuple, but it takes any length.
@@ -98,22 +91,15 @@ class RequestReader:
     Splits a byte stream into requests.
 
     State: *stream*, the bytes received; *begin*, the offset of the next request; *ready*, the
-    parsed requests with their lengths; the parser, and *fed*, the offset up to which it has the
-    bytes; and *headers*, the progress through the next request's headers.
-
-    Invariant: the parser has read exactly the requests before *begin* and those that are ready, and
-    holds what follows them up to *fed*.
+    requests from there on that are split already, with their lengths; and *headers*, the progress
+    through the next request's headers.
     """
 
     def __init__(self, limits: Limits = LIMITS) -> None:
         """Start with an empty buffer. The *limits* may be changed between requests."""
         self.limits = limits
         self._stream = bytearray()
-        self.came_alone = False
-        """Whether the newest bytes were one short request, with nothing waiting before it."""
         self._begin = 0
-        self._parser = hiredis.Reader()
-        self._fed = 0
         self._headers = _Headers()
         self._ready: deque[tuple[list[bytes], int]] = deque()
 
@@ -124,23 +110,13 @@ class RequestReader:
     def feed(self, received: bytes) -> None:
         """Add the bytes that were *received*."""
         del self._stream[: self._begin]
-        self._fed -= self._begin
         self._begin = 0
-        is_first = not self._stream and self._headers.arguments is None
         self._stream += received
-        self.came_alone = False
-        if is_first and len(received) <= ALONE_BYTES:
-            alone = read_alone(received)
-            if alone and self._is_allowed(alone, received):
-                self._ready.append((alone, len(received)))
-                self._fed = len(received)
-                self.came_alone = True
 
     def clear(self) -> None:
         """Drop all that was received."""
         self._stream, self._begin, self._headers = bytearray(), 0, _Headers()
         self._ready.clear()
-        self._restart_parser()
 
     def next_request(self) -> list[bytes] | None:
         """
@@ -164,105 +140,42 @@ class RequestReader:
     # -- arrays ------------------------------------------------------------------------------------
 
     def _next_array(self) -> list[bytes] | None:
-        if self._headers.excess is not None or self._headers.is_long:
-            return self._follow_headers()
-        # Authenticating changes the limits, so until then requests are parsed one at a time.
-        if self.limits is not LIMITS_OF_STRANGERS and self._parse_all():
-            return self.next_request()
-        request = self._parse_ahead()
-        if request is not None:
-            return request
-        return self._follow_headers()
+        # Authenticating changes the limits, so until then requests are read one at a time.
+        if self._headers.arguments is None and not self.limits.are_strangers:
+            self._split_ahead()
+        return self.next_request() if self._ready else self._follow_headers()
 
-    def _parse_all(self) -> bool:
-        """Queue the requests in the next chunk; return False if there are none, or in doubt."""
-        self._feed_parser()
-        gets = self._parser.gets
-        found: list[Any] = []
-        try:
-            while (request := gets()) is not False:
-                found.append(request)
-            packed = [_pack(tuple(request)) for request in found]
-        except (hiredis.HiredisError, TypeError):
-            self._restart_parser()
-            return False
-        whole = b"".join(packed)
-        is_good = self._stream.startswith(whole, self._begin) and all(
-            map(self._is_allowed, found, packed)
-        )
-        if not is_good or [] in found:
-            self._restart_parser()
-            return False
-        self._ready.extend(zip(found, map(len, packed), strict=True))
-        if found and self._headers.arguments is not None:
-            self._headers = _Headers()
-        return bool(found)
-
-    def _parse_ahead(self) -> list[bytes] | None:
-        """Return the next request if it is valid and safe to parse directly."""
-        try:
-            found: Any = self._parser.gets()
-            if found is False:
-                self._feed_parser()
-                found = self._parser.gets()
-            if found is False:
-                return None
-            # Anything but an array of bulk strings packs differently, or not at all.
-            packed: bytes = _pack(tuple(found))
-        except (hiredis.HiredisError, TypeError):
-            self._restart_parser()
-            return None
-        if not (self._stream.startswith(packed, self._begin) and self._is_allowed(found, packed)):
-            self._restart_parser()
-            return None
-        request: list[bytes] = found
-        self._begin += len(packed)
-        if self._headers.arguments is not None:
-            self._headers = _Headers()
-        return request
-
-    def _feed_parser(self) -> None:
-        end = min(len(self._stream), self._fed + PIECE_BYTES)
-        large_count = _LARGE_COUNT.search(self._stream, self._fed, end)
-        if large_count is not None:
-            end = large_count.start()
-        if end > self._fed:
-            self._parser.feed(bytes(self._stream[self._fed : end]))
-            self._fed = end
-
-    def _is_allowed(self, request: list[bytes], packed: bytes) -> bool:
-        limits = self.limits
-        return len(request) <= limits.arguments_max and (
-            len(packed) <= limits.argument_bytes_max
-            or (
-                len(packed) <= limits.request_bytes_max
-                and max(map(len, request)) <= limits.argument_bytes_max
+    def _split_ahead(self) -> None:
+        """Make the next requests ready, as far as they are short, complete and beyond doubt."""
+        piece, limits = bytes(self._stream[self._begin : self._begin + _PIECE_BYTES]), self.limits
+        lines, first, offset = piece.split(b"\r\n"), 0, 0
+        while (count := _LINES.get(lines[first])) and first + count < len(lines):
+            request = lines[first + 2 : first + count : 2]
+            packed = _pack(tuple(request))
+            is_large = (
+                len(packed) > limits.argument_bytes_max or len(request) > limits.arguments_max
             )
-        )
+            if is_large or not piece.startswith(packed, offset):
+                return
+            self._ready.append((request, len(packed)))
+            first, offset = first + count, offset + len(packed)
 
     def _follow_headers(self) -> list[bytes] | None:
         """Return the next request once it is complete; skip it if it is too large."""
-        end = self._headers.follow(self._stream, self._begin, self.limits)
-        if self._headers.excess is None:
-            return None if end is None else self._parse_alone(end)
-        self._begin += self._headers.forget(len(self))
+        headers, begin = self._headers, self._begin
+        end = headers.follow(self._stream, begin, self.limits)
+        if headers.excess is not None:
+            self._begin += headers.forget(len(self))
         if end is None:
             return None
-        excess, self._headers = self._headers.excess, _Headers()
-        self._restart_parser()
-        raise TooLargeError(excess)
-
-    def _parse_alone(self, end: int) -> list[bytes]:
-        """Return the request that ends at *end*, whose headers have been validated."""
-        parser: Any = hiredis.Reader()  # It takes any buffer, though its type hint says bytes.
-        parser.feed(self._stream, self._begin, end - self._begin)
-        request = parser.gets() if self._headers.arguments else []
-        assert isinstance(request, list), "the parser agrees with the headers"
+        self._headers = _Headers()
+        if headers.excess is not None:
+            raise TooLargeError(headers.excess)
+        with memoryview(self._stream) as stream:
+            request = [bytes(stream[begin + start : begin + stop]) for start, stop in headers.spans]
         # Release the bytes now: the client may send nothing more for minutes.
         del self._stream[:end]
         self._begin = 0
-        self._headers = _Headers()
-        self._restart_parser()
         return request
 
     # -- lines -------------------------------------------------------------------------------------
@@ -279,28 +192,18 @@ class RequestReader:
         words = split_quoted(line) if b'"' in line or b"'" in line else line.split()
         if words is None:
             raise RequestError("Protocol error: unbalanced quotes in request")
-        is_fed, self._begin = self._fed > self._begin, end + 1
-        if is_fed:
-            self._restart_parser()
-        self._fed = self._begin
+        self._begin = end + 1
         return words
-
-    # -- internals ---------------------------------------------------------------------------------
-
-    def _restart_parser(self) -> None:
-        self._parser = hiredis.Reader()
-        self._fed = self._begin
 
 
 def read_alone(received: bytes) -> list[bytes] | None:
     """
     Return the arguments if *received* is clearly one complete request, otherwise None.
 
-    Most clients send one request at a time, and splitting it into lines is five times faster than
-    parsing it. The last argument may be long, and is not searched. If another contains a line
-    ending, the headers will not match.
+    The last argument may be long or binary, and is not searched. If another contains a line ending,
+    the headers will not match.
     """
-    arguments = received[:-2].split(b"\r\n", _LINES.get(received[1:3], -1))[2::2]
+    arguments = received[:-2].split(b"\r\n", _SPLITS.get(received[1:3], -1))[2::2]
     return arguments if arguments and _pack(tuple(arguments)) == received else None
 
 
@@ -309,23 +212,19 @@ class _Headers:
     Walks one request's headers as its bytes arrive, skipping the payloads.
 
     State: the announced number of *arguments*, None until known; how many have been passed; the
-    offset of the next header from the first byte that is not *forgotten*; and *excess*, which
-    describes the exceeded limit, if any.
+    offset of the next header from the first byte that is not *forgotten*; and either the *spans* of
+    the arguments so far, or the *excess*, which describes the exceeded limit.
     """
 
-    __slots__ = ("_forgotten", "_passed", "_place", "arguments", "excess")
+    __slots__ = ("_forgotten", "_passed", "_place", "arguments", "excess", "spans")
 
     def __init__(self) -> None:
         self.arguments: int | None = None
         self.excess: str | None = None
+        self.spans: list[tuple[int, int]] = []
         self._passed = 0
         self._place = 0
         self._forgotten = 0
-
-    @property
-    def is_long(self) -> bool:
-        """Whether the request is known to be longer than what the parser is given at a time."""
-        return self._place > PIECE_BYTES
 
     def follow(self, stream: bytearray, begin: int, limits: Limits) -> int | None:
         """Return the end of the request that starts at *begin*, or None while it is incomplete."""
@@ -353,6 +252,8 @@ class _Headers:
             self._compare(
                 self._forgotten + self._place, "bytes or more", limits.request_bytes_max, limits
             )
+            if self.excess is None:
+                self.spans.append((place - begin, place - begin + length))
         return None
 
     def forget(self, length: int) -> int:

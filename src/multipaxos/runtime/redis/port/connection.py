@@ -43,9 +43,9 @@ the replies.
 """
 
 SIMPLE_IN_A_ROW = 16
-"""After this many simple requests in a row, a connection is handed to an I/O worker ..."""
+"""After this many simple requests in a row, a connection is handed to the I/O worker ..."""
 HAND_OFF_SECONDS = 10.0
-"""... for this long. An I/O worker keeps no time, so it would not notice an idle client."""
+"""... for this long. The I/O worker keeps no time, so it would not notice an idle client."""
 
 
 EVICTED = resp.error("REFUSED the server has no memory to spare for this connection, and closes it")
@@ -60,7 +60,7 @@ class ClientConnection(Protocol):
     :class:`Dispatcher` does the serving.
 
     State: the *client*; whether the input has ended; since when the client has been silent; and
-    while an I/O worker has the socket, the timer that recalls it.
+    while the I/O worker has the socket, the timer that recalls it.
     One request or pipeline is served at a time, which keeps the replies in order.
     """
 
@@ -245,7 +245,7 @@ class ClientConnection(Protocol):
                     break
                 has_served = True
                 self.port.requests += 1
-                if self.port.io_workers is not None:
+                if self.port.io_worker is not None:
                     self._count_simple(action)
                 self._dispatcher.perform(action)
                 self._served_bytes = unserved_bytes - len(self.intake)
@@ -256,9 +256,9 @@ class ClientConnection(Protocol):
         self._regulate_input()
 
     def _give_up(self) -> None:
-        if self._recall is not None and self.port.io_workers is not None:
+        if self._recall is not None and self.port.io_worker is not None:
             self._end_hand_off()
-            self.port.io_workers.drop(self.intake.session.number)
+            self.port.io_worker.drop(self)
         self._dispatcher.give_up()
 
     def _count_memory(self) -> None:
@@ -298,10 +298,10 @@ class ClientConnection(Protocol):
             seconds = min(left_seconds, IDLE_SECONDS_MAX)
             self._silence = self.port.clock.callLater(seconds, self._check_silence)
 
-    # -- handing the socket to an I/O worker -------------------------------------------------------
+    # -- handing the socket to the I/O worker ------------------------------------------------------
 
     def take_back(self, *, unread: bytes, unsent: bytes, long_result: Result) -> None:
-        """Serve the client again, where an I/O worker left off, perhaps before a *long_result*."""
+        """Serve the client again, where the worker left off, perhaps before a *long_result*."""
         self._end_hand_off()
         self._begin_silence()
         self.tcp.resumeProducing()
@@ -312,26 +312,26 @@ class ClientConnection(Protocol):
         self.port.clock.callLater(0, self._serve)
 
     def _count_simple(self, action: Action) -> None:
-        """Count *action* if an I/O worker could have served it: one command, sent by itself."""
+        """Count *action* if the I/O worker could have served it: one command, sent by itself."""
         is_simple = (
             isinstance(action, Propose)
             and action.encoding is not None
-            and self.intake.came_alone
+            and not len(self.intake)
             and not self.intake.session.watched
             and self._dispatcher.switches is None
         )
         self._simple_in_a_row = self._simple_in_a_row + 1 if is_simple else 0
 
     def _hand_off(self) -> None:
-        workers, self._simple_in_a_row = self.port.io_workers, 0
+        worker, self._simple_in_a_row = self.port.io_worker, 0
         if (
-            workers is not None
+            worker is not None
             and not self._is_closing
             and is_drained(self.tcp)
-            and workers.take_over(self)
+            and worker.take_over(self)
         ):
             self.tcp.pauseProducing()
-            recall = partial(workers.recall, self.intake.session.number)
+            recall = partial(worker.recall, self)
             self._recall = self.port.clock.callLater(HAND_OFF_SECONDS, recall)
 
     def _end_hand_off(self) -> None:

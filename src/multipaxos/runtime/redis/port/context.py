@@ -32,8 +32,8 @@ class CallObserver(typing.Protocol):
         """Report the *outcome* that a client received, or that it will never receive one."""
 
 
-class IoWorkers(typing.Protocol):
-    """Serves busy connections in batches. Each is known by the number of its session."""
+class BatchServer(typing.Protocol):
+    """Serves busy connections in batches: the I/O worker."""
 
     @property
     def waiting(self) -> Sized:
@@ -42,11 +42,11 @@ class IoWorkers(typing.Protocol):
     def take_over(self, connection: Any, /) -> bool:
         """Serve *connection*, which has nothing under way; return False if that is impossible."""
 
-    def recall(self, number: int, /) -> None:
-        """Give a connection back, as soon as it has its reply."""
+    def recall(self, connection: Any, /) -> None:
+        """Give *connection* back, as soon as it has its reply."""
 
-    def drop(self, number: int, /) -> None:
-        """Forget a connection that is being closed."""
+    def drop(self, connection: Any, /) -> None:
+        """Forget a *connection* that is being closed."""
 
     def majority_lost(self) -> None:
         """Answer all who wait, as their connections would."""
@@ -89,7 +89,7 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
         self._telling = Slices(clock)
         self._to_be_told: deque[Callable[[], None]] = deque()
         self.budget: Budget[Any] = Budget(int(CLIENTS_SHARE * memory_bytes()), self.evict)
-        self.io_workers: IoWorkers | None = None
+        self.io_worker: BatchServer | None = None
         self.requests = 0
         self.has_lost_majority = False
 

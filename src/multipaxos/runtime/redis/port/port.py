@@ -76,8 +76,8 @@ class ClientPort(PortContext, Factory):
         self.has_lost_majority = True
         for connection in tuple(self.connections):
             connection.proposals.majority_lost()
-        if self.io_workers is not None:
-            self.io_workers.majority_lost()
+        if self.io_worker is not None:
+            self.io_worker.majority_lost()
 
     @override
     def info(self) -> Info:
@@ -88,7 +88,7 @@ class ClientPort(PortContext, Factory):
                 "connected_clients": len(self.connections),
                 "maxclients": self.connections_max,
                 "blocked_clients": blocked
-                + (0 if self.io_workers is None else len(self.io_workers.waiting)),
+                + (0 if self.io_worker is None else len(self.io_worker.waiting)),
             },
             "Stats": {
                 "total_connections_received": self._opened,
@@ -107,8 +107,8 @@ class ClientPort(PortContext, Factory):
         """Abort all connections; the outcome of pending requests is unknown."""
         for connection in tuple(self.connections):
             connection.abort()
-        if self.io_workers is not None:
-            self.io_workers.close()
+        if self.io_worker is not None:
+            self.io_worker.close()
 
 
 def _release(connection: ClientConnection) -> None:

@@ -1,0 +1,247 @@
+"""
+The I/O worker: a short way between busy clients and the protocol.
+
+A connection that sends one simple command after the other is handed to the worker, which reads all
+its sockets in one loop and submits their commands as a batch. At the first byte of anything else,
+it gives the connection back. Nothing here decides anything; a server works without it.
+"""
+
+import select
+import socket
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import compress, repeat
+
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.machines.keyed import COMMANDS, HEAVY
+from multipaxos.machines.state_machine import Command, Result
+from multipaxos.runtime.node.coalescing import results_of
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
+from multipaxos.runtime.redis.commands.interpreter import plain_command
+from multipaxos.runtime.redis.commands.request_reader import read_alone
+from multipaxos.runtime.redis.port.connection import GIVEN_UP_SECONDS, ClientConnection
+from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.replies import not_done
+
+SOCKETS_TOGETHER = 128
+"""So many sockets are read in one turn, so that votes and timers do not wait for long."""
+REQUEST_BYTES_MAX = 16 * 1024
+"""A longer request is left to its connection ..."""
+LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads)
+"""... and so are reads that may cost much, because a whole turn's are answered at once."""
+
+
+@dataclass(slots=True, eq=False)
+class _Client:
+    """An adopted connection. With *is_leaving*, it is not read, and goes back with its reply."""
+
+    connection: ClientConnection
+    socket: socket.socket
+    encoding: resp.Encoding
+    is_leaving: bool = False
+
+
+class IoWorker:
+    """
+    Serves the connections that were handed to it. Twisted reads it like one socket.
+
+    State: the clients, by connection and by file descriptor; and since when each is *waiting*.
+
+    Invariant: a connection has at most one command under way, and goes back only when it has none.
+    So replies keep the order of their requests, whoever writes them.
+    """
+
+    def __init__(
+        self,
+        port: PortContext,
+        *,
+        on_served: Callable[[Collection[Command], type[Outcome], float], None],
+    ) -> None:
+        """Begin without connections. *on_served* gets each batch and its duration."""
+        self._server = server = port.service
+        self._port = port
+        self._on_served = on_served
+        self._is_read = port.rules.machine.is_read
+        self._coalescer = server.requests.add_source(self._answer)
+        self._poll = select.epoll()
+        self._clients: dict[ClientConnection, _Client] = {}
+        self._polled: dict[int, _Client] = {}
+        self.waiting: dict[_Client, float] = {}
+        server.reactor.addReader(self)
+
+    # -- what the client port asks -----------------------------------------------------------------
+
+    def take_over(self, connection: ClientConnection) -> bool:
+        """Serve *connection*, which has nothing under way; False if the system has no room."""
+        client = _Client(connection, connection.tcp.getHandle(), connection.intake.session.encoding)
+        try:
+            self._poll.register(client.socket, select.EPOLLIN)
+        except OSError:
+            return False
+        self._clients[connection] = self._polled[client.socket.fileno()] = client
+        return True
+
+    def recall(self, connection: ClientConnection) -> None:
+        """Give *connection* back, as soon as it has its reply."""
+        client = self._clients[connection]
+        self._stop_reading(client)
+        if client not in self.waiting:
+            self._give_back(client)
+
+    def drop(self, connection: ClientConnection) -> None:
+        """Forget a *connection* that is being closed, and withdraw its command if possible."""
+        client = self._clients.pop(connection)
+        self._stop_reading(client)
+        if self.waiting.pop(client, None) is not None:
+            self._on_served([self._withdraw(client)], Unknown, 0.0)
+
+    def majority_lost(self) -> None:
+        """Answer all who wait, as their connections would."""
+        for client in tuple(self.waiting):
+            command = self._withdraw(client)
+            kind = Refused if self._is_read(command) else Unknown
+            self._answer({client: command}, kind(reason=NO_MAJORITY))
+
+    def close(self) -> None:
+        """Serve no more."""
+        self._server.reactor.removeReader(self)
+        self._poll.close()
+
+    # -- what Twisted asks -------------------------------------------------------------------------
+
+    def fileno(self) -> int:
+        """Return a descriptor that is readable when a client has sent something."""
+        return self._poll.fileno()
+
+    # ruff: disable[N802]
+    def doRead(self) -> None:
+        """Read one command from each client that has sent one, and submit them."""
+        commands: dict[_Client, Command] = {}
+        polled, waiting, rules = self._polled, self.waiting, self._port.rules
+        for descriptor, _ in self._poll.poll(0, SOCKETS_TOGETHER):
+            client = polled.get(descriptor)
+            if client is None:
+                continue
+            if client in waiting:
+                self._interrupted(client)
+                continue
+            try:
+                received = client.socket.recv(REQUEST_BYTES_MAX)
+            except OSError:
+                received = b""
+            request = read_alone(received)
+            command = None if request is None else plain_command(request, rules)
+            if command is None or command[0] in LEFT_TO_CONNECTION:
+                self._give_back(client, unread=received)
+            else:
+                commands[client] = command
+        if commands:
+            self._submit(commands)
+
+    def logPrefix(self) -> str:
+        """Return its name in Twisted's log."""
+        return "worker"
+
+    def connectionLost(self, _: object) -> None:
+        """Do nothing: the reactor stops, and the server closes all connections."""
+
+    # ruff: enable[N802]
+
+    # -- requests and replies ----------------------------------------------------------------------
+
+    def _submit(self, commands: dict[_Client, Command]) -> None:
+        """Answer the reads that need not wait, and hand the rest to the protocol."""
+        server = self._server
+        self._port.requests += len(commands)
+        self.waiting.update(dict.fromkeys(commands, server.clock.seconds()))
+        if self._port.has_lost_majority and server.lacks_majority:
+            self._answer(commands, Refused(reason=NO_MAJORITY))
+            return
+        reads = dict(compress(commands.items(), map(self._is_read, commands.values())))
+        if reads and (found := server.requests.read_at_once(reads)):
+            self._reply({client: commands.pop(client) for client in found}, found.values())
+        if commands:
+            self._coalescer.waits.update(commands)
+            server.requests.hand_over()
+
+    def _withdraw(self, client: _Client) -> Command:
+        command = self._coalescer.leave(client, self._server.withdraw)
+        assert command is not None, "a client that waits has a command"
+        return command
+
+    def _answer(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
+        if isinstance(outcome, Chosen):
+            self._reply(commands, results_of(outcome, len(commands)))
+        else:
+            self._reply(commands, repeat(None), failure=outcome)
+
+    def _reply(
+        self,
+        commands: dict[_Client, Command],
+        results: Iterable[Result],
+        *,
+        failure: Refused | Unknown | None = None,
+    ) -> None:
+        """Send the clients of *commands* their *results*, or the *failure*; some may be gone."""
+        served, waiting, began = [], self.waiting, 0.0
+        for (client, command), result in zip(commands.items(), results, strict=False):
+            if client not in waiting:
+                continue
+            since = waiting.pop(client)
+            began = began or since
+            served.append(command)
+            if result is True:
+                self._send(client, resp.OK)
+            elif failure is not None:
+                self._send(client, not_done(failure))
+            elif _is_short(result):
+                self._send(client, client.encoding.result(result))
+            else:
+                # Its connection sends it as fast as the client reads.
+                self._give_back(client, long_result=result)
+        if served:
+            kind = Chosen if failure is None else type(failure)
+            self._on_served(served, kind, self._server.clock.seconds() - began)
+
+    def _send(self, client: _Client, reply: bytes) -> None:
+        try:
+            sent = client.socket.send(reply)
+        except OSError:
+            sent = 0  # Its connection meets the same error, and knows what to do.
+        if client.is_leaving or sent < len(reply):
+            self._give_back(client, unsent=reply[sent:])
+
+    # -- giving connections back -------------------------------------------------------------------
+
+    def _interrupted(self, client: _Client) -> None:
+        """Handle a client that sent more, or left, before it had its reply."""
+        self._stop_reading(client)
+        with suppress(OSError):
+            if client.socket.recv(1, socket.MSG_PEEK):
+                return
+        if self._server.clock.seconds() - self.waiting[client] >= GIVEN_UP_SECONDS:
+            client.connection.abort()
+
+    def _stop_reading(self, client: _Client) -> None:
+        if not client.is_leaving:
+            client.is_leaving = True
+            self._poll.unregister(client.socket)
+            del self._polled[client.socket.fileno()]
+
+    def _give_back(
+        self,
+        client: _Client,
+        *,
+        unread: bytes = b"",
+        unsent: bytes = b"",
+        long_result: Result = None,
+    ) -> None:
+        self._stop_reading(client)
+        del self._clients[client.connection]
+        client.connection.take_back(unread=unread, unsent=unsent, long_result=long_result)
+
+
+def _is_short(result: Result) -> bool:
+    return len(result) <= resp.PIECE_CHARACTERS if type(result) is str else resp.is_short(result)
