@@ -11,7 +11,7 @@ from tests.strategies.support import MASTER, PLAIN
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Prepare, ProposalID
-from multipaxos.chain.links import Chosen, Nothing
+from multipaxos.chain.links import Chosen, DurableState, Nothing, Snapshot
 from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
@@ -160,6 +160,27 @@ def test_a_forgotten_acceptance_is_noticed_beside_a_remembered_promise() -> None
         stage.perform(command)
 
     assert not stage.cluster.servers["B"].replica.is_member
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_copy_from_before_the_first_vote_is_caught(is_late: bool) -> None:
+    """It is blank, but has the name of a life that has voted since."""
+    cluster = running(PLAIN)
+    write(cluster)
+    cluster.crash("B")
+    cluster.put_back("B", DurableState(birth="birth-of-B", snapshot=Snapshot()))
+    if is_late:
+        cluster.partition("B", "AC")
+    cluster.start("B")
+    cluster.run_for(1.0)
+    cluster.heal()
+
+    assert cluster.run_until(lambda: cluster.servers["B"].replica.instance > 0, limit_seconds=5)
+
+    assert any(event.kind == "forgot" for event in cluster.trace.events)
+    cluster.run_for(2.0)
+    cluster.crash("A")
+    write(cluster, "C")
 
 
 def test_the_protocol_waits_only_for_a_silent_peer_and_only_a_moment() -> None:

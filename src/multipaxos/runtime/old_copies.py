@@ -58,8 +58,10 @@ class OldCopyAlarm:
         self._link = replica.instance
         self.wait_seconds = wait_seconds
         self.stamp = None if replica.memoryless else Stamp(replica.birth, run, saves)
-        self.suspect = None if is_restored else self.stamp
-        self.witness = replica.uid if is_restored and self.stamp else None
+        # Even a blank state names a life, and any stamp of that life shows that it got further.
+        found = None if replica.saved is None else self.stamp or Stamp(replica.birth, run, 0)
+        self.suspect = None if is_restored else found
+        self.witness = replica.uid if is_restored and found else None
         self._heard: dict[PeerID, dict[tuple[str, str], int]] = {}
         self._asked_at: dict[PeerID, float] = {}
 
@@ -110,7 +112,8 @@ class OldCopyAlarm:
 
     def awaits(self, uid: PeerID) -> bool:
         """Tell whether the disk is still suspect, and *uid* has yet to answer."""
-        return self.suspect is not None and self._asked_at.get(uid) != inf
+        # A server without memory asks all peers anyway, before it joins a chain.
+        return bool(self.suspect and self.stamp) and self._asked_at.get(uid) != inf
 
     def is_due(self, uid: PeerID, now: float) -> bool:
         """Tell whether it is time to ask *uid* again."""
