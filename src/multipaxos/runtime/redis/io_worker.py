@@ -27,7 +27,7 @@ from multipaxos.runtime.redis.port.replies import not_done
 
 SOCKETS_TOGETHER = 128
 """So many sockets are read in one turn, so that votes and timers do not wait for long."""
-REQUEST_BYTES_MAX = 16 * 1024
+READ_BYTES = 16 * 1024
 """A longer request is left to its connection ..."""
 LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads)
 """... and so are reads that may cost much, because a whole turn's are answered at once."""
@@ -128,7 +128,7 @@ class IoWorker:
                 self._interrupted(client)
                 continue
             try:
-                received = client.socket.recv(REQUEST_BYTES_MAX)
+                received = client.socket.recv(READ_BYTES)
             except OSError:
                 received = b""
             request = read_alone(received)
