@@ -10,9 +10,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
-import hiredis
 from typing_extensions import override
 
 from multipaxos.chain.ledger import apply_link, outcome_so_far
@@ -26,22 +25,9 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
-from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError
-from multipaxos.client.following import follow
-from multipaxos.client.servers import Progress, Servers
+from multipaxos.client.servers import Endpoint, Progress, Servers
 from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import (
-    ClientStep,
-    Close,
-    Elsewhere,
-    Endpoint,
-    IsOpen,
-    Open,
-    Pause,
-    Receive,
-    Send,
-    Steps,
-)
+from multipaxos.client.shell import Shell
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member
 from multipaxos.machines.charter import Rules as ChainRules
 from multipaxos.machines.pipelines import TOGETHER
@@ -54,8 +40,6 @@ from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
 from multipaxos.runtime.redis.commands.interpreter import documentation
 from multipaxos.runtime.redis.commands.own_commands import shared_pipeline, within_bounds
 from multipaxos.runtime.redis.commands.request_reader import RequestReader
-
-T = TypeVar("T")
 
 A, B, C = (("a", 1), ("b", 2), ("c", 3))
 THREE = (A, B, C)
@@ -382,84 +366,66 @@ class FakeClock:
         self.time = max(self.time, time)
 
 
-class VirtualShell:
-    """Performs steps with a :class:`FakeCluster`, in virtual time."""
+class VirtualShell(Shell):
+    """Talks to a :class:`FakeCluster` in virtual time. It lists what it *opened*, and *pauses*."""
 
     def __init__(self, cluster: FakeCluster, clock: FakeClock) -> None:
+        super().__init__(seconds=clock.seconds)
         self.cluster = cluster
         self.clock = clock
-        self.connection: FakeConnection | None = None
-        self.parser = hiredis.Reader()
-        self.steps: list[ClientStep] = []
+        self.opened: list[Endpoint] = []
+        self.pauses: list[float] = []
 
-    def run(self, steps: Steps[T]) -> T:
-        """Perform *steps* and return their result."""
-        return follow(steps, self._perform)
+    @property
+    def connection(self) -> FakeConnection:
+        """The server's end of the present connection."""
+        assert isinstance(self._connection, FakeConnection)
+        return self._connection
 
-    def pauses(self) -> list[float]:
-        """Return how long each pause was."""
-        return [step.seconds for step in self.steps if isinstance(step, Pause)]
-
-    def opened(self) -> list[Endpoint]:
-        """Return the servers that were connected, in order."""
-        return [step.server for step in self.steps if isinstance(step, Open)]
-
-    def _perform(self, step: ClientStep) -> Any:
-        self.steps.append(step)
-        match step:
-            case Open(server=server):
-                self.connection = None
-                if self.cluster.servers[server].is_down:
-                    raise NotReachableError("Connection refused")
-                self.connection = FakeConnection(self.cluster.servers[server])
-                self.parser = hiredis.Reader()
-            case IsOpen():
-                return self._is_open()
-            case Send(request=request, deadline=deadline):
-                self._send(request, deadline)
-            case Receive(deadline=deadline):
-                return self._receive(deadline)
-            case Close():
-                self.connection = None
-            case Pause(seconds=seconds):
-                self.clock.advance_to(self.clock.time + seconds)
-            case Elsewhere(steps=steps):
-                other = VirtualShell(self.cluster, self.clock)
-                found = other.run(steps)
-                self.steps += other.steps
-                return found
-        return None
-
-    def _is_open(self) -> bool:
-        connection = self.connection
+    @override
+    def is_open(self) -> bool:
+        connection = self._connection
         return connection is not None and not (connection.is_closed or connection.server.is_down)
 
-    def _send(self, request: bytes, deadline: float) -> None:
-        if self.connection is None or self.clock.time >= deadline:
-            raise NotReachableError("no answer in time")
-        if not self._is_open():
-            raise NoReplyError("the server closed the connection")
-        self.connection.feed(request)
+    @override
+    def new_event(self) -> threading.Event:
+        return threading.Event()
 
-    def _receive(self, deadline: float) -> Any:
-        connection = self.connection
-        while self._is_open() and connection is not None:
+    @override
+    async def wait(self, event: threading.Event, seconds: float) -> None:
+        self.pauses.append(seconds)
+        self.clock.advance_to(self.clock.time + seconds)
+
+    @override
+    async def _dial(self, server: Endpoint, seconds: float) -> FakeConnection:
+        self.opened.append(server)
+        if self.cluster.servers[server].is_down:
+            raise ConnectionRefusedError(111, "Connection refused")
+        return FakeConnection(self.cluster.servers[server])
+
+    @override
+    async def _write(self, connection: FakeConnection, request: bytes, seconds: float) -> None:
+        if not self.is_open():
+            raise ConnectionResetError(104, "the server closed the connection")
+        connection.feed(request)
+
+    @override
+    async def _read(self, connection: FakeConnection, seconds: float) -> bytes:
+        deadline = self.clock.time + seconds
+        while self.is_open():
             connection.push()
-            self.parser.feed(bytes(connection.output))
-            connection.output.clear()
-            try:
-                reply = self.parser.gets()
-            except hiredis.ProtocolError as error:
-                self.connection = None
-                raise ProtocolError(str(error)) from error
-            if reply is not False:
-                return reply
+            # A line at a time, so that a failure loses all that the client has not looked at.
+            if line := bytes(connection.output[: connection.output.find(b"\n") + 1]):
+                del connection.output[: len(line)]
+                return line
             if self.clock.time >= deadline:
-                self.connection = None
-                raise NoReplyError("no answer in time")
+                raise TimeoutError
             self._let_time_pass(connection, deadline)
-        self.connection = None
-        raise NoReplyError("the server closed the connection")
+        return b""
+
+    @override
+    def _hang_up(self, connection: FakeConnection) -> None:
+        pass
 
     def _let_time_pass(self, connection: FakeConnection, deadline: float) -> None:
         if connection.watched is None or connection.server.is_silent:
@@ -470,19 +436,24 @@ class VirtualShell:
         connection.beat()
 
 
+def interrupt() -> None:
+    """Act as Ctrl+C does."""
+    raise KeyboardInterrupt
+
+
 def make_session(
-    clock: FakeClock,
+    shell: Shell,
     *endpoints: Endpoint,
     servers: Servers | None = None,
     progress: Progress | None = None,
     password: str | None = None,
 ) -> ClientSession:
-    """Return a session named c, in virtual time."""
+    """Return a session named c."""
     return ClientSession(
         "c",
         servers or Servers(endpoints or THREE),
         progress or Progress(),
-        seconds=clock.seconds,
+        shell,
         rng=Random(1),
         password=password,
     )

@@ -21,7 +21,7 @@ from multipaxos.client import (
 )
 from multipaxos.client.async_value import Connecting
 from multipaxos.client.asynchronous import Streams
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import StateMachine
 

@@ -21,7 +21,7 @@ from multipaxos.client import (
     Unknown,
 )
 from multipaxos.client.asynchronous import Streams
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint
 from multipaxos.instruments.invariants.linearizability import (
     Operation,
     Status,

@@ -27,9 +27,9 @@ from multipaxos import (
 from multipaxos.client import async_methods
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.asynchronous import Streams
-from multipaxos.client.cluster import find_cluster
-from multipaxos.client.servers import Identity
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.blocking import BlockingShell
+from multipaxos.client.cluster import pool_for
+from multipaxos.client.servers import Endpoint, Identity
 from multipaxos.configuration.config import built_in_config
 from multipaxos.machines.dictionary import Dictionary
 
@@ -119,10 +119,11 @@ def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) 
     path.write_text(TOML)
 
     def found(where: Any, password: str | None = None) -> tuple[object, ...]:
-        cluster = find_cluster(
-            where, password=password, identities=None, tls_files=(None,) * 3, opens_itself=False
+        files = (None, None, None)
+        pool = pool_for(
+            where, lambda _: BlockingShell(), name="c", password=password, tls_files=files
         )
-        return cluster.identities, cluster.password
+        return pool.identities, pool.password
 
     assert found(path, "mine") == ({ENDPOINTS[0]: Identity("shop", "A")}, "mine")
     (tmp_path / "password").write_text("secret\n")

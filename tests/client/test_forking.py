@@ -61,11 +61,9 @@ def asks_nobody(servers: Network, ask: Callable[[], object]) -> Callable[[], Non
     return check
 
 
-def names_of(pool: Pool[Any]) -> set[str]:
+def names_of(pool: Pool) -> set[str]:
     """Return the client ids that *pool* uses for sequential requests."""
-    slot = pool.take()
-    pool.put_back(slot)
-    return {slot.session.name}
+    return {session.name for session in pool.idle}
 
 
 def test_a_child_does_not_use_the_connection_of_its_parent() -> None:

@@ -17,11 +17,11 @@ from tests.client.cluster import (
 from multipaxos import Value, connect
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import CommandError, OtherServerError, RefusedError
-from multipaxos.client.following import follow
 from multipaxos.client.member_list import Member, MemberList
-from multipaxos.client.reconfiguration import Asking, Reconfiguration, reconfigure
+from multipaxos.client.reconfiguration import Access, Reconfiguration, reconfigure
 from multipaxos.client.servers import Servers
 from multipaxos.client.session import LEARN_AFTER_SECONDS, LEARN_SECONDS
+from multipaxos.client.shell import finish
 from multipaxos.machines.charter import CHANGED_MEANWHILE
 from multipaxos.machines.state_machine import Command, Failure
 
@@ -36,12 +36,12 @@ class Scene:
         self.cluster.name_members(A, B, C)
         self.clock = FakeClock()
         self.shell = VirtualShell(self.cluster, self.clock)
-        self.session = make_session(self.clock, A)
+        self.session = make_session(self.shell, A)
 
     def set(self, text: str) -> Outcome:
         """Return what becomes of a write."""
         deadline = self.clock.time + 6
-        return self.shell.run(self.session.execute(("SET", text), deadline=deadline))
+        return finish(self.session.execute(("SET", text), deadline=deadline))
 
     def questions(self) -> int:
         """Return how often the members were asked for."""
@@ -83,14 +83,13 @@ def test_a_removed_server_redirects_its_clients_to_the_members() -> None:
 
     assert scene.set("x") == Chosen(link=1, result=True)
 
-    assert scene.shell.opened() == [A, B]
+    assert scene.shell.opened == [A, B]
 
 
 def test_a_client_works_with_servers_that_list_no_members() -> None:
     """They are of an older version."""
     scene = Scene()
-    scene.cluster = FakeCluster()
-    scene.shell = VirtualShell(scene.cluster, scene.clock)
+    scene.cluster = scene.shell.cluster = FakeCluster()
     scene.set("x")
     scene.clock.time += LEARN_AFTER_SECONDS
 
@@ -241,24 +240,27 @@ class Changing:
         self.member_lists = list(member_lists)
         self.commands: list[Command] = []
 
-    def look(self, *, asks_around: bool) -> Asking[MemberList]:
+    async def look(self, *, asks_around: bool) -> MemberList:
         """Return the next member list."""
         assert not asks_around
-        yield from ()
         return self.member_lists.pop(0)
 
-    def execute(self, command: Command) -> Asking[Outcome]:
+    async def execute(self, command: Command) -> Outcome:
         """Refuse what was decided on an older link than 5."""
-        yield from ()
         self.commands.append(command)
         is_late = command[3] != "5"
         text = CHANGED_MEANWHILE.format(5)
         return Chosen(link=6, result=Failure(text) if is_late else True)
 
-    def pause(self, seconds: float) -> Asking[None]:
+    async def pause(self, seconds: float) -> None:
         """Let no time pass."""
         assert seconds > 0
-        yield from ()
+
+    def remove_b(self) -> int:
+        """Return the link in which B is removed."""
+        access = Access(self.look, self.execute, self.pause)
+        change = Reconfiguration(("MEMBERS", "REMOVE", "B"))
+        return finish(reconfigure(access, change, force=True, patience_seconds=1))
 
 
 def member_list(since: int, *members: str) -> MemberList:
@@ -290,12 +292,7 @@ def test_a_change_is_retried_if_only_an_expected_server_joined() -> None:
     """No other operator has changed anything."""
     server = Changing(member_list(3, "A", "b"), member_list(5, "A", "B"))
 
-    link = follow(
-        reconfigure(
-            server, Reconfiguration(("MEMBERS", "REMOVE", "B")), force=True, patience_seconds=1
-        ),
-        lambda step: step,
-    )
+    link = server.remove_b()
 
     assert link == 6
     assert [command[3] for command in server.commands] == ["3", "5"]
@@ -304,9 +301,6 @@ def test_a_change_is_retried_if_only_an_expected_server_joined() -> None:
 def test_a_change_is_not_retried_after_a_concurrent_change() -> None:
     """Two operators do not undo each other."""
     server = Changing(member_list(3, "A", "B"), member_list(5, "A", "B", "c"))
-    steps = reconfigure(
-        server, Reconfiguration(("MEMBERS", "REMOVE", "B")), force=True, patience_seconds=1
-    )
 
     with pytest.raises(CommandError, match="the members or rules changed at link 5"):
-        follow(steps, lambda step: step)
+        server.remove_b()

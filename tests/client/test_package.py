@@ -25,7 +25,7 @@ from multipaxos.client import (
     value,
 )
 from multipaxos.client.asynchronous import Streams
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.dictionary import Dictionary
 

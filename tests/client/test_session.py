@@ -14,6 +14,7 @@ from tests.client.cluster import (
     FakeClock,
     FakeCluster,
     VirtualShell,
+    interrupt,
     make_session,
 )
 
@@ -24,10 +25,10 @@ from multipaxos.client.errors import (
     CommandError,
     NotReachableError,
 )
-from multipaxos.client.servers import Progress, Servers
+from multipaxos.client.servers import Endpoint, Progress, Servers
 from multipaxos.client.session import IDLE_SECONDS_MAX, ClientSession
-from multipaxos.client.steps import Endpoint, IsOpen, Open, Receive, Send
-from multipaxos.client.wire import pack
+from multipaxos.client.shell import finish
+from multipaxos.client.wire import Request, pack
 from multipaxos.machines.dictionary import Dictionary
 
 TIMEOUT_SECONDS = 6.0
@@ -40,12 +41,12 @@ class Scene:
         self.cluster = FakeCluster(*endpoints)
         self.clock = FakeClock()
         self.shell = VirtualShell(self.cluster, self.clock)
-        self.session = make_session(self.clock, *endpoints, password=password)
+        self.session = make_session(self.shell, *endpoints, password=password)
 
     def execute(self, *command: str | bytes) -> Outcome:
         """Return what becomes of *command*, in the usual time."""
         deadline = self.clock.time + TIMEOUT_SECONDS
-        return self.shell.run(self.session.execute(command, deadline=deadline))
+        return finish(self.session.execute(command, deadline=deadline))
 
     def proposals(self) -> list[list[str]]:
         """Return the proposals that any server was asked."""
@@ -63,7 +64,7 @@ def test_request_is_chosen_by_the_first_server(scene: Scene) -> None:
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
     assert scene.execute("GET") == Chosen(link=2, result="x")
 
-    assert scene.shell.opened() == [A]
+    assert scene.shell.opened == [A]
     assert [words[1] for words in scene.cluster.servers[A].asked] == ["HELLO", "PROPOSE", "PROPOSE"]
 
 
@@ -83,11 +84,11 @@ def test_sessions_share_their_progress() -> None:
     """A link that one session has heard of dates the requests of all."""
     scene = Scene()
     progress = Progress()
-    first, second = (make_session(scene.clock, progress=progress) for _ in range(2))
-    scene.shell.run(first.execute(("SET", "x"), deadline=200))
+    first, second = (make_session(scene.shell, progress=progress) for _ in range(2))
+    finish(first.execute(("SET", "x"), deadline=200))
     scene.cluster.servers[A].cut_off_at = 1
 
-    scene.shell.run(second.execute(("SET", "y"), deadline=200))
+    finish(second.execute(("SET", "y"), deadline=200))
 
     assert scene.proposals()[1][2] == "2"
 
@@ -137,20 +138,19 @@ def test_server_that_hangs_at_the_greeting_got_no_request(scene: Scene) -> None:
     assert scene.proposals() == []
 
 
-def test_an_unsent_request_is_not_unknown(scene: Scene) -> None:
-    """When the greeting took all the time, or the connection ended then, nothing was sent."""
-    steps = scene.session.execute(("SET", "x"), deadline=scene.clock.time + 1)
-    assert next(steps) == Open(server=A, deadline=scene.clock.time + 1 / 3)
-    assert isinstance(steps.send(None), Send)
-    assert isinstance(steps.send(None), Receive)
-    request = steps.send(4)
-    assert isinstance(request, Send)
-    assert b"PROPOSE" in request.request
+def test_an_unsent_request_is_not_unknown(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When the connection ended right after the greeting, nothing was sent."""
+    make_request = scene.session.make_request
 
-    assert isinstance(steps.throw(NotReachableError("no answer in time")), Open)
+    def close_first(command: tuple[str, ...]) -> Request:
+        scene.shell.close()
+        return make_request(command)
+
+    monkeypatch.setattr(scene.session, "make_request", close_first)
 
     with pytest.raises(ClosedError):
-        steps.throw(ClosedError("this client is closed"))
+        scene.execute("SET", "x")
+    assert (scene.session.sequence, scene.proposals()) == (1, [])
 
 
 def test_failed_server_is_not_preferred_any_more() -> None:
@@ -158,11 +158,11 @@ def test_failed_server_is_not_preferred_any_more() -> None:
     scene = Scene()
     servers = Servers(THREE)
     scene.cluster.servers[A].is_hung = True
-    first, second = (make_session(scene.clock, servers=servers) for _ in range(2))
-    scene.shell.run(first.execute(("SET", "x"), deadline=scene.clock.time + 3))
+    first, second = (make_session(scene.shell, servers=servers) for _ in range(2))
+    finish(first.execute(("SET", "x"), deadline=scene.clock.time + 3))
     before = scene.clock.time
 
-    scene.shell.run(second.execute(("SET", "y"), deadline=scene.clock.time + 3))
+    finish(second.execute(("SET", "y"), deadline=scene.clock.time + 3))
 
     assert scene.clock.time == before
 
@@ -196,7 +196,7 @@ def test_the_backoff_grows_and_stays_short(scene: Scene) -> None:
     with pytest.raises(NotReachableError):
         scene.execute("SET", "x")
 
-    pauses = scene.shell.pauses()
+    pauses = scene.shell.pauses
     assert pauses[0] <= 0.02
     assert pauses[3] > pauses[0]
     assert max(pauses) <= 0.5
@@ -250,7 +250,7 @@ def test_a_busy_server_is_skipped_after_a_pause(scene: Scene) -> None:
     scene.cluster.servers[A].plans.append(b"-REFUSED busy: 200 updates wait already\r\n")
 
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
-    assert len(scene.shell.pauses()) == 1
+    assert len(scene.shell.pauses) == 1
     assert scene.session.server == B
 
 
@@ -295,7 +295,7 @@ def test_a_hung_server_is_abandoned_after_two_seconds(scene: Scene) -> None:
     scene.cluster.servers[A].plans.append(HANG)
     began = scene.clock.time
 
-    outcome = scene.shell.run(scene.session.execute(("SET", "x"), deadline=began + 600))
+    outcome = finish(scene.session.execute(("SET", "x"), deadline=began + 600))
 
     assert outcome == Chosen(link=1, result=True)
     assert scene.clock.time - began == pytest.approx(2.0, abs=0.1)
@@ -318,7 +318,7 @@ def test_a_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
         server.plans.extend([HANG] * 2)
     began = scene.clock.time
 
-    outcome = scene.shell.run(scene.session.execute(("SET", "x"), deadline=began + 600))
+    outcome = finish(scene.session.execute(("SET", "x"), deadline=began + 600))
 
     assert outcome == Chosen(link=1, result=True)
     assert scene.clock.time - began == pytest.approx(3 * 2 + 3 * 4, abs=0.1)
@@ -364,7 +364,7 @@ def test_idle_connection_is_greeted_before_the_next_request() -> None:
 
     assert scene.execute("SET", "z") == Chosen(link=5, result=True)
     assert scene.proposals()[1][2] == "5"
-    assert scene.shell.opened() == [A]
+    assert scene.shell.opened == [A]
 
 
 def test_a_hung_idle_connection_is_detected_before_sending(scene: Scene) -> None:
@@ -382,11 +382,10 @@ def test_a_hung_idle_connection_is_detected_before_sending(scene: Scene) -> None
 def test_server_that_closed_the_connection_is_connected_again(scene: Scene) -> None:
     """A connection that the server closed between two requests is no failure of the server."""
     scene.execute("SET", "x")
-    assert scene.shell.connection is not None
     scene.shell.connection.is_closed = True
 
     assert scene.execute("SET", "y") == Chosen(link=2, result=True)
-    assert scene.shell.opened() == [A, A]
+    assert scene.shell.opened == [A, A]
 
 
 def test_a_later_request_supersedes_one_with_an_unknown_outcome(scene: Scene) -> None:
@@ -400,8 +399,8 @@ def test_a_later_request_supersedes_one_with_an_unknown_outcome(scene: Scene) ->
 
     scene.execute("SET", "new")
     late = ClientSession.execute(scene.session, ("GET",), deadline=scene.clock.time + 1)
-    scene.shell.run(late)
-    scene.shell.connection.feed(pack("MULTIPAXOS", "PROPOSE", *old))  # type: ignore[union-attr]
+    finish(late)
+    scene.shell.connection.feed(pack("MULTIPAXOS", "PROPOSE", *old))
 
     assert scene.cluster.snapshots[-1].value == "new"
 
@@ -409,14 +408,14 @@ def test_a_later_request_supersedes_one_with_an_unknown_outcome(scene: Scene) ->
 def test_an_interrupted_request_discards_its_connection(scene: Scene) -> None:
     """Its late reply must not be taken for the answer to the next request."""
     scene.execute("SET", "x")
-    steps = scene.session.execute(("SET", "y"), deadline=scene.clock.time + 1)
-    assert next(steps) == IsOpen()
-    assert isinstance(steps.send(True), Send)
-    steps.close()
+    scene.cluster.servers[A].plans.append(HANG)
+    scene.clock.plan(0.1, interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        scene.execute("SET", "y")
 
     scene.execute("SET", "z")
 
-    assert scene.shell.opened() == [A, A]
+    assert scene.shell.opened == [A, A]
     assert scene.proposals()[-1][1] == "3"
 
 
@@ -475,7 +474,7 @@ def test_an_unsendable_value_is_refused_before_sending(
 
     assert isinstance(outcome, Refused)
     assert reason in outcome.reason
-    assert scene.shell.steps == []
+    assert scene.shell.opened == []
 
 
 def test_a_query_moves_on_to_a_server_that_answers(scene: Scene) -> None:
@@ -483,7 +482,7 @@ def test_a_query_moves_on_to_a_server_that_answers(scene: Scene) -> None:
     scene.cluster.servers[A].is_hung = True
     packed = pack("MULTIPAXOS", "STATUS")
 
-    server, reply = scene.shell.run(scene.session.question(packed, deadline=scene.clock.time + 3))
+    server, reply = finish(scene.session.question(packed, deadline=scene.clock.time + 3))
 
     assert (server, json.loads(reply)["uid"]) == (B, "b")
 
@@ -491,7 +490,7 @@ def test_a_query_moves_on_to_a_server_that_answers(scene: Scene) -> None:
 def test_an_unknown_query_is_an_error(scene: Scene) -> None:
     """What one server does not understand, no other will."""
     with pytest.raises(CommandError, match="unknown command"):
-        scene.shell.run(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
+        finish(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
 
 
 def test_an_unanswered_query_raises_not_reachable(scene: Scene) -> None:
@@ -500,17 +499,17 @@ def test_an_unanswered_query_raises_not_reachable(scene: Scene) -> None:
         server.is_hung = True
 
     with pytest.raises(NotReachableError):
-        scene.shell.run(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
+        finish(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
 
 
 def test_any_command_can_be_proposed() -> None:
     """The results of a dictionary come with their exact types."""
     cluster = FakeCluster(machine=Dictionary())
     clock = FakeClock()
-    shell, session = VirtualShell(cluster, clock), make_session(clock)
+    session = make_session(VirtualShell(cluster, clock))
 
     def execute(*command: str) -> Outcome:
-        return shell.run(session.execute(command, deadline=clock.time + 3))
+        return finish(session.execute(command, deadline=clock.time + 3))
 
     assert execute("SET", "k", "OK") == Chosen(link=1, result=True)
     assert execute("GET", "k") == Chosen(link=2, result="OK")

@@ -26,7 +26,8 @@ from multipaxos.client import (
     UnknownOutcomeError,
 )
 from multipaxos.client.blocking import BlockingShell
-from multipaxos.client.steps import Close, Open, Pause, Receive, Send, Steps
+from multipaxos.client.errors import NoReplyError
+from multipaxos.client.shell import finish
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Failure
 
@@ -256,30 +257,22 @@ def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None
     thread.join()
 
     assert isinstance(outcomes[0], Unknown)
-    assert shell.run(_nothing()) is None
+    assert not shell.is_open()
 
 
-def _nothing() -> Steps[None]:
-    yield Close()
-
-
-def test_shell_performs_each_step_over_one_connection() -> None:
+def test_a_closed_shell_waits_for_nothing() -> None:
     """Failures raise the errors that the core expects; closing the shell ends a pause."""
     near, far = socket.socketpair()
     shell = BlockingShell(lambda *_: near, seconds=lambda: 10.0)
 
-    def steps() -> Steps[str]:
-        yield Open(server=A, deadline=11)
-        yield Send(request=b"x", deadline=11)
-        shell.close()
-        yield Pause(seconds=1000)
-        try:
-            yield Receive(deadline=11)
-        except Exception as error:  # noqa: BLE001 - that is what is asked
-            return str(error)
-        return ""
+    finish(shell.open(A, deadline=11))
+    finish(shell.send(b"x", deadline=11))
 
-    assert shell.run(steps()) == "the server closed the connection"
+    shell.close()
+
+    finish(shell.pause(1000))
+    with pytest.raises(NoReplyError, match="the connection is closed"):
+        finish(shell.receive(deadline=11))
     assert far.recv(10) == b"x"
     assert far.recv(10) == b""
     far.close()
@@ -295,11 +288,8 @@ def test_shell_that_is_closed_while_it_connects_keeps_no_connection() -> None:
 
     shell = BlockingShell(connect_and_close, seconds=lambda: 10.0)
 
-    def steps() -> Steps[None]:
-        yield Open(server=A, deadline=11)
-
     with far, pytest.raises(ClosedError):
-        shell.run(steps())
+        finish(shell.open(A, deadline=11))
     assert near.fileno() < 0
 
 

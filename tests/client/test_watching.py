@@ -1,6 +1,7 @@
 """The core of a watch: each change once, in order, from whichever server has it; virtual time."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import ClassVar
 
 import pytest
@@ -12,19 +13,20 @@ from tests.client.cluster import (
     FakeClock,
     FakeCluster,
     VirtualShell,
+    interrupt,
     make_session,
 )
 from typing_extensions import override
 
-from multipaxos.client.calls import as_texts
 from multipaxos.client.errors import CommandError
-from multipaxos.client.following import follow
-from multipaxos.client.servers import Progress, Servers
-from multipaxos.client.steps import Close, Endpoint, Pause
+from multipaxos.client.servers import Endpoint, Progress, Servers
+from multipaxos.client.shell import finish
 from multipaxos.client.watching import (
     BEHIND_SECONDS_MAX,
     SILENCE_SECONDS_MAX,
     Change,
+    Position,
+    Target,
     Watching,
     newest_link,
 )
@@ -47,15 +49,21 @@ class Scene:
         self.clock = FakeClock()
         self.shell = VirtualShell(self.cluster, self.clock)
         servers, progress = Servers(endpoints), Progress()
+        self.scouting = VirtualShell(self.cluster, self.clock)
         session, scout = (
-            make_session(self.clock, servers=servers, progress=progress) for _ in range(2)
+            make_session(shell, servers=servers, progress=progress)
+            for shell in (self.shell, self.scouting)
         )
         self.progress = progress
-        self.watching = Watching(session, scout, link=0, key=key)
+        self.watching = Watching(
+            session, scout, Target(key, key or "", is_in_bytes=False), Position(0, 0, END_OF_LINK)
+        )
 
     def next(self) -> Change:
         """Return the next change."""
-        return self.shell.run(self.watching.next_change())
+        change = finish(self.watching.next_change())
+        assert change is not None
+        return change
 
     def set(self, *values: str) -> None:
         """Let another client set the register to one value after the other."""
@@ -93,7 +101,7 @@ def test_an_idle_watch_stays_on_its_server(scene: Scene) -> None:
 
     assert scene.next() == _change(1, "x")
     assert scene.watching.source == A
-    assert scene.shell.opened().count(A) == 1
+    assert scene.shell.opened.count(A) == 1
 
 
 def test_a_heartbeat_advances_the_position() -> None:
@@ -101,7 +109,7 @@ def test_a_heartbeat_advances_the_position() -> None:
     scene = Scene(machine=Dictionary(), key="k")
     scene.cluster.someone_does("SET", "other", "1")
     positions: list[tuple[int, int]] = []
-    scene.clock.plan(10, lambda: positions.append((scene.watching.link, scene.watching.index)))
+    scene.clock.plan(10, lambda: positions.append(scene.watching.position[1:]))
     scene.clock.plan(20, lambda: scene.cluster.someone_does("SET", "k", "2"))
 
     assert scene.next().link == 2
@@ -136,7 +144,7 @@ def test_a_change_from_two_servers_is_reported_once(scene: Scene) -> None:
     """After a move, changes before the watch's position are skipped."""
     scene.set("x", "y")
     scene.next()
-    scene.watching.link, scene.watching.index = 2, 0
+    scene.watching.position = Position(0, 2, 0)
 
     scene.clock.plan(1, lambda: scene.set("z"))
 
@@ -269,7 +277,6 @@ def test_a_gap_moves_the_watch_to_another_server(scene: Scene) -> None:
     """A server that finds that it skips links says so, and another one goes on."""
     scene.set("x")
     scene.next()
-    assert scene.shell.connection is not None
     scene.shell.connection.output += b"*2\r\n$3\r\ngap\r\n:9\r\n"
     scene.cluster.servers[A].is_silent = True
     scene.set("y")
@@ -287,7 +294,7 @@ def test_a_watch_retries_while_all_servers_are_down(scene: Scene) -> None:
 
     assert scene.next() == _change(1, "x")
     assert scene.clock.time == pytest.approx(3700, abs=2)
-    assert len(scene.shell.pauses()) < 8000
+    assert len(scene.shell.pauses) < 8000
 
 
 def test_one_key_is_watched_alone() -> None:
@@ -341,12 +348,31 @@ def test_interruption_loses_no_change(scene: Scene) -> None:
     """Whoever stops waiting can wait again: nothing is lost or told twice."""
     scene.set("x")
     scene.next()
-    waiting = scene.watching.next_change()
-    next(waiting)
-    waiting.close()
+    scene.clock.plan(0.1, interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        scene.next()
     scene.set("y")
 
     assert scene.next() == _change(2, "y")
+
+
+@pytest.mark.parametrize("seconds", [0.25, 2.125, 7.5])
+@pytest.mark.parametrize("fault", ["is_down", "is_hung", "is_silent", "lacks_below"])
+def test_a_wait_ends_at_its_time_and_loses_no_change(
+    scene: Scene, fault: str, seconds: float
+) -> None:
+    """Whatever the watch is busy with just then."""
+    for server in scene.cluster.servers.values():
+        setattr(server, fault, True)
+    until = scene.clock.time + seconds
+
+    assert finish(scene.watching.next_change(until)) is None
+    assert scene.clock.time == pytest.approx(until)
+
+    for server in scene.cluster.servers.values():
+        setattr(server, fault, False)
+    scene.set("x")
+    assert scene.next() == _change(1, "x")
 
 
 def test_probe_connections_are_closed(scene: Scene) -> None:
@@ -354,19 +380,14 @@ def test_probe_connections_are_closed(scene: Scene) -> None:
     scene.clock.plan(20, lambda: scene.set("x"))
     scene.next()
 
-    opened = scene.shell.opened()
-
-    assert set(opened) == set(THREE)
-    assert opened.count(A) == 1
-    assert not any(isinstance(step, Close | Pause) for step in scene.shell.steps)
+    assert (scene.shell.opened, scene.shell.pauses) == ([A], [])
+    assert set(scene.scouting.opened) == {B, C}
+    assert not scene.scouting.is_open()
 
 
 def _starting_link(scene: Scene, key: str | None) -> int:
-    session, deadline = make_session(scene.clock), scene.clock.time + 1
-    return follow(
-        newest_link(session.progress, key),
-        lambda read: scene.shell.run(session.execute(as_texts(read), deadline=deadline)),
-    )
+    session, deadline = make_session(scene.shell), scene.clock.time + 1
+    return finish(newest_link(session.progress, key, partial(session.execute, deadline=deadline)))
 
 
 @pytest.mark.parametrize("machine", [None, Dictionary()])

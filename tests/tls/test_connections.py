@@ -13,7 +13,7 @@ from tests.tls.memory import TO_OTHERS, Port, TlsClient, files_of
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen
-from multipaxos.client.blocking import reason_of
+from multipaxos.client.shell import reason_of
 from multipaxos.client.tls import RenewedContext, context_of
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort

@@ -23,9 +23,9 @@ def opener(config: Config) -> Connect:
 
 @cache
 def _opener(files: TlsFiles) -> Connect:
-    from multipaxos.client.tls import RenewedContext, opens_sockets
+    from multipaxos.client.tls import RenewedContext
 
-    return opens_sockets(RenewedContext(files))
+    return RenewedContext(files).open_socket
 
 
 def read_via(via: str) -> Addresses:

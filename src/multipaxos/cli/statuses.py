@@ -60,7 +60,7 @@ def ask_everybody(targets: Targets) -> tuple[Targets, Found]:
             if member["client"] is not None:
                 where = parse_address(member["client"], member["uid"])
                 identity = Identity(status["cluster"], member["uid"])
-                told[member["uid"]] = Server((where.host, where.port), identity)
+                told[member["uid"]] = Server(where.endpoint, identity)
     others = {uid: server for uid, server in told.items() if server != targets.servers.get(uid)}
     answers = ask_all(replace(targets, servers=others)) if others else {}
     for uid, answer in answers.items():

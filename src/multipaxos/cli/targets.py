@@ -132,10 +132,8 @@ def _find_server(config: Config, name: str) -> Server:
     if ":" in name:
         # An address may belong to a cluster whose configuration is not on this machine.
         with bad_config_refused():
-            address = parse_address(name, "an address in --via")
-        return Server((address.host, address.port), None)
-    found = server_of(config, name).client
-    return Server((found.host, found.port), Identity(config.cluster, name))
+            return Server(parse_address(name, "an address in --via").endpoint, None)
+    return Server(server_of(config, name).client.endpoint, Identity(config.cluster, name))
 
 
 class ClientCommand(click.Command):

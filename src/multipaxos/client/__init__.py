@@ -14,9 +14,9 @@ stronger promise: a missing answer does not mean that nothing happened.
 Reading order:
 
 1. The API: ``value`` and ``async_value``, with their methods in ``async_methods`` and ``calls``.
-2. The core, which decides but never waits: ``steps``, ``session``, ``request_state``, ``servers``,
+2. The core, which decides but never waits: ``session``, ``request_state``, ``servers``,
    ``watching`` and ``reconfiguration``.
-3. The shells, which perform its steps over sockets: ``blocking`` and ``asynchronous``.
+3. The ``shell``, which does the waiting, over sockets: ``blocking`` and ``asynchronous``.
 4. Many callers at once: ``pool``, ``coalescing`` and ``streams``.
 
 ``client`` makes a single attempt, for the command line.
@@ -45,8 +45,7 @@ from multipaxos.client.errors import (
 )
 from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.client.member_list import Member
-from multipaxos.client.servers import Identity
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint, Identity
 from multipaxos.client.value import Value, Watch, connect
 from multipaxos.client.watching import Change
 from multipaxos.client.wire import Request

@@ -11,7 +11,7 @@ from typing import TypeVar
 from urllib.parse import unquote
 
 from multipaxos.client.errors import BadArgumentError
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint
 from multipaxos.configuration.address import ConfigError, parse_address
 
 T = TypeVar("T")
@@ -41,10 +41,9 @@ class Addresses:
     def endpoints(self, what: str = "each of the addresses") -> tuple[Endpoint, ...]:
         """Return the servers' endpoints, or raise a BadArgumentError that names *what*."""
         try:
-            found = [parse_address(server, what) for server in self.servers]
+            return tuple(parse_address(server, what).endpoint for server in self.servers)
         except ConfigError as error:
             raise BadArgumentError(str(error)) from error
-        return tuple((address.host, address.port) for address in found)
 
 
 def read_addresses(addresses: str | Sequence[str]) -> Addresses:

@@ -1,34 +1,25 @@
 """The replicated value for asyncio, with the same methods as the blocking one."""
 
-import asyncio
-import time
-from collections.abc import AsyncIterator, Callable, Generator, Mapping
-from contextlib import suppress
-from functools import partial
-from typing import Any, Self, TypeVar
+from collections.abc import AsyncIterator, Generator, Mapping
+from typing import Any, Self
 
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import calls
-from multipaxos.client.async_coalescing import AsyncCoalescer, run
+from multipaxos.client.async_coalescing import AsyncCoalescer
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_streams
+from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
 from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
-from multipaxos.client.cluster import File, Where, find_cluster
+from multipaxos.client.cluster import File, Where, pool_for
+from multipaxos.client.coalescing import Coalescer
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.following import follow_async
-from multipaxos.client.member_list import MemberList
 from multipaxos.client.pool import Pool
-from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
-from multipaxos.client.servers import Identity, check_timeout
+from multipaxos.client.servers import Endpoint, Identity, check_timeout
 from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import Endpoint, Steps
-from multipaxos.client.streams import Stream, Subscription
-from multipaxos.client.value import TIMEOUT_SECONDS
+from multipaxos.client.streams import Subscription
 from multipaxos.client.watching import Change, link_before, newest_link
-
-A = TypeVar("A")
 
 
 def connect_async(  # noqa: PLR0913 - as many as connect has
@@ -53,18 +44,15 @@ def connect_async(  # noqa: PLR0913 - as many as connect has
     >>> asyncio.run(main())
     'hello'
     """
-    cluster = find_cluster(
+    pool = pool_for(
         addresses,
+        lambda tls: AsyncShell(tls.open_streams if tls else open_streams),
+        name=name,
         password=password,
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
         opens_itself=open_streams is not connect_streams,
     )
-    if cluster.tls is not None:
-        from multipaxos.client.tls import opens_streams  # noqa: PLC0415 - most need no TLS
-
-        open_streams = opens_streams(cluster.tls)
-    pool = cluster.pool(name, lambda: AsyncShell(open_streams, seconds=time.monotonic))
     return Connecting(AsyncValue(pool, timeout_seconds=check_timeout(timeout_seconds)))
 
 
@@ -94,29 +82,19 @@ class Connecting:
         return self._value
 
 
-class AsyncValue(AsyncMethods):
+class AsyncValue(BaseValue, AsyncMethods):
     """
     A replicated value for the tasks of one event loop; see :class:`multipaxos.Value`.
 
     If a task is cancelled during a call, the outcome is unknown.
     """
 
-    def __init__(self, lanes: Pool[AsyncShell], *, timeout_seconds: float) -> None:
-        """Start without a connection. Use :func:`connect_async`."""
-        self.timeout_seconds = timeout_seconds
-        self._pool = lanes
-        self._coalescer = AsyncCoalescer(lanes)
-
-    # -- anything ----------------------------------------------------------------------------------
+    _coalescer_type = AsyncCoalescer
 
     @override
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
-        words = calls.as_words(command)
-        if timeout_seconds is None:
-            return calls.told(await self._coalescer.execute(words, self.timeout_seconds), command)
-        outcome = await self._run(ClientSession.execute, words, seconds=timeout_seconds)
-        return calls.told(outcome, command)
+        return await self._outcome_of(command, timeout_seconds)
 
     async def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
         """Return the value that one server has, without asking others: it may be out of date."""
@@ -170,25 +148,6 @@ class AsyncValue(AsyncMethods):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    # -- own affairs -------------------------------------------------------------------------------
-
-    @override
-    async def _member_list(self) -> MemberList:
-        return await self._run(member_list)
-
-    @override
-    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        return await self._run(partial(reconfigure_through, force=force), change)
-
-    async def _run(
-        self, steps_of: Callable[..., Steps[A]], *arguments: object, seconds: Timeout = None
-    ) -> A:
-        seconds = self.timeout_seconds if seconds is None else check_timeout(seconds)
-        deadline = self._pool.seconds() + seconds
-        return await run(
-            self._pool, lambda session: steps_of(session, *arguments, deadline=deadline)
-        )
-
 
 class AsyncWatch(AsyncIterator[Change]):
     """
@@ -201,13 +160,13 @@ class AsyncWatch(AsyncIterator[Change]):
 
     def __init__(
         self,
-        lanes: Pool[AsyncShell],
+        lanes: Pool,
         *,
         key: Text | None,
         prefix: Text | None = None,
         from_link: int | None = None,
         timeout_seconds: float,
-        coalescer: AsyncCoalescer | None = None,
+        coalescer: Coalescer[Any] | None = None,
     ) -> None:
         """Start without a connection. Use :meth:`AsyncValue.watch`."""
         self._pool = lanes
@@ -224,25 +183,11 @@ class AsyncWatch(AsyncIterator[Change]):
     async def __anext__(self) -> Change:
         """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
         try:
-            return await self._next(await self._begin())
+            change = await (await self._begin()).next_change()
         except ClosedError:
             raise StopAsyncIteration from None
-
-    async def _next(self, subscription: Subscription) -> Change:
-        try:
-            while not isinstance(found := subscription.take(asyncio.Event), Change):
-                if not isinstance(found, Stream):
-                    await found.wait()
-                    continue
-                change = None
-                try:
-                    with suppress(ClosedError):  # It was interrupted; the subscription knows why.
-                        change = await found.slot.shell.run(found.watching.next_change())
-                finally:
-                    subscription.has_read(found, change)
-            return found
-        finally:
-            subscription.rest()
+        assert change is not None, "there is no timeout"
+        return change
 
     async def close(self) -> None:
         """End the watch."""
@@ -259,8 +204,9 @@ class AsyncWatch(AsyncIterator[Change]):
 
     async def _begin(self) -> Subscription:
         if self._subscription is None and not self._is_closed:
-            link = await follow_async(
-                newest_link(self._pool.progress, self._key),
+            link = await newest_link(
+                self._pool.progress,
+                self._key,
                 lambda read: self._coalescer.execute(calls.as_words(read), self._timeout_seconds),
             )
             if not self._is_closed:

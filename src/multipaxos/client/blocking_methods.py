@@ -10,19 +10,10 @@ from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.calls import Argument, Text, Timeout
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.reconfiguration import Reconfiguration
+from multipaxos.client.shell import finish
 
 A = TypeVar("A")
 P = ParamSpec("P")
-
-
-def _finish(awaitable: Awaitable[A]) -> A:
-    """Return the result of *awaitable*, which may block but must never suspend. Needs no loop."""
-    try:
-        next(awaitable.__await__())
-    except StopIteration as end:
-        result: A = end.value
-        return result
-    raise AssertionError("a blocking store awaits only what is done at once")
 
 
 def _blocking(
@@ -32,7 +23,7 @@ def _blocking(
 
     @wraps(method)
     def blocking(self: Any, /, *arguments: P.args, **options: P.kwargs) -> A:
-        return _finish(method(self, *arguments, **options))
+        return finish(method(self, *arguments, **options))
 
     return blocking
 
@@ -61,7 +52,7 @@ class BlockingMethods(ABC):
     def scan(self, pattern: Text = "*", *, timeout_seconds: Timeout = None) -> Iterator[Any]:
         """Yield the keys that match *pattern*, fetched in batches."""
         keys = AsyncMethods.scan(self, pattern, timeout_seconds=timeout_seconds)  # type: ignore[arg-type]
-        while (key := _finish(anext(keys, None))) is not None:
+        while (key := finish(anext(keys, None))) is not None:
             yield key
 
     set = _blocking(AsyncMethods.set)

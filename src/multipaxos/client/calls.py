@@ -20,7 +20,6 @@ from multipaxos.client.errors import (
 )
 from multipaxos.client.servers import check_timeout, shown
 from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import Steps
 from multipaxos.client.wire import Words, has_bytes, in_bytes, outcome_of, pack, text_or_none
 from multipaxos.machines.pipelines import expect, expect_value
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
@@ -167,18 +166,18 @@ def milliseconds(seconds: float) -> str:
     return str(ceil(seconds * 1000))
 
 
-def stale_get(session: ClientSession, key: Sequence[Text], *, deadline: float) -> Steps[StaleValue]:
+async def stale_get(session: ClientSession, key: Sequence[Text], *, deadline: float) -> StaleValue:
     """Return the value that the first server to answer has in its own state."""
     packed = pack("MULTIPAXOS", "STALE", *as_words(get_command("stale_get", key)))
     session.uses_bytes |= has_bytes(key)
-    server, reply = yield from session.question(packed, deadline=deadline)
+    server, reply = await session.question(packed, deadline=deadline)
     chosen = chosen_in(outcome_of(reply, is_in_bytes=has_bytes(key)))
     return StaleValue(value=checked_text(chosen.result), link=chosen.link, server=shown(server))
 
 
-def status(session: ClientSession, *, deadline: float) -> Steps[dict[str, Any]]:
+async def status(session: ClientSession, *, deadline: float) -> dict[str, Any]:
     """Return the status of the first server to answer."""
-    _, reply = yield from session.question(pack("MULTIPAXOS", "STATUS"), deadline=deadline)
+    _, reply = await session.question(pack("MULTIPAXOS", "STATUS"), deadline=deadline)
     text = text_or_none(reply)
     if text is None:
         raise ProtocolError("the server's answer is empty")

@@ -11,6 +11,7 @@ from typing import Any, Self
 import hiredis
 
 from multipaxos.chain.links import NOT_PROPOSED, Outcome, Refused
+from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.errors import (
     NoReplyError,
@@ -18,12 +19,11 @@ from multipaxos.client.errors import (
     ProtocolError,
     RefusedError,
 )
-from multipaxos.client.servers import Identity, Progress, Servers, check_client_id
+from multipaxos.client.servers import Endpoint, Identity, Progress, Servers, check_client_id
 from multipaxos.client.session import ClientSession, new_name
-from multipaxos.client.steps import Endpoint, Pause, Send, Steps
+from multipaxos.client.shell import finish
 from multipaxos.client.wire import Request, pack, refusal_of
 
-TIMEOUT_SECONDS = 5.0
 NOT_YET_SECONDS = 0.01
 """The pause before asking again when a server is not ready yet."""
 
@@ -69,13 +69,12 @@ class Client:
             new_name("client") if client_id is None else check_client_id(client_id),
             Servers(servers),
             Progress(),
-            seconds=time.monotonic,
+            BlockingShell(connect),
             rng=Random(),
             sequence=sequence,
             password=password,
             identities=identities,
         )
-        self._shell = BlockingShell(connect)
 
     @property
     def client_id(self) -> str:
@@ -97,18 +96,18 @@ class Client:
 
     def execute(self, *command: str, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
         """Propose any *command* and wait for its outcome. NotReachableError if nothing was sent."""
-        return refusal_of(command) or self._shell.run(self._propose(command, timeout_seconds))
+        return refusal_of(command) or finish(self._propose(command, timeout_seconds))
 
     def repeat(self, request: Request, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
         """Send an earlier *request* of this client again; it is still applied only once."""
-        return self._shell.run(self._propose(request, timeout_seconds))
+        return finish(self._propose(request, timeout_seconds))
 
     def propose_without_waiting(
         self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS
     ) -> Request | Refused:
         """Send *value* only; :meth:`repeat` the returned request to learn its outcome."""
         command = ("SET", value)
-        return refusal_of(command) or self._shell.run(self._send(command, timeout_seconds))
+        return refusal_of(command) or finish(self._send(command, timeout_seconds))
 
     def status(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any]:
         """Return the server's status; :mod:`multipaxos.runtime.node.status` describes it."""
@@ -141,12 +140,7 @@ class Client:
         Only for when a majority is gone for good: what only they knew is lost. Raises RefusedError
         if enough members answer, or while the server is still checking that: then ask again.
         """
-        reply = self._reply_to(pack("MULTIPAXOS", "RECOVER", chain), timeout_seconds)
-        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith("REFUSED "):
-            raise RefusedError(str(reply).removeprefix("REFUSED "))
-        if isinstance(reply, bytes):
-            return reply.decode()
-        raise ProtocolError(f"the server answered: {reply}")
+        return self._ask("RECOVER", chain, timeout_seconds=timeout_seconds).decode()
 
     def hand_over(self, uid: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
         """
@@ -155,8 +149,6 @@ class Client:
         This returns once the hand-over has begun. The status of *uid* shows whether it succeeded.
         """
         reply = self._reply_to(pack("MULTIPAXOS", "HANDOVER", uid), timeout_seconds)
-        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith("REFUSED "):
-            raise RefusedError(str(reply).removeprefix("REFUSED "))
         if isinstance(reply, hiredis.ReplyError) and "unknown subcommand" in str(reply):
             raise RefusedError("the master's version cannot hand over: upgrade it first")
         if isinstance(reply, hiredis.ReplyError):
@@ -172,8 +164,8 @@ class Client:
 
     def close(self) -> None:
         """Close the connection. The next request opens a new one."""
-        self._shell.close()
-        self._shell = BlockingShell(self._connect)
+        self._session.shell.close()
+        self._session.shell = BlockingShell(self._connect)
 
     def __enter__(self) -> Self:
         return self
@@ -183,27 +175,27 @@ class Client:
 
     # -- own affairs -------------------------------------------------------------------------------
 
-    def _propose(
+    async def _propose(
         self, command_or_request: tuple[str, ...] | Request, timeout_seconds: float
-    ) -> Steps[Outcome]:
+    ) -> Outcome:
         deadline = time.monotonic() + timeout_seconds
-        yield from self._session.meet_first(deadline=deadline)
+        await self._session.meet_first(deadline=deadline)
         if isinstance(command_or_request, Request):
-            return (yield from self._session.propose(command_or_request, deadline=deadline))
+            return await self._session.propose(command_or_request, deadline=deadline)
         request = self._session.make_request(command_or_request)
-        outcome = yield from self._session.propose(request, deadline=deadline)
+        outcome = await self._session.propose(request, deadline=deadline)
         if outcome != NOT_PROPOSED:
             return outcome
-        request = yield from self._session.make_request_anew(command_or_request, deadline=deadline)
-        return (yield from self._session.propose(request, deadline=deadline))
+        request = await self._session.make_request_anew(command_or_request, deadline=deadline)
+        return await self._session.propose(request, deadline=deadline)
 
-    def _send(self, command: tuple[str, ...], timeout_seconds: float) -> Steps[Request]:
+    async def _send(self, command: tuple[str, ...], timeout_seconds: float) -> Request:
         deadline = time.monotonic() + timeout_seconds
-        yield from self._session.meet_first(deadline=deadline)
+        await self._session.meet_first(deadline=deadline)
         request = self._session.make_request(command)
         # Do not reuse this connection: its late reply would be taken for the next request's.
         self._session.server = None
-        yield Send(request=request.packed(), deadline=deadline)
+        await self._session.shell.send(request.packed(), deadline)
         return request
 
     def _ask(self, *arguments: str | int, timeout_seconds: float) -> bytes:
@@ -216,27 +208,23 @@ class Client:
         """Return the reply to a question, once there is one; RefusedError if that is an error."""
         deadline = time.monotonic() + timeout_seconds
         while (reply := self._reply_to(packed, deadline - time.monotonic())) is None:
-            self._shell.run(_pause(NOT_YET_SECONDS))
+            time.sleep(NOT_YET_SECONDS)
         if isinstance(reply, hiredis.ReplyError):
-            raise RefusedError(str(reply).removeprefix("REFUSED "))
+            raise RefusedError(str(reply))
         return reply
 
     def _reply_to(self, packed: bytes, timeout_seconds: float) -> Any:
         deadline = time.monotonic() + timeout_seconds
 
-        def question() -> Steps[Any]:
-            yield from self._session.meet_first(deadline=deadline)
-            return (yield from self._session.ask(packed, deadline=deadline))
-
         try:
-            return self._shell.run(question())
+            finish(self._session.meet_first(deadline=deadline))
+            reply = finish(self._session.ask(packed, deadline=deadline))
         except NoReplyError as error:
             # A question changes nothing, so an unanswered one is as good as an unsent one.
             raise NotReachableError(str(error)) from error
-
-
-def _pause(seconds: float) -> Steps[None]:
-    yield Pause(seconds=seconds)
+        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith("REFUSED "):
+            raise RefusedError(str(reply).removeprefix("REFUSED "))
+        return reply
 
 
 def _usages(reply: Any) -> Iterator[tuple[str, str]]:

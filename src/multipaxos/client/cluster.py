@@ -1,16 +1,14 @@
-"""Turns the arguments of ``connect`` into a cluster: its servers, its password, and TLS."""
+"""Turns the arguments of ``connect`` into a pool: its servers, its password, and TLS."""
 
-import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from multipaxos.client.addresses import read_addresses
 from multipaxos.client.errors import BadArgumentError
-from multipaxos.client.pool import Pool, S
-from multipaxos.client.servers import Identity, Servers, check_name
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.pool import Pool
+from multipaxos.client.servers import Endpoint, Identity, Servers, check_name
+from multipaxos.client.shell import Shell
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import Config, load_config
 from multipaxos.configuration.tls_files import TlsFiles
@@ -24,36 +22,17 @@ Where: TypeAlias = str | Sequence[str] | Path | Config
 """The servers' addresses, their configuration, or the path of its file."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Cluster:
-    """All that a client needs to reach the servers."""
-
-    endpoints: tuple[Endpoint, ...]
-    identities: Mapping[Endpoint, Identity] | None
-    password: str | None = field(repr=False)
-    tls: "RenewedContext | None"
-
-    def pool(self, name: str, make_shell: Callable[[], S]) -> Pool[S]:
-        """Return a pool of connections for the client *name*; none is open yet."""
-        return Pool(
-            name=check_name(name),
-            servers=Servers(self.endpoints),
-            password=self.password,
-            seconds=time.monotonic,
-            make_shell=make_shell,
-            identities=self.identities,
-        )
-
-
-def find_cluster(
+def pool_for(
     where: Where,
+    make_shell: Callable[["RenewedContext | None"], Shell],
     *,
+    name: str,
     password: str | None,
-    identities: Mapping[Endpoint, Identity] | None,
     tls_files: tuple[File, File, File],
-    opens_itself: bool,
-) -> Cluster:
-    """Return the cluster at *where*, or raise BadArgumentError. Other arguments override it."""
+    identities: Mapping[Endpoint, Identity] | None = None,
+    opens_itself: bool = False,
+) -> Pool:
+    """Return a pool without connections, or raise BadArgumentError. Arguments override *where*."""
     ca_file, certificate_file, key_file = tls_files
     config = _config_at(where, reads_password=password is None)
     if config is None:
@@ -61,7 +40,7 @@ def find_cluster(
         endpoints, own_password, uses_tls = given.endpoints(), given.password, given.uses_tls
     else:
         expected = {
-            (server.client.host, server.client.port): Identity(config.cluster, uid)
+            server.client.endpoint: Identity(config.cluster, uid)
             for uid, server in config.servers.items()
         }
         endpoints, identities = tuple(expected), {**expected, **(identities or {})}
@@ -70,17 +49,14 @@ def find_cluster(
             ca_file = ca_file or config.tls.ca_file
             if certificate_file is None and key_file is None:
                 certificate_file, key_file = config.tls.certificate_file, config.tls.key_file
-    return Cluster(
-        endpoints=endpoints,
-        identities=identities,
+    files = (ca_file, certificate_file, key_file)
+    tls = _tls_context(files, is_wanted=uses_tls, opens_itself=opens_itself)
+    return Pool(
+        name=check_name(name),
+        servers=Servers(endpoints),
         password=own_password if password is None else password,
-        tls=tls_context(
-            is_wanted=uses_tls,
-            ca_file=ca_file,
-            certificate_file=certificate_file,
-            key_file=key_file,
-            opens_itself=opens_itself,
-        ),
+        make_shell=lambda: make_shell(tls),
+        identities=identities,
     )
 
 
@@ -96,13 +72,8 @@ def _config_at(where: Where, *, reads_password: bool) -> Config | None:
         raise BadArgumentError(str(error)) from error
 
 
-def tls_context(
-    *,
-    is_wanted: bool | None,
-    ca_file: File,
-    certificate_file: File,
-    key_file: File,
-    opens_itself: bool,
+def _tls_context(
+    named: Sequence[File], *, is_wanted: bool | None, opens_itself: bool
 ) -> "RenewedContext | None":
     """
     Return the TLS context for a client's connections; None if they do not use TLS.
@@ -111,9 +82,7 @@ def tls_context(
     BadArgumentError if a file cannot be used, or if TLS is requested but the caller opens the
     connections itself.
     """
-    files = [
-        None if file is None else user_path(file) for file in (ca_file, certificate_file, key_file)
-    ]
+    files = [None if file is None else user_path(file) for file in named]
     if is_wanted is False and any(files):
         raise BadArgumentError("redis:// addresses do not use TLS: write rediss://")
     if not (is_wanted or any(files)):

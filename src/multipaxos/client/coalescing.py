@@ -7,18 +7,20 @@ waiting calls. A request keeps its id through all attempts, so each call in it i
 once. Different commands never share a request, because some take longer than others.
 """
 
+import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
+from copy import copy
 from dataclasses import dataclass, field
 from typing import Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from multipaxos.chain.links import Chosen, Outcome, Refused
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.errors import ClientError
+from multipaxos.client.pool import Pool
 from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import Steps
 from multipaxos.client.wire import Words, has_bytes, in_bytes, refusal_of
 from multipaxos.machines import escapes
 from multipaxos.machines.charter import MULTIPAXOS
@@ -32,6 +34,7 @@ from multipaxos.machines.pipelines import (
 )
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import value_of
+from multipaxos.system.forking import tell_after_fork
 
 UNDER_WAY_MAX = 2
 """The requests in flight per group: while one is being decided, the next is on its way."""
@@ -52,6 +55,9 @@ shared a request, a retry would learn only that the command ran.
 
 Answer: TypeAlias = Outcome | ClientError | None
 """A caller's answer. None means that nothing was done, and the command must be sent alone."""
+
+
+ENDED = Unknown(reason="the program ended the request")
 
 
 class Caller(ABC):
@@ -109,6 +115,69 @@ class Group(Generic[C]):
         return taken
 
 
+class Coalescer(ABC, Generic[C]):
+    """
+    Batches the commands of many callers into few requests over *pool*.
+
+    State: the *groups* of callers, and their lock.
+    """
+
+    _caller_type: type[C]
+
+    def __init__(self, pool: Pool) -> None:
+        """Begin without callers."""
+        self._pool = pool
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget all callers, which belong to the parent process."""
+        self._groups: dict[tuple[str, float], Group[C]] = {}
+        self._lock = threading.Lock()
+
+    async def execute(self, command: Command, timeout_seconds: float) -> Outcome:
+        """Return the outcome of *command*."""
+        deadline = self._pool.seconds() + timeout_seconds
+        if self._is_solitary() or not can_share(command):
+            return await self._execute_alone(command, deadline)
+        key = command[0].upper(), timeout_seconds
+        with self._lock:
+            group = self._groups.get(key) or self._groups.setdefault(key, Group(timeout_seconds))
+            caller = None
+            if group.has_room and not (group.is_gathering or group.waiting):
+                group.under_way += 1
+            else:
+                caller = self._caller_type(command, deadline)
+                group.waiting.append(caller)
+        if caller is None:
+            try:
+                return await self._execute_alone(command, deadline)
+            finally:
+                self._end_request(group)
+        answer = await self._wait(group, caller)
+        if answer is None:
+            return await self._execute_alone(command, deadline)
+        if isinstance(answer, ClientError):
+            # An error remembers where it was raised, so each caller raises one of its own.
+            raise copy(answer)
+        return answer
+
+    def _is_solitary(self) -> bool:
+        """Tell whether the present caller must send all its calls alone."""
+        return False
+
+    def _execute_alone(self, command: Command, deadline: float) -> Awaitable[Outcome]:
+        return self._pool.run(ClientSession.execute, command, deadline=deadline)
+
+    @abstractmethod
+    async def _wait(self, group: Group[C], caller: C) -> Answer:
+        """Return the answer for *caller*, which has joined the waiting ones of *group*."""
+
+    @abstractmethod
+    def _end_request(self, group: Group[C], callers: Sequence[C] = ()) -> None:
+        """Let the next request of *group* begin. *callers* without an answer get ENDED."""
+
+
 def can_share(command: Command) -> bool:
     """Tell whether *command* may share a request; a large one is sent alone."""
     try:
@@ -121,13 +190,13 @@ def can_share(command: Command) -> bool:
     return not (has_get or name in SOLITARY)
 
 
-def carry(session: ClientSession, callers: Sequence[Caller]) -> Steps[None]:
+async def carry(session: ClientSession, callers: Sequence[Caller]) -> None:
     """Send the commands of all *callers* in one request, and give each its outcome."""
     # The oldest caller has the earliest deadline, and the others are close to it.
     deadline = callers[0].deadline
     answers: Sequence[Answer]
     try:
-        outcome = yield from session.execute(_together(callers), deadline=deadline)
+        outcome = await session.execute(_together(callers), deadline=deadline)
     except ClientError as error:
         answers = [error] * len(callers)
     else:

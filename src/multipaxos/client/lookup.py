@@ -5,7 +5,7 @@ import threading
 import time
 from typing import Any
 
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint
 
 
 def open_in_time(server: Endpoint, seconds: float) -> socket.socket:

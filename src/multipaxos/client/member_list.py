@@ -2,14 +2,12 @@
 
 import json
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from multipaxos.client.errors import CommandError, ProtocolError
-from multipaxos.client.servers import Identity
-from multipaxos.client.steps import Endpoint
-from multipaxos.configuration.address import ConfigError, parse_address
+from multipaxos.client.servers import Endpoint, Identity
+from multipaxos.configuration.address import address_or_none
 
 NO_MEMBERS = (
     "this chain does not know its members yet: wait until the servers have their state, or start "
@@ -60,10 +58,8 @@ class MemberList:
         """Return the client endpoints of the members that vote."""
         found = {}
         for member in self.members or ():
-            if member.votes and member.client is not None:
-                with suppress(ConfigError):
-                    address = parse_address(member.client, member.uid)
-                    found[address.host, address.port] = Identity(self.cluster, member.uid)
+            if member.votes and (address := address_or_none(member.client or "")):
+                found[address.endpoint] = Identity(self.cluster, member.uid)
         return found
 
 

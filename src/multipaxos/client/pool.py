@@ -1,56 +1,41 @@
 """A pool lets one client make many requests at a time, each under a separate name."""
 
 import threading
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, TypeVar
 from weakref import WeakSet
 
-from multipaxos.client.servers import Identity, Progress, Servers
+from multipaxos.client.servers import Endpoint, Identity, Progress, Servers
 from multipaxos.client.session import ClientSession, new_name
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.shell import Shell
 from multipaxos.system.forking import tell_after_fork
 
-
-class Shell(Protocol):
-    """Performs steps."""
-
-    def close(self) -> None:
-        """Close for good."""
-
-
-S = TypeVar("S", bound=Shell)
-
-
-@dataclass(frozen=True, slots=True)
-class Slot(Generic[S]):
-    """A *session* under one name, and the *shell* that performs it: one request at a time."""
-
-    session: ClientSession
-    shell: S
+A = TypeVar("A")
 
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
-class Pool(Generic[S]):
+class Pool:
     """
-    The slots of one client, which threads may share.
+    The sessions of one client, which threads may share.
 
     Each name has at most one request in flight, because the chain remembers only the newest request
-    of each name. State: the *idle* slots, the last used one at the end; the *shells* in use, held
-    weakly so that an abandoned watch disappears, like the *streams* of the watches; whether the
-    client is closed.
+    of each name. State: the *idle* sessions, the last used one at the end; the *shells* in use,
+    held weakly so that an abandoned watch disappears, like the *streams* of the watches; whether
+    the client is closed.
     """
 
     name: str
     servers: Servers
-    password: str | None
-    seconds: Callable[[], float]
-    make_shell: Callable[[], S]
+    password: str | None = field(repr=False)
+    make_shell: Callable[[], Shell]
     identities: Mapping[Endpoint, Identity] | None = None
+    seconds: Callable[[], float] = time.monotonic
     progress: Progress = field(default_factory=Progress)
-    idle: list[Slot[S]] = field(default_factory=list)
-    shells: WeakSet[S] = field(default_factory=WeakSet)
+    idle: list[ClientSession] = field(default_factory=list)
+    shells: WeakSet[Shell] = field(default_factory=WeakSet)
     streams: WeakSet[Any] = field(default_factory=WeakSet)
     is_closed: bool = False
     lock: threading.RLock = field(default_factory=threading.RLock)
@@ -63,36 +48,37 @@ class Pool(Generic[S]):
         """
         Replace the lock, which another thread of the parent may hold.
 
-        Each slot's session and shell handle forks themselves.
+        Sessions and shells handle forks themselves.
         """
         self.lock = threading.RLock()
 
-    def take(self) -> Slot[S]:
+    async def run(self, work: Callable[..., Awaitable[A]], *arguments: object, **named: float) -> A:
         """
-        Return a slot for one request: the last used one, if it is idle.
+        Call *work* with a session and these arguments: the last used session, if it is idle.
 
         A program that makes one request at a time thus keeps one name, whose newer requests cancel
         its older ones.
         """
         with self.lock:
-            if self.idle:
-                return self.idle.pop()
-        return self.make()
+            session = self.idle.pop() if self.idle else None
+        session = session or self.make()
+        try:
+            return await work(session, *arguments, **named)
+        finally:
+            # Even after an exception: a name may continue after any outcome (see ClientSession),
+            # and a connection that still owes a reply is not used again (see ClientSession.ask).
+            with self.lock:
+                self.idle.append(session)
 
-    def put_back(self, slot: Slot[S]) -> None:
-        """Make *slot* available for the next request."""
+    def make(self) -> ClientSession:
+        """Return a new session that ends with this client."""
+        session = self.make_session()
         with self.lock:
-            self.idle.append(slot)
-
-    def make(self) -> Slot[S]:
-        """Return a new slot, for something that runs independently."""
-        shell = self.make_shell()
-        with self.lock:
-            self.shells.add(shell)
+            self.shells.add(session.shell)
             is_closed = self.is_closed
         if is_closed:
-            shell.close()
-        return Slot(self.make_session(), shell)
+            session.shell.close()
+        return session
 
     def make_session(self) -> ClientSession:
         """Return a session under a new name."""
@@ -100,20 +86,20 @@ class Pool(Generic[S]):
             new_name(self.name),
             self.servers,
             self.progress,
-            seconds=self.seconds,
+            self.make_shell(),
             rng=Random(),
             password=self.password,
             identities=self.identities,
         )
 
-    def drop(self, slot: Slot[S]) -> None:
-        """Close a slot that :meth:`make` made."""
-        slot.shell.close()
+    def drop(self, session: ClientSession) -> None:
+        """Close a session that :meth:`make` made."""
+        session.shell.close()
         with self.lock:
-            self.shells.discard(slot.shell)
+            self.shells.discard(session.shell)
 
     def close(self) -> None:
-        """Close all slots, including those with a request."""
+        """Close all sessions, including those with a request."""
         with self.lock:
             self.is_closed = True
             shells = tuple(self.shells)

@@ -3,13 +3,14 @@ Change the members and rules: check first, refuse what is dangerous, retry on co
 
 The chain itself refuses invalid changes. But it cannot know which servers answer at the moment:
 removing one of three servers while another is down would leave one that can decide nothing. This
-module checks that, through any :class:`Server`: one that a client is connected to, or one embedded
-in this program.
+module checks that, through any server: one that a client is connected to, or one embedded in this
+program.
 """
 
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeAlias, TypeVar
+from functools import partial
+from typing import NamedTuple
 
 from composable_paxos import Quorums
 from multipaxos.chain.links import Chosen, Outcome
@@ -24,17 +25,10 @@ from multipaxos.client.member_list import (
     rules_of,
 )
 from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import Pause, Steps
 from multipaxos.client.wire import pack
 from multipaxos.machines import charter
 from multipaxos.machines.charter import CHANGED_MEANWHILE, MULTIPAXOS, Charter, Rules
 from multipaxos.machines.state_machine import Command, Failure
-
-A = TypeVar("A")
-Asking: TypeAlias = Generator[Any, Any, A]
-"""
-A generator that returns a value; the kind of :class:`Server` defines the steps that it yields.
-"""
 
 NEAR_LINKS = 1000
 """A server that is further behind than this must catch up before it can vote."""
@@ -48,17 +42,17 @@ AFTERWARDS = "nothing could be decided after this change"
 CONFLICT = CHANGED_MEANWHILE.partition("{")[0]
 
 
-class Server(Protocol):
-    """The server through which the change is made."""
+class Access(NamedTuple):
+    """
+    Access to the server through which the change is made.
 
-    def look(self, *, asks_around: bool) -> Asking[MemberList]:
-        """Return its view of the members; with *asks_around*, it also probes them for next time."""
+    *look* returns its view of the members; with ``asks_around``, it also probes them for next time.
+    *execute* returns the outcome of a command, and *pause* waits some seconds.
+    """
 
-    def execute(self, command: Command) -> Asking[Outcome]:
-        """Return the outcome of *command*."""
-
-    def pause(self, seconds: float) -> Asking[None]:
-        """Wait *seconds*."""
+    look: Callable[..., Awaitable[MemberList]]
+    execute: Callable[[Command], Awaitable[Outcome]]
+    pause: Callable[[float], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,29 +74,29 @@ class Reconfiguration:
         return (MULTIPAXOS, *self.words[:2], str(since), *self.words[2:], *told)
 
 
-def reconfigure(
-    server: Server, change: Reconfiguration, *, force: bool, patience_seconds: float
-) -> Asking[int]:
+async def reconfigure(
+    server: Access, change: Reconfiguration, *, force: bool, patience_seconds: float
+) -> int:
     """
     Make *change* once; return the link that holds it.
 
     Raises CommandError if the change is invalid, or conflicts with another one. Raises RefusedError
     if too few members answer to continue after it; *force* skips that check.
     """
-    seen = yield from server.look(asks_around=not force)
+    seen = await server.look(asks_around=not force)
     if not force:
-        yield from _check(server, change, patience_seconds)
+        await _check(server, change, patience_seconds)
     basis = charter_of(seen)
     known = members_of(seen)
-    outcome = yield from server.execute(change.command(basis.since, known))
+    outcome = await server.execute(change.command(basis.since, known))
     while _is_conflict(outcome):
-        now = charter_of((yield from server.look(asks_around=False)))
+        now = charter_of(await server.look(asks_around=False))
         if _plan_of(now) != _plan_of(basis):
             break
         # The only difference is an expected server that arrived, or a member that came back.
         basis = now
-        yield from server.pause(FIRST_PAUSE_SECONDS)
-        outcome = yield from server.execute(change.command(basis.since, known))
+        await server.pause(FIRST_PAUSE_SECONDS)
+        outcome = await server.execute(change.command(basis.since, known))
     return chosen_in(outcome).link
 
 
@@ -155,13 +149,13 @@ def why_unsafe(
     return None
 
 
-def _check(server: Server, change: Reconfiguration, patience_seconds: float) -> Asking[None]:
+async def _check(server: Access, change: Reconfiguration, patience_seconds: float) -> None:
     waited, pause = 0.0, FIRST_PAUSE_SECONDS
     while True:
         # Running members answer at once; only what they said since the question counts.
-        yield from server.pause(pause)
+        await server.pause(pause)
         waited += pause
-        member_list = yield from server.look(asks_around=True)
+        member_list = await server.look(asks_around=True)
         reason = why_unsafe(change, member_list, heard_seconds=waited)
         if reason is None:
             return
@@ -204,37 +198,20 @@ SHARE_FOR_CHECKS = 0.5
 """The share of a call's time in which the members must have answered."""
 
 
-@dataclass(frozen=True, slots=True)
-class Connected:
-    """The server that *session* is connected to; every call ends at the *deadline*."""
-
-    session: ClientSession
-    deadline: float
-
-    def look(self, *, asks_around: bool) -> Steps[MemberList]:
-        """Return what the server knows about the members."""
-        packed = pack("MULTIPAXOS", "MEMBERS", *(["CHECK"] * asks_around))
-        _, reply = yield from self.session.question(packed, deadline=self.deadline)
-        return read_member_list(reply)
-
-    def execute(self, command: Command) -> Steps[Outcome]:
-        """Return the outcome of *command*."""
-        return (yield from self.session.execute(command, deadline=self.deadline))
-
-    def pause(self, seconds: float) -> Steps[None]:
-        """Wait *seconds*."""
-        yield Pause(seconds=seconds)
-
-
-def member_list(session: ClientSession, *, deadline: float) -> Steps[MemberList]:
+async def member_list(
+    session: ClientSession, *, deadline: float, asks_around: bool = False
+) -> MemberList:
     """Return what the server that answers knows about the members."""
-    return (yield from Connected(session, deadline).look(asks_around=False))
+    packed = pack("MULTIPAXOS", "MEMBERS", *(["CHECK"] * asks_around))
+    _, reply = await session.question(packed, deadline=deadline)
+    return read_member_list(reply)
 
 
-def reconfigure_through(
+async def reconfigure_through(
     session: ClientSession, change: Reconfiguration, *, force: bool, deadline: float
-) -> Steps[int]:
+) -> int:
     """Make *change* with :func:`reconfigure`; return the link that holds it."""
     patience_seconds = SHARE_FOR_CHECKS * (deadline - session.seconds())
-    server = Connected(session, deadline)
-    return (yield from reconfigure(server, change, force=force, patience_seconds=patience_seconds))
+    look = partial(member_list, session, deadline=deadline)
+    server = Access(look, partial(session.execute, deadline=deadline), session.shell.pause)
+    return await reconfigure(server, change, force=force, patience_seconds=patience_seconds)

@@ -2,8 +2,7 @@
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.errors import NotReachableError, OtherServerError, ProtocolError
-from multipaxos.client.servers import shown
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint, shown
 from multipaxos.client.wire import outcome_of
 
 SETTLED = ("it waited so long", "a later request of this client")

@@ -1,16 +1,18 @@
 """Decide which server to ask next, and for how long."""
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf, isfinite
 from random import Random
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from multipaxos.chain.succession import origin_of
 from multipaxos.client.errors import BadArgumentError
-from multipaxos.client.steps import Endpoint, Pause, Steps
 from multipaxos.configuration.address import Address
+
+Endpoint: TypeAlias = tuple[str, int]
+"""A host and a port."""
 
 REST_SECONDS = 0.02
 """The first pause between rounds of attempts; it doubles up to the maximum."""
@@ -42,7 +44,7 @@ class Servers:
     State: the *preferred* one, which is the first until it fails; the *learned* ones, which are
     members of the chain at other endpoints than the *given* ones; the name of that *chain*, one
     of its links, and the origins of the chains before it; the time to ask for the members again.
-    All slots of a client share it, so each benefits from what the others found out.
+    All sessions of a client share it, so each benefits from what the others found out.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint]) -> None:
@@ -145,6 +147,7 @@ class Attempts:
     servers: Servers
     deadline: float
     seconds: Callable[[], float]
+    pause: Callable[[float], Awaitable[None]]
     rng: Random
     tried: set[Endpoint] = field(default_factory=set)
     patience: float = PATIENCE_SECONDS
@@ -172,16 +175,16 @@ class Attempts:
         now = self.seconds()
         return server, now + min(self.patience, (self.deadline - now) / len(untried))
 
-    def failed(self, server: Endpoint) -> Steps[None]:
+    async def failed(self, server: Endpoint) -> None:
         """Do not try *server* again in this round; pause when all have failed."""
         self.servers.failed(server)
         self.tried.add(server)
         if self.tried.issuperset(self.servers.endpoints):
             self.tried.clear()
             self.patience *= 2
-            yield from self.rest()
+            await self.rest()
 
-    def rest(self) -> Steps[None]:
+    async def rest(self) -> None:
         """Wait a random time, longer each time, so that clients do not retry in step."""
         longest = min(REST_SECONDS_MAX, REST_SECONDS * 2**self.rests)
         seconds = longest * self.rng.uniform(0.5, 1.0)
@@ -189,7 +192,7 @@ class Attempts:
         if self.seconds() + seconds >= self.deadline:
             self.gave_up = True
         else:
-            yield Pause(seconds=seconds)
+            await self.pause(seconds)
 
 
 def check_timeout(timeout_seconds: float) -> float:

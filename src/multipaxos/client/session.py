@@ -1,11 +1,11 @@
 """
 The core of a client: decides what to send to which server, and interprets the answers.
 
-It uses no socket, clock or sleep: see :mod:`multipaxos.client.steps`.
+It uses no socket, clock or sleep: see :mod:`multipaxos.client.shell`.
 """
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from math import inf
 from random import Random
 from typing import Any, TypeVar
@@ -14,6 +14,7 @@ import hiredis
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID, Unknown
 from multipaxos.client.errors import (
+    UNANSWERED,
     AuthenticationError,
     ClientError,
     ClosedError,
@@ -28,12 +29,13 @@ from multipaxos.client.request_state import RequestState
 from multipaxos.client.servers import (
     NAME_LENGTH_MAX,
     Attempts,
+    Endpoint,
     Identity,
     Progress,
     Servers,
     shown,
 )
-from multipaxos.client.steps import Close, Endpoint, IsOpen, Open, Receive, Send, Steps
+from multipaxos.client.shell import Shell
 from multipaxos.client.wire import (
     Request,
     Words,
@@ -82,7 +84,7 @@ def new_name(name: str) -> str:
 
 class ClientSession:
     """
-    One client's conversation with one server at a time.
+    One client's conversation with one server at a time, through its *shell*.
 
     State: the *name* and the *sequence* of the newest request, which together identify each
     request; the *server* with a usable connection, or None; when it last answered. Once
@@ -99,18 +101,19 @@ class ClientSession:
         name: str,
         servers: Servers,
         progress: Progress,
+        shell: Shell,
         *,
-        seconds: Callable[[], float],
         rng: Random,
         sequence: int = 0,
         password: str | None = None,
         identities: Mapping[Endpoint, Identity] | None = None,
     ) -> None:
-        """Start without a connection. *seconds* is the clock for all deadlines."""
+        """Start without a connection."""
         self.name = name
         self.servers = servers
         self.progress = progress
-        self.seconds = seconds
+        self.shell = shell
+        self.seconds = shell.seconds
         self.sequence = sequence
         self.server: Endpoint | None = None
         self.uses_bytes = self._is_packed = False
@@ -118,7 +121,7 @@ class ClientSession:
         self._password = password
         self._identities = dict(identities or {})
         self._heard_at = 0.0
-        servers.learn_at = min(servers.learn_at, seconds() + LEARN_AFTER_SECONDS)
+        servers.learn_at = min(servers.learn_at, self.seconds() + LEARN_AFTER_SECONDS)
         tell_after_fork(self)
 
     def after_fork(self) -> None:
@@ -133,16 +136,15 @@ class ClientSession:
 
     # -- with retries, until a deadline ------------------------------------------------------------
 
-    def meet(self, *, deadline: float) -> Steps[Endpoint]:
+    async def meet(self, *, deadline: float) -> Endpoint:
         """Return the first server that answers a greeting."""
 
-        def nothing_more(server: Endpoint, _: float) -> Steps[Endpoint | None]:
-            yield from ()
+        async def nothing_more(server: Endpoint, _: float) -> Endpoint:
             return server
 
-        return (yield from self._seek(nothing_more, self._attempts(deadline)))
+        return await self._seek(nothing_more, self._attempts(deadline))
 
-    def execute(self, command: Words, *, deadline: float) -> Steps[Outcome]:
+    async def execute(self, command: Words, *, deadline: float) -> Outcome:
         """
         Return the outcome of *command*, with the same request id in every attempt.
 
@@ -162,16 +164,15 @@ class ClientSession:
             # A server that answers a greeting is not hung, and any other would read as slowly.
             self._heard_at = -inf
 
-        # In quotes, because Python would compute this type anew for each request.
-        def propose(server: Endpoint, share: float) -> "Steps[Outcome | None]":
+        async def propose(server: Endpoint, share: float) -> Outcome | None:
             nonlocal request
             share = deadline if takes_long else share
             request = request or self.make_request(command)
             try:
-                reply = yield from self.ask(request.packed(), deadline=share)
+                reply = await self.ask(request.packed(), deadline=share)
                 if was_not_proposed(reply) and not state.may_be_taken:
-                    request = yield from self.make_request_anew(command, deadline=share)
-                    reply = yield from self.ask(request.packed(), deadline=share)
+                    request = await self.make_request_anew(command, deadline=share)
+                    reply = await self.ask(request.packed(), deadline=share)
             except NotReachableError as error:
                 state.not_sent(server, error)
                 return None
@@ -180,54 +181,54 @@ class ClientSession:
                 return None
             outcome = state.judge(server, reply, is_in_bytes=is_in_bytes)
             if state.is_busy:
-                yield from attempts.rest()
+                await attempts.rest()
             if state.was_sent_away:
-                yield from self._learn(server, deadline=share)
+                await self._learn(server, deadline=share)
             self._note(server, outcome)
             return outcome
 
-        found: Outcome | None = yield from self._seek_with(state, propose, attempts)
+        found: Outcome | None = await self._seek_with(state, propose, attempts)
         return found or state.outcome()
 
-    def question(self, packed: bytes, *, deadline: float) -> Steps[tuple[Endpoint, Any]]:
+    async def question(self, packed: bytes, *, deadline: float) -> tuple[Endpoint, Any]:
         """
         Ask a question that changes nothing; return the server that answered, and its reply.
 
         Raises CommandError if the server rejects it, NotReachableError if no server answers.
         """
 
-        def put(server: Endpoint, share: float) -> Steps[tuple[Endpoint, Any] | None]:
-            reply = yield from self.ask(packed, deadline=share)
+        async def put(server: Endpoint, share: float) -> tuple[Endpoint, Any] | None:
+            reply = await self.ask(packed, deadline=share)
             if not isinstance(reply, hiredis.ReplyError):
                 return server, reply
             if str(reply).startswith("ERR "):
                 raise CommandError(str(reply).removeprefix("ERR "))
             raise NotReachableError(str(reply))
 
-        return (yield from self._seek(put, self._attempts(deadline)))
+        return await self._seek(put, self._attempts(deadline))
 
     # -- without retries ---------------------------------------------------------------------------
 
-    def propose(self, request: Request, *, deadline: float) -> Steps[Outcome]:
+    async def propose(self, request: Request, *, deadline: float) -> Outcome:
         """Return the outcome of one attempt at *request*, through the connected server."""
         server = self.server
         assert server is not None, "a server was met"
         try:
-            reply = yield from self.ask(request.packed(), deadline=deadline)
+            reply = await self.ask(request.packed(), deadline=deadline)
         except NoReplyError as error:
             return Unknown(reason=str(error))
         outcome = outcome_of(reply)
         self._note(server, outcome)
         return outcome
 
-    def meet_first(self, *, deadline: float) -> Steps[None]:
+    async def meet_first(self, *, deadline: float) -> None:
         """Greet the connected server, or the first that can be reached; try each one once."""
         attempts = self._attempts(deadline)
         reasons = []
         for _ in self.servers.endpoints:
             server, share = attempts.next(self.server)
             try:
-                yield from self.attend(server, deadline=share)
+                await self.attend(server, deadline=share)
             except NotReachableError as error:
                 reasons.append(f"{shown(server)}: {error}")
                 attempts.tried.add(server)
@@ -244,7 +245,7 @@ class ClientSession:
         # All links below the newest one in progress were decided without this request.
         return Request(request_id=request_id, since=self.progress.link, command=command)
 
-    def make_request_anew(self, command: Command, *, deadline: float) -> Steps[Request]:
+    async def make_request_anew(self, command: Command, *, deadline: float) -> Request:
         """
         Give *command* a new request id, after asking the connected server for its progress.
 
@@ -253,17 +254,17 @@ class ClientSession:
         """
         assert self.server is not None, "it has just answered"
         self._heard_at = -inf
-        yield from self.attend(self.server, deadline=deadline)
+        await self.attend(self.server, deadline=deadline)
         return self.make_request(command)
 
-    def attend(self, server: Endpoint, *, deadline: float) -> Steps[None]:
+    async def attend(self, server: Endpoint, *, deadline: float) -> None:
         """
         Make sure that *server* is connected, is the expected one, and answered recently.
 
         Raises NotReachableError if it does not answer, and OtherServerError, AuthenticationError or
         ProtocolError if it answers but cannot be used. In all cases, no request was sent to it.
         """
-        is_usable = server == self.server and (yield IsOpen())
+        is_usable = server == self.server and self.shell.is_open()
         is_due = self.seconds() >= self.servers.learn_at
         must_pack = self.uses_bytes and not (is_usable and self._is_packed)
         is_recent = self.seconds() - self._heard_at <= IDLE_SECONDS_MAX
@@ -271,38 +272,38 @@ class ClientSession:
             return
         if not is_usable:
             self.server = None
-            yield Open(server=server, deadline=deadline)
+            await self.shell.open(server, deadline)
         try:
-            link = yield from self._greet(server, deadline, is_new=not is_usable)
+            link = await self._greet(server, deadline, is_new=not is_usable)
             if must_pack:
                 # An older server refuses, and goes on escaping them.
-                yield from self.ask(pack("MULTIPAXOS", "PACKED"), deadline=deadline)
+                await self.ask(pack("MULTIPAXOS", "PACKED"), deadline=deadline)
             self._is_packed = self.uses_bytes
             if is_due or (self.servers.chain and not is_usable):
-                yield from self._learn(server, deadline=deadline)
+                await self._learn(server, deadline=deadline)
         except NoReplyError as error:
             raise NotReachableError(str(error)) from error
         except ClientError:
-            yield Close()
+            self.shell.disconnect()
             raise
         # Only now: the links of a chain that is refused mean nothing here.
         self.progress.hear(link, server)
 
-    def ask(self, packed: bytes, *, deadline: float) -> Steps[Any]:
+    async def ask(self, packed: bytes, *, deadline: float) -> Any:
         """Return the reply of the connected server."""
         server = self.server
         # If this is interrupted, the connection is not used again: its late reply would be taken
         # for the reply to the next request.
         self.server = None
-        yield Send(request=packed, deadline=deadline)
-        reply = yield Receive(deadline=deadline)
+        await self.shell.send(packed, deadline)
+        reply = await self.shell.receive(deadline)
         self.server = server
         self._heard_at = self.seconds()
         return reply
 
     # -- who the servers are -----------------------------------------------------------------------
 
-    def _learn(self, server: Endpoint, *, deadline: float) -> Steps[None]:
+    async def _learn(self, server: Endpoint, *, deadline: float) -> None:
         """
         Ask the connected *server* for the chain's members and their addresses.
 
@@ -310,7 +311,7 @@ class ClientSession:
         a successor: what the client knows would not apply to it.
         """
         self.servers.learn_at = self.seconds() + LEARN_SECONDS
-        reply = yield from self.ask(pack("MULTIPAXOS", "MEMBERS"), deadline=deadline)
+        reply = await self.ask(pack("MULTIPAXOS", "MEMBERS"), deadline=deadline)
         member_list = None if isinstance(reply, hiredis.ReplyError) else read_member_list(reply)
         if member_list is None or not member_list.chain:
             return  # It runs an older version, or has no memory yet.
@@ -333,38 +334,42 @@ class ClientSession:
 
     def _attempts(self, deadline: float) -> Attempts:
         return Attempts(
-            servers=self.servers, deadline=deadline, seconds=self.seconds, rng=self._rng
+            servers=self.servers,
+            deadline=deadline,
+            seconds=self.seconds,
+            pause=self.shell.pause,
+            rng=self._rng,
         )
 
-    def _seek(
-        self, serve: Callable[[Endpoint, float], Steps[A | None]], attempts: Attempts
-    ) -> Steps[A]:
+    async def _seek(
+        self, serve: Callable[[Endpoint, float], Awaitable[A | None]], attempts: Attempts
+    ) -> A:
         state = RequestState()
 
-        def serve_or_fail(server: Endpoint, share: float) -> Steps[A | None]:
+        async def serve_or_fail(server: Endpoint, share: float) -> A | None:
             try:
-                return (yield from serve(server, share))
-            except (NoReplyError, NotReachableError, ProtocolError) as error:
+                return await serve(server, share)
+            except UNANSWERED as error:
                 state.not_sent(server, error)
                 return None
 
-        found: A | None = yield from self._seek_with(state, serve_or_fail, attempts)
+        found: A | None = await self._seek_with(state, serve_or_fail, attempts)
         if found is None:
             state.outcome()
             raise AssertionError("a failed search raises its outcome")
         return found
 
-    def _seek_with(
+    async def _seek_with(
         self,
         state: RequestState,
-        serve: Callable[[Endpoint, float], Steps[Any]],
+        serve: Callable[[Endpoint, float], Awaitable[Any]],
         attempts: Attempts,
-    ) -> Steps[Any]:
+    ) -> Any:
         """Return the first thing that *serve* finds; None if time runs out."""
         while not attempts.is_over:
             server, share = attempts.next(self.server)
             try:
-                yield from self.attend(server, deadline=share)
+                await self.attend(server, deadline=share)
             except ClosedError:
                 if state.may_be_taken:
                     return None
@@ -378,30 +383,30 @@ class ClientSession:
                     # Waiting would not help: every endpoint has the wrong server.
                     return None
             else:
-                found = yield from serve(server, share)
+                found = await serve(server, share)
                 if found is not None:
                     return found
-            yield from attempts.failed(server)
+            await attempts.failed(server)
         return None
 
-    def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> Steps[int]:
+    async def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> int:
         """Return the link in progress at *server*."""
         passwords = spellings(self._password) if is_new and self._password is not None else ()
         packed = b"".join(pack("AUTH", password) for password in passwords)
         packed += pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
         self.server = None
-        yield Send(request=packed, deadline=deadline)
-        yield from self._await_authentication(len(passwords), deadline)
-        reply = yield Receive(deadline=deadline)
+        await self.shell.send(packed, deadline)
+        await self._await_authentication(len(passwords), deadline)
+        reply = await self.shell.receive(deadline)
         link = self._link_in_progress(server, reply)
         self.server = server
         self._heard_at = self.seconds()
         return link
 
-    def _await_authentication(self, attempts: int, deadline: float) -> Steps[None]:
+    async def _await_authentication(self, attempts: int, deadline: float) -> None:
         refusals = []
         for _ in range(attempts):
-            if isinstance(reply := (yield Receive(deadline=deadline)), hiredis.ReplyError):
+            if isinstance(reply := await self.shell.receive(deadline), hiredis.ReplyError):
                 _check_admission(reply)
                 refusals.append(str(reply).partition(" ")[2])
         if refusals and len(refusals) == attempts:

@@ -9,16 +9,17 @@ its members, and the others wait until it wakes them.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from contextlib import suppress
 from itertools import takewhile
+from math import inf
 from os.path import commonprefix
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from multipaxos.client.calls import Text, as_texts
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.pool import Pool
-from multipaxos.client.watching import Change, Position, Watching
+from multipaxos.client.watching import Change, Position, Target, Watching
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.system.forking import tell_after_fork
 
@@ -30,34 +31,6 @@ KEPT_VALUE_MAX = 4096
 """A longer value is not kept for later watches."""
 
 
-class Event(Protocol):
-    """An event of ``threading`` or ``asyncio``."""
-
-    def set(self) -> None:
-        """End the wait."""
-
-
-E = TypeVar("E", bound=Event)
-
-
-class Target(NamedTuple):
-    """The watched *key*, or else None; what all watched keys *begin with*; the type of changes."""
-
-    key: str | None
-    begins_with: str
-    is_in_bytes: bool
-
-    def typed(self, text: str) -> Text:
-        """Return *text* in the type of the changes."""
-        return text.encode(errors="surrogateescape") if self.is_in_bytes else text
-
-    def covers(self, key: str | None) -> bool:
-        """Tell whether a change of *key* is wanted, by the rule of the servers."""
-        if self.key is None:
-            return key is None or key.startswith(self.begins_with)
-        return key == self.key
-
-
 class Stream:
     """
     One connection of *pool* that watches *target*, for several subscriptions.
@@ -67,9 +40,7 @@ class Stream:
     must start again, for example for *newcomers* that want more than it has.
     """
 
-    def __init__(
-        self, pool: Pool[Any], target: Target, position: Position, *, is_wide: bool
-    ) -> None:
+    def __init__(self, pool: Pool, target: Target, position: Position, *, is_wide: bool) -> None:
         """Begin after *position*, without members or a connection."""
         self.pool, self.is_wide = pool, is_wide
         self.members = defaultdict[str | None, WeakSet[Subscription]](WeakSet)
@@ -81,23 +52,14 @@ class Stream:
     def after_fork(self) -> None:
         """Forget the callers of the parent."""
         self.reader: Subscription | None = None
-        self.waiting: dict[Subscription, Event] = {}
+        self.waiting: dict[Subscription, Any] = {}
 
     def _start(self, target: Target, position: Position) -> None:
         self.target, self.position, self.begin = target, position, position
         self.recent: deque[tuple[Position, Change]] = deque()
         self.is_interrupted = False
-        self.slot = self.pool.make()
-        text = target.typed(target.begins_with)
-        is_all = target == Target(None, "", is_in_bytes=False)
-        self.watching = Watching(
-            self.slot.session,
-            self.pool.make_session(),
-            link=0,
-            key=None if target.key is None else text,
-            prefix=text if target.key is None and not is_all else None,
-        )
-        self.watching.position = position
+        self.session = self.pool.make()
+        self.watching = Watching(self.session, self.pool.make_session(), target, position)
 
     def serves(self, one: "Subscription") -> bool:
         """Tell whether this stream has every change that is due to *one*."""
@@ -144,7 +106,7 @@ class Stream:
     def interrupt(self) -> None:
         """Close the connection, which stops the reader. The next one starts again."""
         self.is_interrupted = True
-        self.pool.drop(self.slot)
+        self.pool.drop(self.session)
 
     def restart(self) -> None:
         """Prepare a connection that serves all members and newcomers."""
@@ -201,7 +163,7 @@ class Subscription:
     has all; its *stream*; whether it must be *alone* on its next one; whether it is closed.
     """
 
-    def __init__(self, pool: Pool[Any], link: int, key: Text | None, prefix: Text | None) -> None:
+    def __init__(self, pool: Pool, link: int, key: Text | None, prefix: Text | None) -> None:
         """Start after *link*, with *key*, or all keys that begin with *prefix*."""
         what = key if prefix is None else prefix
         text = "" if what is None else as_texts([what])[0]
@@ -225,8 +187,24 @@ class Subscription:
             self.changes.append(change)
         return is_due
 
-    def take(self, new_event: Callable[[], E]) -> Change | Stream | E:
-        """Return the next change; or the stream to read; or a new event to wait for."""
+    async def next_change(self, until: float = inf) -> Change | None:
+        """Return the next change, or None at the time *until*. ClosedError once closed."""
+        seconds = self._pool.seconds
+        try:
+            while not isinstance(found := self._take(), Change):
+                stream, event = found
+                if event is None:
+                    await self._read(stream, until)
+                else:
+                    await stream.session.shell.wait(event, until - seconds())
+                if not self.changes and seconds() >= until:
+                    return None
+            return found
+        finally:
+            self._rest()
+
+    def _take(self) -> Change | tuple[Stream, Any]:
+        """Return the next change; or the stream, with an event to wait for if another reads it."""
         with self._pool.lock:
             if self._is_closed or self._pool.is_closed:
                 raise ClosedError("this client is closed")
@@ -234,22 +212,27 @@ class Subscription:
             if self.changes or stream is None:
                 return self.changes.popleft()
             if stream.reader is not None:
-                event = stream.waiting[self] = new_event()
-                return event
+                event = stream.waiting[self] = stream.session.shell.new_event()
+                return stream, event
             if stream.is_interrupted:
                 stream.restart()
             stream.reader = self
-            return stream
+            return stream, None
 
-    def has_read(self, stream: Stream, change: Change | None) -> None:
-        """End the caller's reading of *stream*, however it went, and pass on its *change*."""
-        with self._pool.lock:
-            stream.reader = None
-            stream.pass_on(change)
-            if self.stream is not stream:
-                _find_reader(stream)
+    async def _read(self, stream: Stream, until: float) -> None:
+        """Read *stream* for all its members, and pass on the change, however it goes."""
+        change = None
+        try:
+            with suppress(ClosedError):  # It was interrupted, and the next look tells why.
+                change = await stream.watching.next_change(until)
+        finally:
+            with self._pool.lock:
+                stream.reader = None
+                stream.pass_on(change)
+                if self.stream is not stream:
+                    _find_reader(stream)
 
-    def rest(self) -> None:
+    def _rest(self) -> None:
         """Stop waiting, and let another member read."""
         with self._pool.lock:
             if self.stream is not None:

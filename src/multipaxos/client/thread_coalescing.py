@@ -1,34 +1,12 @@
 """Coalesces the calls of threads; see :mod:`multipaxos.client.coalescing`."""
 
 import threading
-from collections.abc import Callable, Sequence
-from copy import copy
-from typing import TypeVar
+from collections.abc import Sequence
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Outcome, Unknown
-from multipaxos.client.blocking import BlockingShell
-from multipaxos.client.coalescing import Answer, Caller, Group, can_share, carry
-from multipaxos.client.errors import ClientError
-from multipaxos.client.pool import Pool
-from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import Steps
+from multipaxos.client.coalescing import ENDED, Answer, Caller, Coalescer, Group, carry
 from multipaxos.machines.state_machine import Command
-from multipaxos.system.forking import tell_after_fork
-
-A = TypeVar("A")
-
-
-def run(pool: Pool[BlockingShell], steps_of: Callable[[ClientSession], Steps[A]]) -> A:
-    """Perform steps over a slot of *pool*, and return their result."""
-    slot = pool.take()
-    try:
-        return slot.shell.run(steps_of(slot.session))
-    finally:
-        # Even after an exception: a name may continue after any outcome (see ClientSession), and a
-        # connection that still owes a reply is not used again (see ClientSession.ask).
-        pool.put_back(slot)
 
 
 class ThreadCaller(Caller):
@@ -67,56 +45,18 @@ class ThreadCaller(Caller):
         return self._news.acquire(timeout=seconds)
 
 
-class ThreadCoalescer:
-    """
-    Batches the commands of many threads into few requests over *pool*.
+class ThreadCoalescer(Coalescer[ThreadCaller]):
+    """Lets one of the waiting threads send each shared request."""
 
-    The main thread sends its calls alone, so that a signal that interrupts it affects no other
-    caller. State: the *groups* of callers, and their lock.
-    """
+    _caller_type = ThreadCaller
 
-    def __init__(self, pool: Pool[BlockingShell]) -> None:
-        """Begin without callers."""
-        self._pool = pool
-        self._groups: dict[tuple[str, float], Group[ThreadCaller]] = {}
-        self._lock = threading.Lock()
-        tell_after_fork(self)
+    @override
+    def _is_solitary(self) -> bool:
+        # A signal that interrupts the main thread must affect no other caller.
+        return threading.current_thread() is threading.main_thread()
 
-    def after_fork(self) -> None:
-        """Forget all callers, which belong to the parent process."""
-        self._groups, self._lock = {}, threading.Lock()
-
-    def execute(self, command: Command, timeout_seconds: float) -> Outcome:
-        """Return the outcome of *command*."""
-        deadline = self._pool.seconds() + timeout_seconds
-        if threading.current_thread() is threading.main_thread() or not can_share(command):
-            return self._execute_alone(command, deadline)
-        key = command[0].upper(), timeout_seconds
-        with self._lock:
-            group = self._groups.get(key) or self._groups.setdefault(key, Group(timeout_seconds))
-            caller = None
-            if group.has_room and not group.waiting:
-                group.under_way += 1
-            else:
-                caller = ThreadCaller(command, deadline)
-                group.waiting.append(caller)
-        if caller is None:
-            try:
-                return self._execute_alone(command, deadline)
-            finally:
-                self._answered(group)
-        self._wait(group, caller)
-        if caller.answer is None:
-            return self._execute_alone(command, deadline)
-        if isinstance(caller.answer, ClientError):
-            # An error remembers where it was raised, so each caller raises one of its own.
-            raise copy(caller.answer)
-        return caller.answer
-
-    def _execute_alone(self, command: Command, deadline: float) -> Outcome:
-        return run(self._pool, lambda session: session.execute(command, deadline=deadline))
-
-    def _wait(self, group: Group[ThreadCaller], caller: ThreadCaller) -> None:
+    @override
+    async def _wait(self, group: Group[ThreadCaller], caller: ThreadCaller) -> Answer:
         while not caller.wait(group.patience_seconds):
             with self._lock:
                 is_waiting = caller in group.waiting
@@ -127,17 +67,16 @@ class ThreadCoalescer:
                 caller.wait()
                 break
         if caller.companions:
-            self._carry(group, caller.companions)
+            try:
+                await self._pool.run(carry, caller.companions)
+            finally:
+                self._end_request(group, caller.companions)
+        return caller.answer
 
-    def _carry(self, group: Group[ThreadCaller], callers: Sequence[ThreadCaller]) -> None:
-        try:
-            run(self._pool, lambda session: carry(session, callers))
-        finally:
-            for caller in callers:
-                caller.tell(Unknown(reason="the program ended the request"))
-            self._answered(group)
-
-    def _answered(self, group: Group[ThreadCaller]) -> None:
+    @override
+    def _end_request(self, group: Group[ThreadCaller], callers: Sequence[Caller] = ()) -> None:
+        for caller in callers:
+            caller.tell(ENDED)
         with self._lock:
             group.under_way -= 1
             if group.waiting and group.has_room:

@@ -9,14 +9,13 @@ import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from multipaxos.client.blocking import Connect
 from multipaxos.client.lookup import open_in_time
-from multipaxos.client.steps import Endpoint
+from multipaxos.client.servers import Endpoint
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.tls_files import TlsFiles
 
 if TYPE_CHECKING:
-    from multipaxos.client.asynchronous import ConnectStreams, Streams
+    from multipaxos.client.asynchronous import Streams
 
 
 def context_of(files: TlsFiles) -> ssl.SSLContext:
@@ -63,23 +62,13 @@ class RenewedContext:
                 self._loaded = stamp, context_of(self._files)
         return self._loaded[1]
 
-
-def opens_sockets(context: RenewedContext) -> Connect:
-    """Return a function that opens a TLS socket."""
-
-    def connect(server: Endpoint, timeout_seconds: float) -> socket.socket:
+    def open_socket(self, server: Endpoint, timeout_seconds: float) -> socket.socket:
+        """Open a TLS socket."""
         with open_in_time(server, timeout_seconds) as opened:
-            return context.current().wrap_socket(opened, server_hostname=server[0])
+            return self.current().wrap_socket(opened, server_hostname=server[0])
 
-    return connect
+    async def open_streams(self, server: Endpoint) -> "Streams":
+        """Open TLS streams."""
+        import asyncio  # noqa: PLC0415 - blocking clients do without
 
-
-def opens_streams(context: RenewedContext) -> "ConnectStreams":
-    """Return a function that opens TLS streams."""
-    import asyncio  # noqa: PLC0415 - blocking clients do without
-
-    async def connect(server: Endpoint) -> "Streams":
-        host, port = server
-        return await asyncio.open_connection(host, port, ssl=context.current())
-
-    return connect
+        return await asyncio.open_connection(*server, ssl=self.current())

@@ -1,37 +1,29 @@
 """The replicated value as a blocking object, which threads may share."""
 
 import socket
-import threading
-import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping
 from functools import partial
 from math import inf
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import calls
+from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
-from multipaxos.client.cluster import File, Where, find_cluster
+from multipaxos.client.cluster import File, Where, pool_for
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.following import follow
-from multipaxos.client.member_list import MemberList
 from multipaxos.client.pool import Pool
-from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
-from multipaxos.client.servers import Identity, check_timeout, shown
+from multipaxos.client.servers import Endpoint, Identity, check_timeout, shown
 from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import Endpoint, Steps, cut_short
-from multipaxos.client.streams import Stream, Subscription
-from multipaxos.client.thread_coalescing import ThreadCoalescer, run
+from multipaxos.client.shell import finish
+from multipaxos.client.streams import Subscription
+from multipaxos.client.thread_coalescing import ThreadCoalescer
 from multipaxos.client.watching import Change, link_before, newest_link
-
-A = TypeVar("A")
-
-TIMEOUT_SECONDS = 5.0
 
 
 def connect(  # noqa: PLR0913 - all but the first have names and defaults
@@ -70,18 +62,15 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     'hello'
     >>> value.close()
     """
-    cluster = find_cluster(
+    pool = pool_for(
         addresses,
+        lambda tls: BlockingShell(tls.open_socket if tls else open_socket),
+        name=name,
         password=password,
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
         opens_itself=open_socket is not socket.create_connection,
     )
-    if cluster.tls is not None:
-        from multipaxos.client.tls import opens_sockets  # noqa: PLC0415 - most need no TLS
-
-        open_socket = opens_sockets(cluster.tls)
-    pool = cluster.pool(name, lambda: BlockingShell(open_socket, seconds=time.monotonic))
     value = Value(pool, timeout_seconds=check_timeout(timeout_seconds))
     try:
         value.meet()
@@ -91,7 +80,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     return value
 
 
-class Value(BlockingMethods):
+class Value(BaseValue, BlockingMethods):
     """
     A replicated value: texts by key, and one without a key.
 
@@ -107,15 +96,9 @@ class Value(BlockingMethods):
 
     If a program makes one request at a time, a later successful write settles an earlier unknown
     one: it either happened before, or never will.
-
-    State: the slots for its requests.
     """
 
-    def __init__(self, lanes: Pool[BlockingShell], *, timeout_seconds: float) -> None:
-        """Start without a connection. Use :func:`connect`."""
-        self.timeout_seconds = timeout_seconds
-        self._pool = lanes
-        self._coalescer = ThreadCoalescer(lanes)
+    _coalescer_type = ThreadCoalescer
 
     @property
     def addresses(self) -> list[str]:
@@ -141,11 +124,7 @@ class Value(BlockingMethods):
 
         Raises NotReachableError, AuthenticationError or ClosedError if certainly nothing was sent.
         """
-        words = calls.as_words(command)
-        if timeout_seconds is None:
-            return calls.told(self._coalescer.execute(words, self.timeout_seconds), command)
-        outcome = self._run(ClientSession.execute, words, seconds=timeout_seconds)
-        return calls.told(outcome, command)
+        return finish(self._outcome_of(command, timeout_seconds))
 
     def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
         """
@@ -158,11 +137,11 @@ class Value(BlockingMethods):
         >>> value.stale_get()
         StaleValue(value='hello', link=1, server='127.0.0.1:7001')
         """
-        return self._run(calls.stale_get, key, seconds=timeout_seconds)
+        return finish(self._run(calls.stale_get, key, seconds=timeout_seconds))
 
     def status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        return self._run(calls.status, seconds=timeout_seconds)
+        return finish(self._run(calls.status, seconds=timeout_seconds))
 
     # -- changes -----------------------------------------------------------------------------------
 
@@ -188,14 +167,16 @@ class Value(BlockingMethods):
         2 hello
         """
         if from_link is None:
-            link = follow(newest_link(self._pool.progress, key), lambda read: self.execute(*read))
+            link = finish(
+                newest_link(self._pool.progress, key, partial(self._execute, seconds=None))
+            )
         else:
             link = link_before(from_link)
         return Watch(self._pool, link=link, key=key, prefix=prefix)
 
     def meet(self) -> None:
         """Greet a server; raises NotReachableError if none answers, or another ClientError."""
-        self._run(ClientSession.meet)
+        finish(self._run(ClientSession.meet))
 
     def close(self) -> None:
         """
@@ -211,25 +192,35 @@ class Value(BlockingMethods):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # -- own affairs -------------------------------------------------------------------------------
+
+class BaseWatch(Iterator[Change], ABC):
+    """Changes that a thread waits for. The iteration ends when it, or its store, is closed."""
+
+    @abstractmethod
+    def next(self, timeout_seconds: float | None = None) -> Change | None:
+        """Return the next change, or None after *timeout_seconds*. ClosedError once closed."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """End the watch."""
 
     @override
-    async def _member_list(self) -> MemberList:
-        return self._run(member_list)
+    def __next__(self) -> Change:
+        try:
+            change = self.next()
+        except ClosedError:
+            raise StopIteration from None
+        assert change is not None, "there is no timeout"
+        return change
 
-    @override
-    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        return self._run(partial(reconfigure_through, force=force), change)
+    def __enter__(self) -> Self:
+        return self
 
-    def _run(
-        self, steps_of: Callable[..., Steps[A]], *arguments: object, seconds: Timeout = None
-    ) -> A:
-        seconds = self.timeout_seconds if seconds is None else check_timeout(seconds)
-        deadline = self._pool.seconds() + seconds
-        return run(self._pool, lambda session: steps_of(session, *arguments, deadline=deadline))
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
 
-class Watch(Iterator[Change]):
+class Watch(BaseWatch):
     """
     The changes of a watch, each once and in order.
 
@@ -239,58 +230,17 @@ class Watch(Iterator[Change]):
     """
 
     def __init__(
-        self,
-        lanes: Pool[BlockingShell],
-        *,
-        link: int,
-        key: Text | None,
-        prefix: Text | None = None,
+        self, lanes: Pool, *, link: int, key: Text | None, prefix: Text | None = None
     ) -> None:
         """Start after *link*. Use :meth:`Value.watch`."""
         self._pool = lanes
         self._subscription = Subscription(lanes, link, key, prefix)
 
     @override
-    def __next__(self) -> Change:
-        """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
-        try:
-            change = self.next()
-        except ClosedError:
-            raise StopIteration from None
-        assert change is not None, "there is no timeout"
-        return change
-
     def next(self, timeout_seconds: float | None = None) -> Change | None:
-        """Return the next change, or None after *timeout_seconds*. ClosedError once closed."""
-        subscription, seconds = self._subscription, self._pool.seconds
-        deadline = inf if timeout_seconds is None else seconds() + check_timeout(timeout_seconds)
-        try:
-            while not isinstance(found := subscription.take(threading.Event), Change):
-                if isinstance(found, Stream):
-                    self._read(found, deadline)
-                else:
-                    found.wait(min(deadline - seconds(), threading.TIMEOUT_MAX))
-                if not subscription.changes and seconds() >= deadline:
-                    return None
-            return found
-        finally:
-            subscription.rest()
+        seconds = inf if timeout_seconds is None else check_timeout(timeout_seconds)
+        return finish(self._subscription.next_change(self._pool.seconds() + seconds))
 
-    def _read(self, stream: Stream, deadline: float) -> None:
-        change, seconds = None, self._pool.seconds
-        try:
-            with suppress(ClosedError):  # It was interrupted, and the subscription knows why.
-                steps = cut_short(stream.watching.next_change(), deadline=deadline, seconds=seconds)
-                change = stream.slot.shell.run(steps)
-        finally:
-            self._subscription.has_read(stream, change)
-
+    @override
     def close(self) -> None:
-        """End the watch."""
         self._subscription.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()

@@ -1,28 +1,28 @@
 """The core of a watch: every change once, in order, from whichever server reports it."""
 
 import json
-from collections.abc import Generator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import count
+from math import inf
 from typing import Any, NamedTuple
 
 import hiredis
 
 from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.client.calls import Text, as_texts, chosen_in
+from multipaxos.client.calls import Text, chosen_in
 from multipaxos.client.errors import (
+    UNANSWERED,
     BadArgumentError,
     ClientError,
     CommandError,
     NoReplyError,
-    NotReachableError,
     OtherServerError,
     ProtocolError,
 )
-from multipaxos.client.servers import REST_SECONDS_MAX, Progress
+from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Progress
 from multipaxos.client.session import ClientSession
-from multipaxos.client.steps import Close, Elsewhere, Endpoint, Pause, Receive, Steps
-from multipaxos.client.wire import from_json, given, in_bytes, outcome_of, pack, text_or_none
+from multipaxos.client.wire import Words, from_json, given, in_bytes, outcome_of, pack, text_or_none
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.state_machine import Failure
 
@@ -58,6 +58,27 @@ class Change:
     missed: bool = False
 
 
+class Target(NamedTuple):
+    """The watched *key*, or else None; what all watched keys *begin with*; the type of changes."""
+
+    key: str | None
+    begins_with: str
+    is_in_bytes: bool
+
+    @property
+    def words(self) -> tuple[str, ...]:
+        """How a server is told of it."""
+        if self.key is not None:
+            return (self.key,)
+        return ("PREFIX", self.begins_with) if self.begins_with or self.is_in_bytes else ()
+
+    def covers(self, key: str | None) -> bool:
+        """Tell whether a change of *key* is wanted, by the rule of the servers."""
+        if self.key is None:
+            return key is None or key.startswith(self.begins_with)
+        return key == self.key
+
+
 class Position(NamedTuple):
     """The place of a change, in the chain that the client knew after so many *setbacks*."""
 
@@ -66,17 +87,19 @@ class Position(NamedTuple):
     place: int
 
 
-def newest_link(progress: Progress, key: Text | None) -> Generator[tuple[Text, ...], Outcome, int]:
+async def newest_link(
+    progress: Progress, key: Text | None, execute: Callable[[Words], Awaitable[Outcome]]
+) -> int:
     """
-    Yield reads, and return a link such that every change requested from now on comes after it.
+    Return a link such that every change requested from now on comes after it.
 
     It is the link of a read through the chain. The read already sees changes that come before it in
-    the same link; changes after it were requested before the read was answered. Raises whatever the
-    read raises.
+    the same link; changes after it were requested before the read was answered. Raises whatever
+    *execute* raises.
     """
     # A dictionary has no value without a key.
     for command in (("GET",), ("DBSIZE",)) if key is None else (("GET", key),):
-        outcome = yield command
+        outcome = await execute(command)
         try:
             return chosen_in(outcome).link
         except CommandError:
@@ -101,101 +124,94 @@ def check_link(link: int) -> int:
 
 class Watching:
     """
-    A watch of one *key*, of all keys that begin with a *prefix*, or of everything.
+    A watch of a *target*.
 
-    State: the position up to which changes were reported; the *source*, the server that reports
+    State: the *position* up to which changes were reported; the *source*, the server that reports
     them, or None; the *candidate* to ask next. For the source: the link that it must reach
-    (*goal*), since when, and when to ask another server next.
+    (*goal*), since when, and when to ask another server next. *Until* when the caller waits.
     """
 
     def __init__(
-        self,
-        session: ClientSession,
-        scout: ClientSession,
-        *,
-        link: int,
-        key: Text | None,
-        prefix: Text | None = None,
+        self, session: ClientSession, scout: ClientSession, target: Target, position: Position
     ) -> None:
         """
-        Start after *link*, without a connection.
+        Start after *position*, without a connection.
 
         *session* is for the watch alone; *scout* asks the other servers over separate connections.
         """
-        self.link = link
-        self.index = END_OF_LINK
+        self.position = position
         self.source: Endpoint | None = None
         self._session = session
         self._scout = scout
-        self._key = None if key is None else as_texts([key])[0]
-        self._is_in_bytes = isinstance(prefix if key is None else key, bytes)
-        session.uses_bytes = self._is_in_bytes
-        self._what: tuple[str, ...] = () if self._key is None else (self._key,)
-        if prefix is not None:
-            self._what = ("PREFIX", as_texts([prefix])[0])
+        self._target = target
+        session.uses_bytes = target.is_in_bytes
         self._candidate = session.servers.from_preferred()[0]
         self._scouted = self._candidate
-        self._setbacks = session.progress.setbacks
         self._goal = 0
         self._goal_since = 0.0
         self._scout_at = 0.0
+        self._until = inf
 
-    @property
-    def position(self) -> Position:
-        """The position up to which changes were reported."""
-        return Position(self._setbacks, self.link, self.index)
-
-    @position.setter
-    def position(self, position: Position) -> None:
-        self._setbacks, self.link, self.index = position
-
-    def next_change(self) -> Steps[Change]:
-        """Return the next change, whenever it comes; ClosedError once the client is closed."""
-        while True:
-            change = yield from (self._subscribe() if self.source is None else self._listen())
-            if change is not None and self._is_in_bytes:
+    async def next_change(self, until: float = inf) -> Change | None:
+        """Return the next change, or None at the time *until*; ClosedError once it is closed."""
+        self._until = until
+        while self._has_time():
+            change = await (self._subscribe() if self.source is None else self._listen())
+            if change is not None and self._target.is_in_bytes:
                 return replace(change, key=in_bytes(change.key), value=in_bytes(change.value))
             if change is not None:
                 return change
+        return None
+
+    def _has_time(self) -> bool:
+        return self._session.seconds() < self._until
+
+    def _deadline(self, seconds: float) -> float:
+        return min(self._session.seconds() + seconds, self._until)
 
     # -- a source of changes -----------------------------------------------------------------------
 
-    def _listen(self) -> Steps[Change | None]:
+    async def _listen(self) -> Change | None:
         change = None
         try:
-            push = yield Receive(deadline=self._session.seconds() + SILENCE_SECONDS_MAX)
+            push = await self._session.shell.receive(self._deadline(SILENCE_SECONDS_MAX))
             match push:
                 case [b"change", int(link), int(index), key, bytes(value)]:
-                    told = given(from_json(value), is_in_bytes=self._is_in_bytes)
-                    change = self._take(link, index, text_or_none(key), told)
-                    yield from self._check_progress(link + 1)
+                    told = given(from_json(value), is_in_bytes=self._target.is_in_bytes)
+                    change = self._take(
+                        Change(link=link, index=index, key=text_or_none(key), value=told)
+                    )
+                    self._check_progress(link + 1)
                 case [b"beat", int(link)]:
                     # All changes below this link have been reported.
-                    self.link, self.index = max((self.link, self.index), (link - 1, END_OF_LINK))
-                    yield from self._check_progress(link)
-                    yield from self._look_around()
+                    self._advance(link - 1, END_OF_LINK)
+                    self._check_progress(link)
+                    await self._look_around()
                 case _:
                     # A gap, or an invalid message: another server may have the missing changes.
-                    yield from self._leave()
+                    self._leave()
         except (NoReplyError, ProtocolError, ValueError):
-            yield from self._leave()
+            self._leave()
         return change
 
-    def _take(self, link: int, index: int, key: str | None, value: Any) -> Change | None:
-        if (link, index) <= (self.link, self.index):
-            return None
-        self.link, self.index = link, index
-        return Change(link=link, index=index, key=key, value=value)
+    def _take(self, change: Change) -> Change | None:
+        return change if self._advance(change.link, change.index) else None
 
-    def _leave(self, successor: Endpoint | None = None) -> Steps[None]:
+    def _advance(self, link: int, index: int) -> bool:
+        """Move the position there, unless it is that far already; tell whether it has moved."""
+        before = self.position
+        self.position = max(before, Position(before.setbacks, link, index))
+        return self.position > before
+
+    def _leave(self, successor: Endpoint | None = None) -> None:
         self._candidate = successor or self._session.servers.after(self.source)
         self.source = None
         self._session.server = None
-        yield Close()
+        self._session.shell.disconnect()
 
     # -- whether it keeps up -----------------------------------------------------------------------
 
-    def _check_progress(self, link: int) -> Steps[None]:
+    def _check_progress(self, link: int) -> None:
         """Leave the source, which is at *link*, if another server has been ahead for too long."""
         assert self.source is not None, "the watch has a source"
         now = self._session.seconds()
@@ -204,9 +220,9 @@ class Watching:
         if link >= self._goal:
             self._goal, self._goal_since = newest.link, now
         elif now - self._goal_since > BEHIND_SECONDS_MAX:
-            yield from self._leave(newest.server)
+            self._leave(newest.server)
 
-    def _look_around(self) -> Steps[None]:
+    async def _look_around(self) -> None:
         now = self._session.seconds()
         servers = self._session.servers
         if self.source is None or now < self._scout_at:
@@ -218,39 +234,35 @@ class Watching:
         self._scouted = servers.after(self._scouted)
         if self._scouted == self.source:
             self._scouted = servers.after(self._scouted)
-        yield Elsewhere(steps=self._ask_for_progress(self._scouted))
-
-    def _ask_for_progress(self, server: Endpoint) -> Steps[None]:
-        self._scout.server = None
         try:
-            # All sessions of this client share the progress that it reports.
-            yield from self._scout.attend(
-                server, deadline=self._scout.seconds() + SCOUT_SECONDS_MAX
-            )
-        except ClientError:
-            return
+            with suppress(ClientError):
+                # All sessions of this client share the progress that it reports.
+                await self._scout.attend(self._scouted, deadline=self._deadline(SCOUT_SECONDS_MAX))
+        finally:
+            self._scout.shell.disconnect()
 
     # -- finding a source --------------------------------------------------------------------------
 
-    def _subscribe(self) -> Steps[Change | None]:
+    async def _subscribe(self) -> Change | None:
         """Find a source; or return the current value, if no server has all changes any more."""
-        servers = self._session.servers
+        session, servers = self._session, self._session.servers
         lacking: dict[Endpoint, float] = {}
-        for number in count(1):
-            server = self._candidate
-            has_all = yield from self._ask_to_watch(server)
+        number = 0
+        while self._has_time():
+            number, server = number + 1, self._candidate
+            has_all = await self._ask_to_watch(server)
             if has_all:
                 self._begin(server)
                 return None
             if has_all is False:
-                lacking.setdefault(server, self._session.seconds())
-                change = (yield from self._skip()) if self._is_hopeless(lacking) else None
+                lacking.setdefault(server, session.seconds())
+                change = (await self._skip()) if self._is_hopeless(lacking) else None
                 if change is not None:
                     return change
             self._candidate = servers.after(server)
             if number % len(servers.endpoints) == 0:
-                yield Pause(seconds=REST_SECONDS_MAX)
-        raise AssertionError("count() never ends")
+                await session.shell.pause(self._deadline(REST_SECONDS_MAX) - session.seconds())
+        return None
 
     def _begin(self, source: Endpoint) -> None:
         now = self._session.seconds()
@@ -264,18 +276,19 @@ class Watching:
             return True
         return self._session.seconds() - min(lacking.values()) > GAP_SECONDS_MAX
 
-    def _ask_to_watch(self, server: Endpoint) -> Steps[bool | None]:
+    async def _ask_to_watch(self, server: Endpoint) -> bool | None:
         """Return whether *server* has all changes from here on; None if it gave no answer."""
         session = self._session
-        deadline = session.seconds() + SUBSCRIBE_SECONDS_MAX
+        deadline = self._deadline(SUBSCRIBE_SECONDS_MAX)
         try:
-            yield from session.attend(server, deadline=deadline)
-            if self._setbacks != session.progress.setbacks:
+            await session.attend(server, deadline=deadline)
+            if self.position.setbacks != session.progress.setbacks:
                 # The position means nothing in the new chain. Servers report a gap after link 0.
-                self._setbacks, self.link, self.index = session.progress.setbacks, 0, END_OF_LINK
-            packed = pack("MULTIPAXOS", "WATCH", self.link, self.index, *self._what)
-            reply = yield from session.ask(packed, deadline=deadline)
-        except (NoReplyError, NotReachableError, ProtocolError, OtherServerError):
+                self.position = Position(session.progress.setbacks, 0, END_OF_LINK)
+            _, link, index = self.position
+            packed = pack("MULTIPAXOS", "WATCH", link, index, *self._target.words)
+            reply = await session.ask(packed, deadline=deadline)
+        except (*UNANSWERED, OtherServerError):
             # The wrong server at an address counts as no answer.
             return None
         if not isinstance(reply, hiredis.ReplyError):
@@ -284,43 +297,37 @@ class Watching:
             raise CommandError(str(reply).removeprefix("ERR "))
         return False if str(reply).startswith("GAP ") else None
 
-    def _skip(self) -> Steps[Change | None]:
+    async def _skip(self) -> Change | None:
         """
         Report the connected server's current value, and continue after it.
 
         The value comes from the server's own state, which includes only whole links. A read through
         the chain may come before other changes in its link, which would be lost.
         """
-        read = yield from self._read(("GET",) if self._key is None else ("GET", self._key))
-        link = (yield from self._newest_link()) if read is None else read.link
-        if link is None or (link, END_OF_LINK) <= (self.link, self.index):
+        read = await self._read()
+        link = await self._newest_link() if read is None else read.link
+        if link is None:
             return None
-        self.link, self.index = link, END_OF_LINK
         value = read.result if read is not None and isinstance(read.result, str) else None
-        return Change(link=self.link, index=self.index, key=self._key, value=value, missed=True)
+        key = self._target.key
+        return self._take(Change(link=link, index=END_OF_LINK, key=key, value=value, missed=True))
 
-    def _newest_link(self) -> Steps[int | None]:
+    async def _newest_link(self) -> int | None:
         """Return the newest link of the connected server, if there is no single value to read."""
-        session = self._session
-        try:
-            reply = yield from session.ask(
-                pack("MULTIPAXOS", "STATUS"), deadline=session.seconds() + SUBSCRIBE_SECONDS_MAX
-            )
-        except (NoReplyError, NotReachableError, ProtocolError):
-            return None
-        link = json.loads(reply)["link"] if isinstance(reply, bytes) else None
-        return link if isinstance(link, int) else None
-
-    def _read(self, command: tuple[str, ...]) -> Steps[Chosen | None]:
-        session = self._session
-        try:
-            reply = yield from session.ask(
-                pack("MULTIPAXOS", "STALE", *command),
-                deadline=session.seconds() + SUBSCRIBE_SECONDS_MAX,
-            )
-            outcome = outcome_of(reply)
-        except (NoReplyError, NotReachableError, ProtocolError):
-            return None
-        if isinstance(outcome, Chosen) and not isinstance(outcome.result, Failure):
-            return outcome
+        with suppress(*UNANSWERED):
+            reply = await self._ask("STATUS")
+            if isinstance(reply, bytes) and isinstance(link := json.loads(reply)["link"], int):
+                return link
         return None
+
+    async def _read(self) -> Chosen | None:
+        keys = () if self._target.key is None else (self._target.key,)
+        with suppress(*UNANSWERED):
+            outcome = outcome_of(await self._ask("STALE", "GET", *keys))
+            if isinstance(outcome, Chosen) and not isinstance(outcome.result, Failure):
+                return outcome
+        return None
+
+    async def _ask(self, *words: str) -> Any:
+        deadline = self._deadline(SUBSCRIBE_SECONDS_MAX)
+        return await self._session.ask(pack("MULTIPAXOS", *words), deadline=deadline)

@@ -24,6 +24,11 @@ class Address:
     host: str
     port: int
 
+    @property
+    def endpoint(self) -> tuple[str, int]:
+        """The host and the port, as sockets take them."""
+        return self.host, self.port
+
     @override
     def __str__(self) -> str:
         """Return ``host:port``, with an IPv6 address in brackets."""

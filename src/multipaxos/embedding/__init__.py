@@ -1,7 +1,7 @@
 """
 A server embedded in your program; see :class:`ReplicatedValue` and its blocking form.
 
-Read it in this order: replicated_value, event_loop, local_watch, local_members, blocking.
+Read it in this order: replicated_value, event_loop, local_watch, blocking.
 """
 
 from multipaxos.system.platforms import why_no_servers

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
 from typing import Any, Self, TypeVar
 
@@ -14,6 +14,7 @@ from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, Text
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.reconfiguration import Reconfiguration
+from multipaxos.client.value import BaseWatch
 from multipaxos.embedding.event_loop import NotRunningError, close_reactors
 from multipaxos.embedding.local_watch import LocalWatch
 from multipaxos.embedding.replicated_value import ReplicatedValue
@@ -127,7 +128,7 @@ class BlockingReplicatedValue(BlockingMethods):
         return self._running().run(work)
 
 
-class BlockingWatch(Iterator[Change]):
+class BlockingWatch(BaseWatch):
     """The changes at an embedded server, until it stops. Any thread may close it."""
 
     def __init__(self, watch: LocalWatch, thread: "_LoopThread") -> None:
@@ -135,14 +136,7 @@ class BlockingWatch(Iterator[Change]):
         self._thread = thread
 
     @override
-    def __next__(self) -> Change:
-        change = self._unless_ended(lambda: anext(self._watch, None))
-        if change is None:
-            raise StopIteration
-        return change
-
     def next(self, timeout_seconds: float | None = None) -> Change | None:
-        """Return the next change, or None after *timeout_seconds*. ClosedError once closed."""
         try:
             change = self._unless_ended(
                 lambda: asyncio.wait_for(anext(self._watch, None), timeout_seconds)
@@ -153,15 +147,9 @@ class BlockingWatch(Iterator[Change]):
             raise ClosedError("this watch has ended")
         return change
 
+    @override
     def close(self) -> None:
-        """End the watch."""
         self._unless_ended(self._watch.close)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def _unless_ended(self, work: Callable[[], Awaitable[A]]) -> A | None:
         try:

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -20,14 +20,25 @@ class NotRunningError(MultipaxosError):
     """The embedded server is not running, or not in this process; the message says why."""
 
 
-class Promise(Protocol[A]):
-    """A result that can be awaited once, and set once."""
+class Promise(Generic[A]):
+    """A result that can be awaited once, and set once: in an asyncio *loop*, or under Twisted."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        self._pending: asyncio.Future[A] | Deferred[A] = (
+            Deferred() if loop is None else loop.create_future()
+        )
 
     def __await__(self) -> Generator[Any, Any, A]:
-        """Wait for the result."""
+        awaitable: Awaitable[A] = self._pending
+        return awaitable.__await__()
 
     def keep(self, result: A) -> None:
         """Set the *result*; do nothing if it is already set or was cancelled."""
+        match self._pending:
+            case Deferred(called=False) as deferred:
+                deferred.callback(result)
+            case asyncio.Future() as future if not future.done():
+                future.set_result(result)
 
 
 class EventLoop:
@@ -69,9 +80,9 @@ class EventLoop:
             for one in {*self.reactor.getReaders(), *self.reactor.getWriters()}:
                 let_go(one.fileno())
 
-    def promise(self) -> "Promise[Any]":
+    def promise(self) -> Promise[Any]:
         """Return a promise that the caller's event loop can await."""
-        return _DeferredPromise() if self._loop is None else _FuturePromise(self._loop)
+        return Promise(self._loop)
 
     def later(self, seconds: float, action: Callable[[], object]) -> Any:
         """Call *action* in *seconds*; return a cancellable handle."""
@@ -82,35 +93,6 @@ class EventLoop:
         promise = self.promise()
         self.later(seconds, lambda: promise.keep(None))
         await promise
-
-
-class _FuturePromise(Generic[A]):
-    """A promise for asyncio tasks."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._future: asyncio.Future[A] = loop.create_future()
-
-    def __await__(self) -> Generator[Any, Any, A]:
-        return self._future.__await__()
-
-    def keep(self, result: A) -> None:
-        if not self._future.done():
-            self._future.set_result(result)
-
-
-class _DeferredPromise(Generic[A]):
-    """A promise for coroutines that Twisted drives."""
-
-    def __init__(self) -> None:
-        self._deferred: Deferred[A] = Deferred()
-
-    def __await__(self) -> Generator[Any, Any, A]:
-        awaitable: Awaitable[A] = self._deferred
-        return awaitable.__await__()
-
-    def keep(self, result: A) -> None:
-        if not self._deferred.called:
-            self._deferred.callback(result)
 
 
 def _loop_of_this_task() -> asyncio.AbstractEventLoop | None:

@@ -16,10 +16,10 @@ from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
 from multipaxos.client.async_methods import AsyncMethods
+from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.calls import Argument, Text, as_words, get_command, result_of
-from multipaxos.client.following import follow_async
 from multipaxos.client.member_list import MemberList, read_member_list
-from multipaxos.client.reconfiguration import Reconfiguration, reconfigure
+from multipaxos.client.reconfiguration import SHARE_FOR_CHECKS, Access, Reconfiguration, reconfigure
 from multipaxos.client.request_state import BUSY
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.wire import given, has_bytes, in_bytes
@@ -27,7 +27,6 @@ from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.event_loop import EventLoop, NotRunningError
-from multipaxos.embedding.local_members import LocalMembers
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.sizes import size_of_value
@@ -53,7 +52,6 @@ from multipaxos.trace import FileSink, Sink
 
 _log = logging.getLogger("multipaxos")
 
-TIMEOUT_SECONDS = 5.0
 PAUSE_SECONDS_MAX = 0.1
 """A request that finds the server busy is retried after a random part of this time."""
 PREDECESSOR_SECONDS_MAX = 35.0
@@ -369,16 +367,16 @@ class ReplicatedValue(AsyncMethods):
     # -- internals ---------------------------------------------------------------------------------
 
     @override
-    async def _member_list(self) -> MemberList:
+    async def _member_list(self, *, asks_around: bool = False) -> MemberList:
         server, _ = self._running()
-        return read_member_list(server.members(asks_around=False))
+        return read_member_list(server.members(asks_around=asks_around))
 
     @override
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        own = LocalMembers(*self._running(), self.execute)
-        patience_seconds = self.timeout_seconds / 2
-        steps = reconfigure(own, change, force=force, patience_seconds=patience_seconds)
-        return await follow_async(steps, lambda step: step)
+        _, event_loop = self._running()
+        own = Access(self._member_list, lambda command: self.execute(*command), event_loop.sleep)
+        patience_seconds = SHARE_FOR_CHECKS * self.timeout_seconds
+        return await reconfigure(own, change, force=force, patience_seconds=patience_seconds)
 
     def _open_sinks(self) -> list[Sink]:
         path = self.options.trace

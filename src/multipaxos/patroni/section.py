@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from multipaxos.client import BadArgumentError, Value, connect
-from multipaxos.client.cluster import Where, find_cluster
+from multipaxos.client.blocking import BlockingShell
+from multipaxos.client.cluster import Where, pool_for
 from multipaxos.configuration.config import Config, ConfigError, load_config, read_config
 from multipaxos.configuration.keys import keys_under
 from multipaxos.configuration.toml_values import read_table
@@ -84,7 +85,10 @@ def _hosts_in(own: Mapping[str, Any]) -> str:
 def _connector(where: Where, own: Mapping[str, Any]) -> Callable[..., Value]:
     password, files = own.get("password"), (own.get("cacert"), own.get("cert"), own.get("key"))
     try:
-        find_cluster(where, password=password, identities=None, tls_files=files, opens_itself=False)
+        # This checks the arguments, and connects to nobody.
+        pool_for(
+            where, lambda _: BlockingShell(), name="patroni", password=password, tls_files=files
+        )
     except BadArgumentError as error:
         raise ConfigError(str(error)) from error
     return partial(

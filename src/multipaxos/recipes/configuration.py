@@ -8,7 +8,6 @@ True
 'blue'
 """
 
-import logging
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any, Self
 
@@ -23,19 +22,18 @@ from multipaxos.recipes.recipe import Recipe, Source
 from multipaxos.recipes.runners import restart_after_fork
 from multipaxos.recipes.steps import (
     NO_DEADLINE,
-    ListKeys,
     NextChange,
     Steps,
     Watch,
     execute,
+    log,
+    names_under,
     persist,
 )
 
 READ_TOGETHER = 1000
 """The most keys that one request reads."""
 FALSE_IN_JSON = frozenset({"false", "null"})
-
-_log = logging.getLogger("multipaxos.recipes")
 
 
 class BaseConfiguration(Recipe, Mapping[str, Any]):
@@ -113,7 +111,7 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
     def _decode(self, name: str, text: str | None) -> Any:
         if self._is_json is None and text in FALSE_IN_JSON:
             self._is_json = False
-            _log.warning(
+            log.warning(
                 "the setting %r is the text %r, which Python takes for true: give the "
                 "Configuration json=True, or json=False if you mean texts",
                 name,
@@ -127,7 +125,7 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
     def _read(self) -> Steps[dict[str, str]]:
         """Return all values, and note from which link on changes are due."""
         begin, _ = yield from execute("EXISTS", self._prefix)
-        keys = yield ListKeys(self._prefix)
+        keys = [self._prefix + name for name in (yield from names_under(self._prefix))]
         texts: dict[str, str] = {}
         read_in: dict[str, int] = {}
         for at in range(0, len(keys), READ_TOGETHER):

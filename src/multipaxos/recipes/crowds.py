@@ -13,8 +13,7 @@ from typing import Any, TypeVar
 
 from multipaxos.chain.links import Chosen
 from multipaxos.client.errors import NotReachableError
-from multipaxos.errors import MultipaxosError
-from multipaxos.recipes.steps import Execute, Signal, Steps, Wait
+from multipaxos.recipes.steps import Execute, RecipeStep, Signal, Steps, Wait, follow
 
 A = TypeVar("A")
 
@@ -66,27 +65,20 @@ def paced(steps: Steps[A], gate: Gate, now: Callable[[], float], seconds_max: fl
     A request waits for its turn until its own timeout, or until nobody has had an answer for
     *seconds_max*. So overload only delays it.
     """
-    answer: Any = None
-    error: MultipaxosError | None = None
-    place = None
+    place: Signal | None = None
+
+    def perform(step: RecipeStep) -> Steps[Any]:
+        nonlocal place
+        if isinstance(step, Execute):
+            place = place or gate.enter()
+            return (yield from _in_turn(step, gate, place, now, seconds_max))
+        if place is not None:
+            gate.leave(place)
+            place = None
+        return (yield step)
+
     try:
-        while True:
-            try:
-                step = steps.send(answer) if error is None else steps.throw(error)
-            except StopIteration as end:
-                result: A = end.value
-                return result
-            try:
-                if isinstance(step, Execute):
-                    place = place or gate.enter()
-                    answer, error = (yield from _in_turn(step, gate, place, now, seconds_max)), None
-                else:
-                    if place is not None:
-                        gate.leave(place)
-                        place = None
-                    answer, error = (yield step), None
-            except MultipaxosError as met:
-                error = met
+        return (yield from follow(steps, perform))
     finally:
         if place is not None:
             gate.leave(place)

@@ -18,7 +18,7 @@ from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.ownership import Fenced, with_asker
 from multipaxos.recipes.runners import awaiting, blocking
-from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute, offer
+from multipaxos.recipes.steps import Deadline, Steps, execute, names_under, offer
 
 
 class BaseElection(Fenced):
@@ -61,8 +61,7 @@ class BaseElection(Fenced):
 
     def _candidates(self) -> Steps[list[str]]:
         """Return the names of all candidates, including the leader."""
-        prefix = f"{self.key}/candidates/"
-        return sorted(key.removeprefix(prefix) for key in (yield ListKeys(prefix)))
+        return names_under(f"{self.key}/candidates/")
 
     @property
     def _candidate_key(self) -> str:

@@ -13,13 +13,12 @@ from typing import Unpack
 
 from typing_extensions import override
 
-from multipaxos.machines.patterns import literal
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Waiter
 from multipaxos.recipes.ownership import Owned
 from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
 from multipaxos.recipes.runners import awaiting, blocking
-from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute, persist
+from multipaxos.recipes.steps import Deadline, Steps, execute, names_under, persist
 
 
 class BaseParty(KeyedRecipe):
@@ -38,8 +37,7 @@ class BaseParty(KeyedRecipe):
 
     def _members(self) -> Steps[list[str]]:
         """Return the names of all members."""
-        prefix = f"{self.key}/"
-        return sorted(key.removeprefix(prefix) for key in (yield ListKeys(prefix)))
+        return names_under(f"{self.key}/")
 
     @property
     def _member_key(self) -> str:
@@ -177,7 +175,7 @@ class BaseBarrier(KeyedRecipe):
         hold = yield from self._hold_key(key, is_kept=True, on_lost=None, deadline=deadline)
         if hold in counted:
             return Blocked(link, {self.key: None})
-        _, arrived = yield from execute("KEYS", f"{literal(self.key)}/*", deadline=deadline)
+        arrived = yield from names_under(f"{self.key}/", deadline)
         if len(arrived) < self.parties:
             counted.add(hold)
             return Blocked(link, {self.key: None})

@@ -6,25 +6,24 @@ import secrets
 import socket
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import closing, suppress
 from functools import partial
 from inspect import signature
 from math import inf
+from types import coroutine
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.following import follow, follow_async
+from multipaxos.client.shell import finish
 from multipaxos.client.watching import Change
-from multipaxos.machines.patterns import literal
 from multipaxos.recipes.crowds import Gate, paced
 from multipaxos.recipes.steps import (
     GRACE_SECONDS,
     Execute,
-    ListKeys,
     NextChange,
     RecipeStep,
     Signal,
@@ -32,6 +31,7 @@ from multipaxos.recipes.steps import (
     Steps,
     Wait,
     Watch,
+    follow,
 )
 from multipaxos.system.clock import boot_seconds, wall_milliseconds
 from multipaxos.system.forking import tell_after_fork
@@ -111,9 +111,19 @@ class Runner(ABC):
     def job(self, steps: Steps[None]) -> Job:
         """Return a job for *steps* that has not started yet."""
 
-    def _timeout_of(self, step: Execute) -> dict[str, float]:
-        is_shorter = step.timeout_seconds < self.store.timeout_seconds
-        return {"timeout_seconds": step.timeout_seconds} if is_shorter else {}
+    def send(self, step: Execute) -> Any:
+        """Return what the store's ``execute`` returns for *step*."""
+        if step.timeout_seconds < self.store.timeout_seconds:
+            return self.store.execute(*step.command, timeout_seconds=step.timeout_seconds)
+        return self.store.execute(*step.command)
+
+
+@coroutine
+def _perform_all(
+    steps: Steps[A], perform: Callable[[RecipeStep], Awaitable[Any]]
+) -> Generator[Any, Any, A]:
+    """Await *perform* for each of *steps*, and return their result."""
+    return (yield from follow(steps, lambda step: perform(step).__await__()))
 
 
 # ------------------------------------------------------------------------------------------ threads
@@ -142,10 +152,6 @@ class ThreadRunner(Runner):
         """Perform *steps* in this thread, and return their result."""
         return _Call(self).run(steps)
 
-    def execute(self, step: Execute) -> Any:
-        """Return the outcome of the command in *step*."""
-        return self.store.execute(*step.command, **self._timeout_of(step))
-
 
 class _Call:
     """One run of steps. State: its *watch*, if any."""
@@ -156,7 +162,7 @@ class _Call:
 
     def run(self, steps: Steps[A]) -> A:
         try:
-            return follow(steps, self._perform)
+            return finish(_perform_all(steps, self._perform))
         except (KeyboardInterrupt, SystemExit):
             # The program may be ending, so wait for the jobs that give up this call's keys.
             before = threading.enumerate()
@@ -169,15 +175,13 @@ class _Call:
             steps.close()
             self._end_watch()
 
-    def _perform(self, step: RecipeStep) -> Any:
+    async def _perform(self, step: RecipeStep) -> Any:
         match step:
             case Execute():
-                return self._runner.execute(step)
+                return self._runner.send(step)
             case NextChange():
                 seconds = None if step.timeout_seconds == inf else step.timeout_seconds
                 return self._watch.next(seconds)
-            case ListKeys(prefix=prefix):
-                return self._runner.store.keys(f"{literal(prefix)}*")
             case Watch(key=key, prefix=prefix, from_link=link):
                 old = self._watch
                 self._watch = self._runner.store.watch(key, prefix=prefix, from_link=link)
@@ -230,9 +234,9 @@ class ThreadJob(_Call):
             self.run(self._steps)
 
     @override
-    def _perform(self, step: RecipeStep) -> Any:
+    async def _perform(self, step: RecipeStep) -> Any:
         try:
-            return None if self._is_stopped.is_set() else super()._perform(step)
+            return None if self._is_stopped.is_set() else await super()._perform(step)
         finally:
             if self._is_stopped.is_set():
                 raise _Stopped
@@ -293,7 +297,7 @@ class AsyncRunner(Runner):
         watches: list[Any] = []
         try:
             with closing(steps):
-                return await follow_async(steps, partial(self._perform, watches))
+                return await _perform_all(steps, partial(self._perform, watches))
         finally:
             for watch in watches:
                 await watch.close()
@@ -332,10 +336,8 @@ class AsyncRunner(Runner):
 
     async def _perform(self, watches: list[Any], step: RecipeStep) -> Any:
         match step:
-            case Execute(command=command):
-                return await self.store.execute(*command, **self._timeout_of(step))
-            case ListKeys(prefix=prefix):
-                return await self.store.keys(f"{literal(prefix)}*")
+            case Execute():
+                return await self.send(step)
             case Watch(key=key, prefix=prefix, from_link=link):
                 watches.append(self.store.watch(key, prefix=prefix, from_link=link))
                 return watches[1:] and await watches.pop(0).close()

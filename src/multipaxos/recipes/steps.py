@@ -21,6 +21,7 @@ from multipaxos.client.errors import (
 )
 from multipaxos.client.request_state import BUSY, SENT_AWAY
 from multipaxos.errors import MultipaxosError
+from multipaxos.machines.patterns import literal
 from multipaxos.machines.pipelines import pack_transaction
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command
@@ -41,13 +42,6 @@ class Execute:
 
     command: Command
     timeout_seconds: float = inf
-
-
-@dataclass(frozen=True, slots=True)
-class ListKeys:
-    """Return the keys that start with *prefix*."""
-
-    prefix: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +89,7 @@ class Sleep:
     seconds: float
 
 
-RecipeStep: TypeAlias = Execute | ListKeys | Watch | NextChange | Wait | Sleep
+RecipeStep: TypeAlias = Execute | Watch | NextChange | Wait | Sleep
 
 Steps: TypeAlias = Generator[RecipeStep, Any, A]
 """
@@ -104,6 +98,24 @@ Steps that return a value; each ``yield`` gives the step's answer, or raises its
 If the caller is cancelled or interrupted, the generator is closed. So ``finally`` runs, but it
 must not yield.
 """
+
+
+def follow(
+    steps: Steps[A], perform: Callable[[RecipeStep], Generator[Any, Any, Any]]
+) -> Generator[Any, Any, A]:
+    """Let *perform* take each of *steps*, and give them its answer or its MultipaxosError."""
+    answer: Any = None
+    error: MultipaxosError | None = None
+    while True:
+        try:
+            step = steps.send(answer) if error is None else steps.throw(error)
+        except StopIteration as end:
+            result: A = end.value
+            return result
+        try:
+            answer, error = (yield from perform(step)), None
+        except MultipaxosError as met:
+            error = met
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +176,12 @@ def transact(
         # The request was repeated, and the chain remembers only its short results.
         raise UnknownOutcomeError(RESULT_LOST)
     return reply
+
+
+def names_under(prefix: str, deadline: Deadline = NO_DEADLINE) -> Steps[list[str]]:
+    """Return the rest of each key that starts with *prefix*, in order."""
+    _, keys = yield from execute("KEYS", f"{literal(prefix)}*", deadline=deadline)
+    return sorted(key.removeprefix(prefix) for key in keys)
 
 
 def is_outage(error: MultipaxosError) -> bool:

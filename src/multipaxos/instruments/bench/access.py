@@ -9,7 +9,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.client.blocking import reason_of
+from multipaxos.client.shell import reason_of
 from multipaxos.client.tls import context_of
 from multipaxos.client.wire import pack
 from multipaxos.configuration.address import ConfigError

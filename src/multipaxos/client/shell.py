@@ -1,0 +1,168 @@
+"""
+A shell does all the waiting for the core: it has a clock, and one connection at a time.
+
+The core is written once, as coroutines. With asyncio's shell they suspend as usual. The blocking
+shell blocks instead, so they never suspend, and :func:`finish` runs them without an event loop.
+"""
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar, cast
+
+import hiredis
+
+from multipaxos.client.errors import ClosedError, NoReplyError, NotReachableError, ProtocolError
+from multipaxos.client.servers import Endpoint
+from multipaxos.client.tls_errors import why_refused
+from multipaxos.system.forking import tell_after_fork
+
+A = TypeVar("A")
+
+RECEIVE_BYTES = 65_536
+
+INCOMPLETE = object()
+"""The parser returns this while a reply is incomplete."""
+
+
+def finish(awaitable: Awaitable[A]) -> A:
+    """Return the result of *awaitable*, which may block but must never suspend."""
+    try:
+        cast("Coroutine[Any, Any, A]", awaitable).send(None)
+    except StopIteration as end:
+        result: A = end.value
+        return result
+    raise AssertionError("blocking code awaits only what is done at once")
+
+
+class Shell(ABC):
+    """
+    Talks to one server at a time. All deadlines refer to the clock *seconds*.
+
+    One caller uses it at a time; anybody may close it, which interrupts that caller. State: the
+    *connection*, if any, and whether the shell is closed for good.
+    """
+
+    def __init__(self, *, seconds: Callable[[], float] = time.monotonic) -> None:
+        """Start without a connection."""
+        self.seconds = seconds
+        self._connection: Any = None
+        self._parser = hiredis.Reader(notEnoughData=INCOMPLETE)
+        self._closed = self.new_event()
+        tell_after_fork(self)
+
+    async def open(self, server: Endpoint, deadline: float) -> None:
+        """Connect to *server*, replacing any connection. Raises NotReachableError, ClosedError."""
+        self.disconnect()
+        self._refuse_if_closed()
+        try:
+            self._connection = await self._dial(server, self._seconds_until(deadline))
+        except (OSError, UnicodeError) as error:
+            raise NotReachableError(reason_of(error)) from error
+        self._parser = hiredis.Reader(notEnoughData=INCOMPLETE)
+        self._refuse_if_closed()  # That may have happened meanwhile.
+
+    async def send(self, request: bytes, deadline: float) -> None:
+        """Send *request*; NotReachableError if nothing was sent, NoReplyError if some may be."""
+        try:
+            connection, seconds = self._connected(), self._seconds_until(deadline)
+        except OSError as error:
+            raise NotReachableError(reason_of(error)) from error
+        try:
+            await self._write(connection, request, seconds)
+        except OSError as error:
+            self.disconnect()
+            raise NoReplyError(reason_of(error)) from error
+
+    async def receive(self, deadline: float) -> Any:
+        """
+        Return the next reply; an error reply is a hiredis.ReplyError as a value.
+
+        Raises NoReplyError if the connection or the time ends first, ProtocolError for an invalid
+        reply. Both close the connection, because a late reply would be taken for the next one.
+        """
+        try:
+            while (reply := self._parser.gets()) is INCOMPLETE:
+                received = await self._read(self._connected(), self._seconds_until(deadline))
+                if not received:
+                    raise ConnectionResetError(0, "the server closed the connection")
+                self._parser.feed(received)
+        except OSError as error:
+            self.disconnect()
+            raise NoReplyError(reason_of(error)) from error
+        except hiredis.ProtocolError as error:
+            self.disconnect()
+            raise ProtocolError(f"the server speaks another protocol: {error}") from error
+        return reply
+
+    async def pause(self, seconds: float) -> None:
+        """Wait *seconds*, or until the shell is closed."""
+        await self.wait(self._closed, seconds)
+
+    def disconnect(self) -> None:
+        """Close the connection, if there is one."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            self._hang_up(connection)
+
+    def close(self) -> None:
+        """Close for good; a call in progress fails with a closed connection."""
+        self._closed.set()
+        self.disconnect()
+
+    def after_fork(self) -> None:
+        """Replace the event, which belongs to the parent's threads or event loop."""
+        was_closed, self._closed = self._closed.is_set(), self.new_event()
+        if was_closed:
+            self._closed.set()
+
+    @abstractmethod
+    def is_open(self) -> bool:
+        """Tell whether the connection is usable, as far as this end knows."""
+
+    @abstractmethod
+    def new_event(self) -> Any:
+        """Return an event, of ``threading`` or ``asyncio``."""
+
+    @abstractmethod
+    async def wait(self, event: Any, seconds: float) -> None:
+        """Wait until *event* is set, but at most *seconds*."""
+
+    @abstractmethod
+    async def _dial(self, server: Endpoint, seconds: float) -> Any:
+        """Return a connection to *server* within *seconds*, or raise OSError."""
+
+    @abstractmethod
+    async def _write(self, connection: Any, request: bytes, seconds: float) -> None:
+        """Write all of *request* within *seconds*, or raise OSError."""
+
+    @abstractmethod
+    async def _read(self, connection: Any, seconds: float) -> bytes:
+        """Return some bytes within *seconds*, or none at the end. Raises OSError."""
+
+    @abstractmethod
+    def _hang_up(self, connection: Any) -> None:
+        """Close *connection*."""
+
+    def _refuse_if_closed(self) -> None:
+        if self._closed.is_set():
+            self.disconnect()
+            raise ClosedError("this client is closed")
+
+    def _connected(self) -> Any:
+        if (connection := self._connection) is None:
+            raise ConnectionResetError(0, "the connection is closed")
+        return connection
+
+    def _seconds_until(self, deadline: float) -> float:
+        seconds = deadline - self.seconds()
+        if seconds <= 0:
+            raise TimeoutError
+        return seconds
+
+
+def reason_of(error: Exception) -> str:
+    """Return *error* in words for people."""
+    if isinstance(error, TimeoutError):
+        return "no answer in time"
+    return why_refused(error) or getattr(error, "strerror", None) or str(error)
