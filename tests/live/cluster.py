@@ -1,13 +1,16 @@
 """Real servers for the live tests: processes on loopback, with short times."""
 
+import os
+import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from multipaxos.client import Chosen, Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
+    STOP_SECONDS_MAX,
     ServerProcess,
     end_all,
     loopback_servers,
@@ -18,6 +21,7 @@ from multipaxos.machines.state_machine import Result
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 60.0
+LAST_SECONDS = 0.1
 SETTINGS = {
     "retransmit_seconds": 0.2,
     "takeover_seconds": 0.5,
@@ -30,6 +34,26 @@ SETTINGS = {
     "renewal_head_start_seconds": 0.5,
     "election_seconds_max": 0.2,
 }
+
+
+def clear_away(processes: Sequence[ServerProcess]) -> None:
+    """
+    End servers, and look for what none may ever print.
+
+    The last one is not given its second: it may be a master that waits for a successor in vain.
+    """
+    for process in processes:
+        if process.exit_code is None:
+            with suppress(ProcessLookupError):
+                os.kill(process.pid, signal.SIGTERM)
+                process.go_on()
+    wait_until(
+        lambda: sum(one.exit_code is None for one in processes) < 2, seconds=STOP_SECONDS_MAX
+    )
+    for process in processes:
+        process.terminate(LAST_SECONDS)
+    for process in processes:
+        assert not any("Traceback" in line for line in process.lines), process.lines
 
 
 class LiveCluster:
@@ -69,10 +93,9 @@ class LiveCluster:
             self.processes[uid].kill()
 
     def end(self) -> None:
-        """End all servers that were ever started, and look for what none may ever print."""
+        """End all servers that were ever started, each in order, however long that takes."""
         end_all(self.started)
-        for process in self.started:
-            assert not any("Traceback" in line for line in process.lines), process.lines
+        clear_away(self.started)
 
     @property
     def addresses(self) -> str:
@@ -145,7 +168,7 @@ def running_cluster(
         cluster.wait_until_all_vote(*UIDS)
         yield cluster
     finally:
-        cluster.end()
+        clear_away(cluster.started)
 
 
 def keeping(directory: Path, state: str) -> AbstractContextManager[LiveCluster]:

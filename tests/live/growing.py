@@ -6,14 +6,13 @@ import threading
 import time
 from pathlib import Path
 
-from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
+from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX, clear_away
 
 from multipaxos import connect
 from multipaxos.client import Client, ClientError
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
-    end_all,
     loopback_servers,
     wait_until,
     write_config,
@@ -94,9 +93,7 @@ class GrowingCluster:
 
     def end(self) -> None:
         """End all servers that were ever started, and look for what none may ever print."""
-        end_all(self.started)
-        for process in self.started:
-            assert not any("Traceback" in line for line in process.lines), process.lines
+        clear_away(self.started)
 
 
 class Writer:

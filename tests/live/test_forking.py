@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import LiveCluster, keeping
+from tests.live.cluster import SETTINGS, LiveCluster, keeping
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
@@ -160,7 +160,9 @@ asyncio.run(main())
 
 def test_an_embedded_server_stays_with_the_parent(tmp_path: Path) -> None:
     """A child keeps neither its addresses nor its state from it, even if it starts late."""
-    write_config(tmp_path / "alone.toml", Config(cluster="alone", servers=loopback_servers("A")))
+    write_config(
+        tmp_path / "alone.toml", Config(cluster="alone", servers=loopback_servers("A")), SETTINGS
+    )
 
     assert run(EMBEDDED, directory=tmp_path) == [
         (

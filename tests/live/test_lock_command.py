@@ -21,7 +21,11 @@ from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import wait_until, write_config
 from multipaxos.recipes import Lock
 
-pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.usefixtures("forked"),
+    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
+]
 
 STUBBORN = "trap '' TERM; setsid sh -c 'echo $$; exec sleep 600' & echo $$; sleep 600"
 """Prints its own process id and that of a daemon; both ignore SIGTERM."""
@@ -66,7 +70,7 @@ def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[Start]:
             each.kill()
 
 
-def line_of(wrapper: subprocess.Popen[str]) -> str:
+def line_of(wrapper: Wrapper) -> str:
     """Return the next line that the command prints."""
     assert wrapper.stdout is not None
     return wrapper.stdout.readline().strip()
@@ -176,6 +180,7 @@ def test_the_command_and_its_children_end_when_the_lock_cannot_be_trusted(
     assert (code, bool(said)) == ((-signal.SIGKILL, False) if fault == "killed" else (1, True))
 
 
+@pytest.mark.usefixtures("unforked")
 def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(start: Start) -> None:
     """So do its children, as far as they are in its process group."""
     wrapper = start("both", "trap 'echo hup' HUP; sleep 600 & echo $PPID $!; wait; wait")

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
+from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX
 
 from multipaxos.client import Chosen, Client, ClientError
 from multipaxos.configuration.config import Config
@@ -32,7 +32,7 @@ def printing_to(
 ) -> Iterator[tuple[subprocess.Popen[str], Client]]:
     """Run *command* of a cluster of *uids* with that output; yield it, and a client of theirs."""
     config = Config(cluster="live", servers=loopback_servers(uids))
-    write_config(directory / "cluster.toml", config)
+    write_config(directory / "cluster.toml", config, SETTINGS)
     options = ["--config", str(directory / "cluster.toml"), "--data", str(directory / "state")]
     process = subprocess.Popen(
         [sys.executable, "-m", "multipaxos", *command, *options],

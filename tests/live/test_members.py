@@ -6,12 +6,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
 from tests.live.growing import GrowingCluster, Writer
 
-from multipaxos import connect
+from multipaxos import cli, connect
 from multipaxos.chain.settings import Settings
-from multipaxos.client import Client, CommandError, RefusedError
+from multipaxos.client import Client, CommandError, RefusedError, reconfiguration
 from multipaxos.configuration.config import Config
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
@@ -60,7 +61,9 @@ def test_from_one_to_three_to_five_and_back_under_writes(cluster: GrowingCluster
     assert cluster.master() in left
 
 
-def test_recovery_continues_from_one_survivor(cluster: GrowingCluster) -> None:
+def test_recovery_continues_from_one_survivor(
+    cluster: GrowingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It must be ordered explicitly, and servers of the old chain stay out."""
     for uid, lists in (("B", "AB"), ("C", "ABC")):
         cluster.add(uid, lists=lists)
@@ -75,9 +78,11 @@ def test_recovery_continues_from_one_survivor(cluster: GrowingCluster) -> None:
     for uid in "BC":
         cluster.processes[uid].kill()
     assert [cluster.run("status", *more, lists="ABC")[0] for more in ([], ["--check"])] == [0, 3]
-    code, said = cluster.run("members", "remove", "C", "--wait", "1", lists="ABC")
-    assert code == 1
-    assert "B does not answer; C does not answer. Restart the members that do not answer." in said
+    monkeypatch.setattr(reconfiguration, "PATIENCE_SECONDS_MAX", 0.1)
+    options = [f"--config={cluster.config_of('ABC')}", f"--timeout={WAIT_SECONDS_MAX}"]
+    refused = CliRunner().invoke(cli.main, ["members", "remove", "C", *options])
+    assert refused.exit_code == 1
+    assert "B does not answer; C does not answer. Restart the members that do not" in refused.output
     code, said = cluster.run("recover", lists="ABC")
     assert code == 3
     assert "every link from" in said

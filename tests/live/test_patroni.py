@@ -18,17 +18,34 @@ pytestmark = pytest.mark.live
 TOOLS = Path(__file__).parents[2] / "tools" / "patroni"
 EXIT_LACKING = 3
 
+FAILOVER = """
+import failover, hosts, yaml
+from multipaxos.patroni.section import read_section
+
+def kill(primary):
+    hosts.kill(primary)
+    section = yaml.safe_load((primary.directory / "patroni.yml").read_text())["multipaxos"]
+    with read_section(section).connect(timeout_seconds=60) as store:
+        key = "/service/main/leader"
+        store.transaction({key: primary.name}, ("PEXPIRE", key, 1000, "XX", "LT"))
+
+failover.kill = kill
+failover.main()
+"""
+"""The dead primary's key expires sooner than after Patroni's shortest ttl, 20 s."""
+
 
 def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
     """It runs ``make failover``, on the ports of this run."""
     program = (
-        "from multipaxos.instruments.cli import processes;"
-        f"processes.PORTS = {processes.PORTS};"
-        "import failover; failover.main()"
+        f"from multipaxos.instruments.cli import processes; processes.PORTS = {processes.PORTS}"
     )
-
     done = subprocess.run(
-        [sys.executable, "-c", program], cwd=TOOLS, capture_output=True, text=True, check=False
+        [sys.executable, "-c", program + FAILOVER],
+        cwd=TOOLS,
+        capture_output=True,
+        text=True,
+        check=False,
     )
 
     if done.returncode == EXIT_LACKING:

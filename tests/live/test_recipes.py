@@ -12,12 +12,11 @@ import pytest
 import redis
 from tests.client.forked import CAN_FORK, in_child
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, keeping
+from tests.live.test_embedding import config
 from tests.live.test_upgrade import BEFORE_QUOTA, program_of
 
 from multipaxos import BlockingReplicatedValue, Value, connect, connect_async
 from multipaxos.client import ClosedError
-from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import loopback_servers
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncLock,
@@ -285,9 +284,8 @@ def test_threading_may_be_patched_after_the_import(cluster: LiveCluster) -> None
 
 def test_a_blocking_embedded_server_is_a_store(tmp_path: Path) -> None:
     """A waiter can time out there, too."""
-    config = Config(cluster="embedded", servers=loopback_servers(("A",)))
     with (
-        BlockingReplicatedValue("A", config, directory=tmp_path, timeout_seconds=60) as store,
+        BlockingReplicatedValue("A", config("A"), directory=tmp_path, timeout_seconds=60) as store,
         Lock(store, key="job", lease_seconds=LONG),
     ):
         assert not Lock(store, key="job").acquire(timeout_seconds=0.2)

@@ -118,7 +118,7 @@ def test_the_commands_work_over_tls(cluster: LiveCluster, ca_file: str, tmp_path
     assert run("get", "greeting", *config).stdout == "hello\n"
     assert run("get", "greeting", *via, "--tls-ca-file", ca_file).stdout == "hello\n"
     assert '"link"' in run("status", "--json", *config).stdout
-    refused = run("get", "greeting", *via)
+    refused = run("history", *via)  # Unlike get, it does not try again until its timeout.
     assert refused.returncode == 1
     assert "from an unknown CA" in refused.stderr
     missing = run("get", "greeting", *via, "--tls-ca-file", str(tmp_path / "none"))
