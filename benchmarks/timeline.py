@@ -36,7 +36,7 @@ NOTED = {
     "read": "runtime.redis.io_worker:IoWorker.doRead",
     "receive": "runtime.peers.messenger:Datagrams.datagramReceived",
     "send": "runtime.peers.messenger:Datagrams.send",
-    "sync": "runtime.storage.file_system:_RealLogFile.sync",
+    "sync": "runtime.storage.file_system:_RealFile.sync",
     "apply": "speed.express:Express.work_ahead",
     "answer": "runtime.node.requests:Requests.answer",
 }

@@ -59,8 +59,8 @@ def loaded(where: SimulatedFileSystem | Path, **changes: Any) -> DurableState | 
 def holding(text: bytes, *, lock: bytes = b"") -> SimulatedFileSystem:
     """Return files with *text* as the log."""
     files = SimulatedFileSystem()
-    files.create_log(PATH).write(0, [text])
-    files.create_log(STATE / "A.lock").write(0, [lock])
+    files.create(PATH).write(0, [text])
+    files.create(STATE / "A.lock").write(0, [lock])
     return files
 
 
@@ -181,7 +181,7 @@ SENSELESS: dict[str, Edit] = {
 def test_records_with_right_checksums_are_still_checked(sentence: str) -> None:
     """No content crashes the reader."""
     files = SimulatedFileSystem()
-    writer = RecordWriter(files.create_log(PATH))
+    writer = RecordWriter(files.create(PATH))
     for kind, text in SENSELESS[sentence](list(read_records(BytesIO(Written().text)))):
         writer.append(kind, text)
 

@@ -764,7 +764,7 @@ def test_a_failed_write_to_the_lock_file_does_not_fail_the_save(
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "pwrite", fail)
+        patch.setattr("multipaxos.runtime.storage.file_system._RealLockFile.write", fail)
         disk.fill()
 
     assert disk.reload() == STATE

@@ -19,7 +19,7 @@ from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem
+from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, OpenFile
 from multipaxos.runtime.storage.place import Place, rescue_directory
 
 FORMAT = 5
@@ -35,6 +35,9 @@ FORMAT_WITHOUT_CHARTER = 3
 """The oldest format that is still read. It does not record the members."""
 SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
 """The kinds of storage; a new server takes the first."""
+
+NEW = ".new"
+"""Ends the name of a state file until it is complete."""
 
 life_of = attrgetter("birth", "founders", "founding", "votes_from")
 """Returns the fields of a state that rarely change."""
@@ -179,13 +182,15 @@ class FileStorage(ABC):
         if self._has_failed:
             raise StorageError(f"an earlier save to {self.path} failed, so nothing more is saved")
         place = self._place or self._open()
-        self.check()
-        if self.identity.format < FORMAT:
-            self._need_format(_format_for(save.state))
-        self._has_failed = True
         try:
+            if self._state is not None and not self._is_in_place():
+                self.check()  # It finds out what happened.
+            if self.identity.format < FORMAT:
+                self._need_format(_format_for(save.state))
+            self._has_failed = True
             self._write(save, self._state, self._saves + 1)
         except (OSError, sqlite3.Error, MalformedDatagramError) as error:
+            self._has_failed = True
             raise self._cannot_save(error) from error
         self._has_failed = False
         self._state = save.state
@@ -267,6 +272,20 @@ class FileStorage(ABC):
         self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
     ) -> None:
         """Continue from a *state* that has passed all checks; a converted one has a *history*."""
+
+    def _beside(self, end: str) -> Path:
+        """Return the path of the file whose name is ours with this *end*."""
+        return self.path.with_name(self.path.name + end)
+
+    def _create_new(self) -> OpenFile:
+        """Begin the file that will replace ours, instead of any that a crash has left."""
+        self.files.remove(self._beside(NEW))
+        return self.files.create(self._beside(NEW))
+
+    def _switch_to_new(self) -> None:
+        """Let that file, which must be synced, replace ours for good."""
+        self.files.rename(self._beside(NEW), self.path)
+        self.files.sync_directory(self.path.parent)
 
     def _need_format(self, version: int) -> None:
         if version > self.identity.format:

@@ -6,7 +6,7 @@ also every version that can read the log, which would try to convert that file. 
 obstacles that only the other formats run into.
 """
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from multipaxos.runtime.storage.file_system import FileSystem
@@ -22,8 +22,8 @@ def block_older_versions(log: Path, files: FileSystem) -> None:
     # SQLite is their default, and they refuse a journal that lacks its database.
     journal = log.with_suffix(".sqlite3-journal")
     if not files.exists(journal):
-        with files.create(journal) as file:
-            file.write(NOTICE)
+        with closing(files.create(journal)) as file:
+            file.write(0, [NOTICE])
             file.sync()
         files.sync_directory(log.parent)
     # A server that used JSON would be started with it again. This makes its first save fail.

@@ -7,10 +7,12 @@ The simulator runs the same storage code on a file system that loses unsynced da
 import errno
 import os
 import stat
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, Protocol
+
+from typing_extensions import override
 
 from multipaxos.runtime.ports import StorageError
 from multipaxos.system.forking import let_go, tell_after_fork
@@ -36,46 +38,20 @@ class Stamp(NamedTuple):
     modified_ns: int
 
 
-class NewFile(Protocol):
-    """A file that is being written."""
+class OpenFile(Protocol):
+    """A file that stays open, while other programs may move, replace or delete it."""
 
-    def write(self, text: bytes) -> None:
-        """Append *text*; it is not durable yet."""
-
-    def sync(self) -> None:
-        """Make what was written durable: the content, not the name."""
-
-
-class LogFile(Protocol):
-    """A file that stays open, and is written in place."""
+    def read(self, offset: int, size: int) -> bytes:
+        """Return at most *size* bytes from *offset* on."""
 
     def write(self, offset: int, parts: Sequence[bytes]) -> None:
         """Write *parts* one after the other, from *offset* on; they are not durable yet."""
 
-    def sync(self) -> None:
-        """Make what was written durable: the content, not the name."""
-
-    def holds(self, offset: int, text: bytes) -> bool:
-        """Return whether the file still has *text* at *offset*."""
-
-    def is_at(self, path: Path) -> bool:
-        """Return whether *path* leads to this file."""
-
-    def close(self) -> None:
-        """Release the file, without a sync. Never raises."""
-
-
-class LockFile(Protocol):
-    """A file that one process at a time holds, with a short note in it that is never synced."""
-
-    def read(self) -> bytes:
-        """Return the note."""
-
     def clear(self) -> None:
         """Empty the file."""
 
-    def write(self, text: bytes) -> None:
-        """Write *text* over the beginning of the note."""
+    def sync(self) -> None:
+        """Make what was written durable: the content, not the name."""
 
     def is_at(self, path: Path) -> bool:
         """Return whether *path* leads to this file."""
@@ -84,7 +60,7 @@ class LockFile(Protocol):
         """Return whether the file has no name any more."""
 
     def close(self) -> None:
-        """Release the lock."""
+        """Release the file and its lock, if any, without a sync. Never raises."""
 
 
 class FileSystem(Protocol):
@@ -93,7 +69,7 @@ class FileSystem(Protocol):
     def prepare(self, directory: Path) -> None:
         """Create *directory* if necessary; raise StorageError if other users can write to it."""
 
-    def lock(self, path: Path) -> LockFile:
+    def lock(self, path: Path) -> OpenFile:
         """Lock the file at *path*, creating it if necessary. Raises HeldError."""
 
     def exists(self, path: Path) -> bool:
@@ -112,13 +88,10 @@ class FileSystem(Protocol):
         """Open the file at *path*, which may be too large to read at once."""
 
     def remove(self, path: Path) -> None:
-        """Remove the file at *path*."""
+        """Remove the file at *path*, if there is one."""
 
-    def create_log(self, path: Path) -> LogFile:
+    def create(self, path: Path) -> OpenFile:
         """Create a file at *path*, which must not exist, and keep it open."""
-
-    def create(self, path: Path) -> AbstractContextManager[NewFile]:
-        """Create a file at *path*, which must not exist; close it on exit."""
 
     def rename(self, old: Path, new: Path) -> None:
         """Atomically rename *old* to *new*, replacing any existing file."""
@@ -153,7 +126,7 @@ class RealFileSystem:
             self.sync_directory(path.parent)
         _check_owner(directory)
 
-    def lock(self, path: Path) -> LockFile:
+    def lock(self, path: Path) -> OpenFile:
         """Lock *path* until it is closed or the process exits."""
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -203,18 +176,11 @@ class RealFileSystem:
         if path.is_dir() and not path.is_symlink():
             path.rmdir()
         else:
-            path.unlink()
+            path.unlink(missing_ok=True)
 
-    def create_log(self, path: Path) -> LogFile:
+    def create(self, path: Path) -> OpenFile:
         """Make a file that only its owner may read."""
-        return _RealLogFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
-
-    @contextmanager
-    def create(self, path: Path) -> Iterator[NewFile]:
-        """Make a file that only its owner may read."""
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            yield _RealNewFile(file)
+        return _RealFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
 
     def rename(self, old: Path, new: Path) -> None:
         """Atomically replace *new* with *old*."""
@@ -222,11 +188,7 @@ class RealFileSystem:
 
     def sync(self, path: Path) -> None:
         """Sync *path* through a new descriptor, which also covers other processes' writes."""
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            sync_file(descriptor)
-        finally:
-            os.close(descriptor)
+        _sync_path(path, os.O_RDONLY)
 
     def rewrite(self, path: Path) -> None:
         """
@@ -245,13 +207,8 @@ class RealFileSystem:
 
     def sync_directory(self, directory: Path) -> None:
         """Sync the directory itself, except on Windows, which has no way to do that."""
-        if not hasattr(os, "O_DIRECTORY"):
-            return
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            sync_file(descriptor)
-        finally:
-            os.close(descriptor)
+        if hasattr(os, "O_DIRECTORY"):
+            _sync_path(directory, os.O_RDONLY | os.O_DIRECTORY)
 
 
 REAL_FILES = RealFileSystem()
@@ -271,22 +228,16 @@ def sync_file(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
-class _RealNewFile:
+def _sync_path(path: Path, flags: int) -> None:
+    descriptor = os.open(path, flags)
+    try:
+        sync_file(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+class _RealFile:
     """An open file."""
-
-    def __init__(self, file: BinaryIO) -> None:
-        self._file = file
-
-    def write(self, text: bytes) -> None:
-        self._file.write(text)
-
-    def sync(self) -> None:
-        self._file.flush()
-        sync_file(self._file.fileno())
-
-
-class _OpenFile:
-    """A file that stays open, while other programs may move, replace or delete it."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -294,7 +245,7 @@ class _OpenFile:
 
     def is_at(self, path: Path) -> bool:
         try:
-            found = os.stat(str(path))  # noqa: PTH116 - this is asked twice for each save
+            found = os.stat(str(path))  # noqa: PTH116 - this is asked for each save
         except OSError:
             return False
         return (found.st_ino, found.st_dev) == (self._status.st_ino, self._status.st_dev)
@@ -302,12 +253,11 @@ class _OpenFile:
     def is_deleted(self) -> bool:
         return os.fstat(self._descriptor).st_nlink == 0
 
+    def read(self, offset: int, size: int) -> bytes:
+        return os.pread(self._descriptor, size, offset)
 
-class _RealLogFile(_OpenFile):
-    """An open log."""
-
-    def holds(self, offset: int, text: bytes) -> bool:
-        return os.pread(self._descriptor, len(text), offset) == text
+    def clear(self) -> None:
+        os.ftruncate(self._descriptor, 0)
 
     def write(self, offset: int, parts: Sequence[bytes]) -> None:
         written = os.pwritev(self._descriptor, parts, offset)
@@ -323,11 +273,12 @@ class _RealLogFile(_OpenFile):
             sync_file(self._descriptor)
 
     def close(self) -> None:
+        descriptor, self._descriptor = self._descriptor, -1
         with suppress(OSError):  # What was synced is safe.
-            os.close(self._descriptor)
+            os.close(descriptor)
 
 
-class _RealLockFile(_OpenFile):
+class _RealLockFile(_RealFile):
     """An open file with an advisory lock, held until the process that took it closes it."""
 
     def __init__(self, descriptor: int) -> None:
@@ -338,22 +289,13 @@ class _RealLockFile(_OpenFile):
     def after_fork(self) -> None:
         let_go(self._descriptor)
 
-    def read(self) -> bytes:
-        return os.pread(self._descriptor, LOCK_BYTES_MAX, 0)
-
-    def clear(self) -> None:
-        os.ftruncate(self._descriptor, 0)
-
-    def write(self, text: bytes) -> None:
-        os.pwrite(self._descriptor, text, 0)
-
+    @override
     def close(self) -> None:
-        descriptor, self._descriptor = self._descriptor, -1
         if os.getpid() == self._owner:
             # A child that has not run yet still has a copy, which would keep the lock.
             with suppress(OSError):
-                fcntl.flock(descriptor, fcntl.LOCK_UN)
-        os.close(descriptor)
+                fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+        super().close()
 
 
 def _refuse_broken_link(path: Path) -> None:

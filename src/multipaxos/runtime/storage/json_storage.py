@@ -1,6 +1,6 @@
 """The state in one JSON file, rewritten on each save: slower than SQLite, but easy to inspect."""
 
-from contextlib import suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ from multipaxos.chain.links import DecidedLink, DurableState
 from multipaxos.runtime.codec import decode_state, encode_link, encode_state
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.base import (
+    NEW,
     Contents,
     DamagedError,
     FileStorage,
@@ -103,15 +104,11 @@ class JsonStorage(FileStorage):
         return as_json(_File(checksum=checksum(content), content=msgspec.Raw(content)))
 
     def _replace_file(self, text: bytes) -> None:
-        new = self.path.with_name(self.path.name + ".new")
-        with suppress(FileNotFoundError):
-            self.files.remove(new)
-        with self.files.create(new) as file:
-            file.write(text)
+        with closing(self._create_new()) as file:
+            file.write(0, [text])
             file.sync()
-        self._stamp = self.files.stamp(new)
-        self.files.rename(new, self.path)
-        self.files.sync_directory(self.path.parent)
+        self._stamp = self.files.stamp(self._beside(NEW))
+        self._switch_to_new()
 
     @override
     def _is_in_place(self) -> bool:

@@ -13,7 +13,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Updates
 from multipaxos.runtime.codec import encode_link
-from multipaxos.runtime.storage.base import Contents, FileStorage, only_links_lead_to
+from multipaxos.runtime.storage.base import NEW, Contents, FileStorage, only_links_lead_to
 from multipaxos.runtime.storage.downgrade import block_older_versions
 from multipaxos.runtime.storage.json_storage import JsonStorage
 from multipaxos.runtime.storage.kept_links import KeptLinks
@@ -93,10 +93,6 @@ class LogStorage(FileStorage):
         self._words = 0
         self._torn_bytes = 0
         self._format = 0
-
-    @property
-    def _new_path(self) -> Path:
-        return self.path.with_name(self.path.name + ".new")
 
     @override
     def _open(self) -> Place:
@@ -191,15 +187,13 @@ class LogStorage(FileStorage):
 
     def _begin_next(self, state: DurableState, saves: int) -> _NextFile:
         self._drop_next()
-        with suppress(FileNotFoundError):
-            self.files.remove(self._new_path)
         checkpoint = checkpoint_records(
             Contents(identity=self.identity, saves=saves, state=state),
             list(self._history),
             self.machine,
             self.sessions_max,
         )
-        self._next = _NextFile(RecordWriter(self.files.create_log(self._new_path)), checkpoint)
+        self._next = _NextFile(RecordWriter(self._create_new()), checkpoint)
         self._words = 0
         return self._next
 
@@ -210,8 +204,7 @@ class LogStorage(FileStorage):
             new.writer.file.sync()
             new.synced_size = new.writer.size
         if is_complete:
-            self.files.rename(self._new_path, self.path)
-            self.files.sync_directory(self.path.parent)
+            self._switch_to_new()
             self._next = None
             self._close_file()
             self._writer, self._checkpoint_size = new.writer, new.checkpoint_size
@@ -221,7 +214,7 @@ class LogStorage(FileStorage):
         if new is not None:
             new.writer.file.close()
             with suppress(OSError):  # The next checkpoint tries again.
-                self.files.remove(self._new_path)
+                self.files.remove(self._beside(NEW))
 
 
 def _is_replayable(save: Save, before: DurableState) -> bool:

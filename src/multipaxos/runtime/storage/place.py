@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage.file_system import FileSystem, HeldError, LockFile
+from multipaxos.runtime.storage.file_system import LOCK_BYTES_MAX, FileSystem, HeldError, OpenFile
 
 _NOTE = re.compile(rb"\s*(?P<pid>\d+) (?P<file>[0-9a-f]+) +(?P<saves>\d+)\n")
 
@@ -35,7 +35,7 @@ class Place:
                 "before, fix the cause: in another directory it would start without its state. "
                 "Only a new server may use another directory, with --state-dir"
             ) from error
-        file, saves = _read_note(self.lock.read())
+        file, saves = _read_note(self.lock.read(0, LOCK_BYTES_MAX))
         with suppress(OSError):
             self.lock.clear()
         self.note(file, saves)
@@ -48,7 +48,7 @@ class Place:
     def note(self, file: str, saves: int) -> None:
         """Note that *file* was saved *saves* times."""
         try:
-            self.lock.write(b"%10d %s %20d\n" % (os.getpid(), file.encode(), saves))
+            self.lock.write(0, [b"%10d %s %20d\n" % (os.getpid(), file.encode(), saves)])
         except OSError:
             return  # A stale note only weakens the check.
 
@@ -67,7 +67,7 @@ def _read_note(text: bytes) -> tuple[str, int]:
     return ("0", 0) if note is None else (note["file"].decode(), int(note["saves"]))
 
 
-def _take_lock(path: Path, files: FileSystem) -> LockFile:
+def _take_lock(path: Path, files: FileSystem) -> OpenFile:
     try:
         return files.lock(path)
     except HeldError as held:

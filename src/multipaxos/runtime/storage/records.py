@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import BinaryIO, TypeAlias
 
 from multipaxos.runtime.storage.base import DamagedError
-from multipaxos.runtime.storage.file_system import LogFile
+from multipaxos.runtime.storage.file_system import OpenFile
 
 Record: TypeAlias = tuple[bytes, bytes]
 """A kind of up to eight letters, and a text."""
@@ -43,7 +43,7 @@ class RecordWriter:
     the zeros end.
     """
 
-    def __init__(self, file: LogFile) -> None:
+    def __init__(self, file: OpenFile) -> None:
         """Begin at the start of *file*."""
         self.file = file
         self.size = 0
@@ -65,7 +65,8 @@ class RecordWriter:
 
     def is_as_written(self) -> bool:
         """Return whether the last record is still there, which an older copy of the file lacks."""
-        return self.file.holds(*self._last)
+        offset, head = self._last
+        return self.file.read(offset, len(head)) == head
 
 
 def read_records(

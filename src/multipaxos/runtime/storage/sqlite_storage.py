@@ -1,6 +1,5 @@
 """The state in an SQLite database, with one small transaction per save."""
 
-import os
 import sqlite3
 from binascii import crc32
 from contextlib import closing, suppress
@@ -18,6 +17,7 @@ from multipaxos.chain.history import replay
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
 from multipaxos.runtime.codec import decode_snapshot, decode_votes, encode_snapshot, encode_votes
 from multipaxos.runtime.storage.base import (
+    NEW,
     Contents,
     DamagedError,
     FileStorage,
@@ -131,15 +131,14 @@ class SqliteStorage(FileStorage):
         # act on it, and after a failed sync that takes a new write. Only the log needs one: each
         # commit goes there first, and stays until SQLite has moved it into the database and synced
         # that. If that sync failed, the missing pages are still in the log and are moved again.
-        for path in (self.path.with_name(self.path.name + end) for end in COMPANIONS):
+        for path in map(self._beside, COMPANIONS):
             if path.exists():
                 self.files.rewrite(path)
         self.files.sync(self.path)
         self.files.sync_directory(self.path.parent)
 
     def _refuse_remains(self) -> None:
-        for companion in COMPANIONS:
-            remains = self.path.with_name(self.path.name + companion)
+        for remains in map(self._beside, COMPANIONS):
             if self.files.exists(remains):
                 raise DamagedError(
                     f"it is missing, while {remains.name}, which belongs to it, is there (move "
@@ -232,16 +231,14 @@ class SqliteStorage(FileStorage):
         return self._stamp_files() == self._stamps
 
     def _stamp_files(self) -> list[Stamp | None]:
-        log = self.path.with_name(self.path.name + "-wal")
-        return [self.files.stamp(self.named_path), self.files.stamp(log)]
+        return [self.files.stamp(self.named_path), self.files.stamp(self._beside("-wal"))]
 
     def _create(self, save: Save, saves: int) -> None:
         self._begin()
-        new = self.path.with_name(self.path.name + ".new")
-        for leftover in (new, *(new.with_name(new.name + end) for end in COMPANIONS)):
-            with suppress(FileNotFoundError):
-                leftover.unlink()
-        os.close(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        new = self._beside(NEW)
+        for end in COMPANIONS:
+            self.files.remove(self._beside(NEW + end))
+        self._create_new().close()
         with closing(sqlite3.connect(new, isolation_level=None)) as database:
             database.execute("PRAGMA synchronous = FULL")
             database.executescript(SCHEMA)

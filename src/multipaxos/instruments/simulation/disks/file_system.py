@@ -9,8 +9,7 @@ success without writing the lost data.
 
 import errno
 import os
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
@@ -98,14 +97,14 @@ class SimulatedFileSystem:
     def prepare(self, directory: Path) -> None:
         """Do nothing: directories are only names here, and have no owner."""
 
-    def lock(self, path: Path) -> "SimulatedLockFile":
+    def lock(self, path: Path) -> "SimulatedFile":
         """Lock *path*. Its note is never synced, so an older one may reappear."""
         assert path not in self._held, "the disk gives out one hold at a time"
         self._held.add(path)
         content = self._names.get(path)
         if content is None:
             content = self._names[path] = self._durable_names[path] = _Content()
-        return SimulatedLockFile(content, lambda: self._held.discard(path))
+        return SimulatedFile(content, close=lambda: self._held.discard(path))
 
     def exists(self, path: Path) -> bool:
         """Tell whether there is a file at *path*."""
@@ -127,19 +126,18 @@ class SimulatedFileSystem:
         return BytesIO(self.read(path))
 
     def remove(self, path: Path) -> None:
-        """Remove the file at *path*."""
-        self._find(path)
-        self._step()
-        self._change(path, None)
+        """Remove the file at *path*, if there is one."""
+        if path in self._names:
+            self._step()
+            self._change(path, None)
 
-    @contextmanager
-    def create(self, path: Path) -> Iterator["SimulatedNewFile"]:
-        """Create a file at *path*, which must not exist."""
-        yield SimulatedNewFile(self._create(path, _Content()), self._step)
-
-    def create_log(self, path: Path) -> "SimulatedLogFile":
+    def create(self, path: Path) -> "SimulatedFile":
         """Create a file at *path*, which must not exist, and keep it open."""
-        return SimulatedLogFile(self._create(path, _LogContent()), self._step)
+        if path in self._names:
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+        self._step()
+        self._change(path, content := _LogContent())
+        return SimulatedFile(content, step=self._step)
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename *old* to *new* atomically."""
@@ -201,13 +199,6 @@ class SimulatedFileSystem:
         self._durable_names.clear()
         self._changes.clear()
 
-    def _create(self, path: Path, content: _Content) -> _Content:
-        if path in self._names:
-            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
-        self._step()
-        self._change(path, content)
-        return content
-
     def _find(self, path: Path) -> _Content:
         content = self._names.get(path)
         if content is None:
@@ -227,28 +218,21 @@ class SimulatedFileSystem:
 
 
 @dataclass
-class _OpenFile:
-    """An open file with this *content*; *step* is called before each change and each sync."""
+class SimulatedFile:
+    """
+    An open file with this *content*. No other program moves, deletes or writes it.
+
+    *step* is called before each write and each sync. What is not synced stays in the cache after a
+    *close*.
+    """
 
     content: _Content
-    step: Callable[[], None]
+    step: Callable[[], None] = lambda: None
+    close: Callable[[], None] = lambda: None
 
-    def sync(self) -> None:
-        """Make what was written durable."""
-        self.content.sync(self.step)
-
-
-class SimulatedNewFile(_OpenFile):
-    """A file that is being written."""
-
-    def write(self, text: bytes) -> None:
-        """Append *text*; it is not durable yet."""
-        self.step()
-        self.content.text += text
-
-
-class SimulatedLogFile(_OpenFile):
-    """A file that stays open, and is written in place."""
+    def read(self, offset: int, size: int) -> bytes:
+        """Return at most *size* bytes from *offset* on."""
+        return self.content.text[offset : offset + size]
 
     def write(self, offset: int, parts: Sequence[bytes]) -> None:
         """Write *parts* from *offset* on; they are not durable yet."""
@@ -256,49 +240,21 @@ class SimulatedLogFile(_OpenFile):
         text, new = self.content.text, b"".join(parts)
         self.content.text = text[:offset] + new + text[offset + len(new) :]
 
-    def holds(self, offset: int, text: bytes) -> bool:  # noqa: ARG002 - the port's arguments
-        """Return True: no other program writes to it."""
-        return True
-
-    def is_at(self, path: Path) -> bool:  # noqa: ARG002 - the port's argument
-        """Return True: no other program moves it."""
-        return True
-
-    def close(self) -> None:
-        """Do nothing: what is not synced stays in the cache."""
-
-
-class SimulatedLockFile:
-    """A lock file; its note is never synced."""
-
-    def __init__(self, content: _Content, release: Callable[[], None]) -> None:
-        """Write to *content*; *release* unlocks it."""
-        self._content = content
-        self._release = release
-
-    def read(self) -> bytes:
-        """Return the note."""
-        return self._content.text
-
     def clear(self) -> None:
         """Empty the file."""
-        self._content.text = b""
+        self.content.text = b""
 
-    def write(self, text: bytes) -> None:
-        """Write *text* over the beginning of the note."""
-        self._content.text = text + self._content.text[len(text) :]
+    def sync(self) -> None:
+        """Make what was written durable."""
+        self.content.sync(self.step)
 
     def is_at(self, path: Path) -> bool:  # noqa: ARG002 - the port's argument
-        """Return True: no other program moves it."""
+        """Return True."""
         return True
 
     def is_deleted(self) -> bool:
-        """Return False: no other program deletes it."""
+        """Return False."""
         return False
-
-    def close(self) -> None:
-        """Let another process have the file."""
-        self._release()
 
 
 def _put(names: dict[Path, _Content], path: Path, content: _Content | None) -> None:
