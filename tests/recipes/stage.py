@@ -27,15 +27,14 @@ class Stage:
 
     def __init__(self) -> None:
         """Start the servers, and wait for their master."""
-        self.feed = Feed()
-        self.cluster = self.feed.cluster = SimulatedCluster(
+        self.cluster = SimulatedCluster(
             strategies=strategy_names(master=True),
             founded=True,
             weather=NONE,
             traced=False,
             machine=find_machine("dictionary"),
-            observers=[self.feed],
         )
+        self.feed = Feed(self.cluster)
         self.programs: list[Program] = []
         self.cluster.start()
         self.wait(2)

@@ -20,7 +20,6 @@ from multipaxos.composition import SHORTCUTS, STRATEGIES, compose, strategy_name
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Copy, Cut
 from multipaxos.instruments.simulation.network import NONE
-from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.instruments.simulation.stage import Stage
 from multipaxos.runtime.codec import envelopes, templates
@@ -63,7 +62,7 @@ def birth(cluster: SimulatedCluster, uid: str = "B") -> str:
     return cluster.servers[uid].disk.recent[-1].state.birth
 
 
-class Witness(ClusterObserver):
+class Witness:
     """Knows, without any stamp, the newest save of B before a message that has arrived."""
 
     cluster: SimulatedCluster
@@ -72,13 +71,13 @@ class Witness(ClusterObserver):
         self.heard = 0
         self._sent: dict[int, tuple[Envelope, int]] = {}
 
-    @override
     def sent(self, envelope: Envelope) -> None:
+        """Note the saves before a message of B."""
         if envelope.sender == "B":
             self._sent[id(envelope)] = envelope, self.cluster.servers["B"].disk.file_saves
 
-    @override
     def delivered(self, envelope: Envelope) -> None:
+        """Note that they are known now."""
         self.heard = max(self.heard, self._sent.get(id(envelope), (None, 0))[1])
 
 

@@ -23,10 +23,12 @@ from multipaxos.instruments.simulation.campaigns.campaign import (
     play,
 )
 from multipaxos.instruments.simulation.campaigns.search import Search
-from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.disks.disk import Cut, Disk, SimulatedDisk
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.instruments.simulation.situations import Situation, Witness
 from multipaxos.instruments.simulation.statistics import (
     MEANINGS,
     Counting,
@@ -132,23 +134,27 @@ def test_statistics_say_what_the_trace_says(master: bool) -> None:
     assert counted.delivered == kinds["delivered"] > 100
     assert counted.dropped == kinds["dropped"] > 0
     assert counted.duplicated == kinds["duplicated"]
-    assert counted.takeovers == kinds["takeover"]
-    assert counted.catch_ups == kinds["caught up"] > 0
-    assert counted.lease_losses == kinds["lease ended"]
-    assert counted.forwarded_requests == kinds["forwarded"]
+    assert counted.seen[Sometimes.TAKEOVER] == kinds["takeover"]
+    assert counted.seen[Sometimes.CATCH_UP] == kinds["caught up"] > 0
+    assert counted.seen[Sometimes.LEASE_LOSS] == kinds["lease ended"]
+    assert counted.seen[Sometimes.FORWARDED] == kinds["forwarded"]
     assert counted.links == kinds["chosen"]
     refused = [event.fields["message"] for event in events if event.kind == "refused"]
-    assert counted.refused_accepts == sum(
+    assert counted.seen[Sometimes.REFUSED_ACCEPT] == sum(
         isinstance(message, dict) and message["type"] == "Accept" for message in refused
     )
-    assert (counted.lease_losses > 0) == (counted.forwarded_requests > 0) == master
+    assert (
+        (counted.seen[Sometimes.LEASE_LOSS] > 0)
+        == (counted.seen[Sometimes.FORWARDED] > 0)
+        == master
+    )
     assert 0 < counted.wasted_rounds < counted.rounds
     conditions = [
         event for event in events if event.kind == "returned" and event.fields["result"] is False
     ]
-    assert counted.failed_conditions == len(conditions) > 0
-    assert counted.requests_answered_elsewhere > 0
-    assert (counted.local_reads > 0) == master
+    assert counted.seen[Sometimes.FAILED_CONDITION] == len(conditions) > 0
+    assert counted.seen[Sometimes.ANSWERED_ELSEWHERE] > 0
+    assert (counted.seen[Sometimes.LOCAL_READ] > 0) == master
 
 
 def test_counting_does_not_change_a_run() -> None:
@@ -170,6 +176,21 @@ def test_a_link_taken_as_given_is_not_counted() -> None:
     result = run.play()
 
     assert counting.result(run.cluster.invariants.chosen, result).links == 0
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_a_death_between_a_save_and_its_message_is_counted_only_if_it_happens(dies: bool) -> None:
+    """A situation that every run seems to reach tells nothing, and steers nowhere."""
+    cluster = SimulatedCluster(founded=True)
+    cluster.watch(witness := Witness(cluster))
+    cluster.start()
+    if dies:
+        cluster.cut_at_save("B", Cut.AFTER_SAVE)
+
+    cluster.submit("A", ("SET", "x"))
+    cluster.run_for(1)
+
+    assert witness.counts[Situation.DIED_BEFORE_SENDING] == dies
 
 
 def test_a_duel_is_to_outbid_each_other_in_turn() -> None:

@@ -157,7 +157,6 @@ def test_a_power_failure_loses_or_tears_what_was_not_synced(
 
     assert disk.lose_power(amount) == lost
 
-    assert (disk.platter[-1].sectors < 4) == (lost == "torn write")
     assert disk.open().load() == state
 
 

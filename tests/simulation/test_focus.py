@@ -23,7 +23,6 @@ from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
 from multipaxos.instruments.simulation.network_model import NONE, Hindrance
 from multipaxos.instruments.simulation.plan import PlanError, RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.random_source import RandomSource
 
 AIM = Aim(Trigger.ACCEPTS, count=1, hits=True)
 
@@ -127,13 +126,8 @@ def test_a_jam_holds_up_all_messages_of_one_kind_together() -> None:
 
 def test_old_votes_arrive_again_when_another_round_begins() -> None:
     """A restarts without having heard them, and gets them ahead of any new promise."""
-    stragglers = Stragglers(RandomSource("1"), delay_seconds_max=0.0, until=9.0)
-    cluster = stragglers.cluster = SimulatedCluster(
-        strategies=strategy_names(master=False),
-        founded=True,
-        weather=NONE,
-        observers=[stragglers],
-    )
+    cluster = SimulatedCluster(strategies=strategy_names(master=False), founded=True, weather=NONE)
+    cluster.watch(Stragglers(cluster, delay_seconds_max=0.0, until=9.0))
     cluster.start()
     cluster.submit("A", ("SET", "x"))
     cluster.run_for(0.0035)

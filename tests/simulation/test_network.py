@@ -48,6 +48,14 @@ def letter(number: int, sender: str = "A", receiver: str = "B") -> Envelope:
     )
 
 
+def manual_network(office: PostOffice) -> ManualNetwork:
+    """Return a manual network that delivers to *office*."""
+    time, deliver = VirtualTime(), office.deliver
+    return ManualNetwork(
+        SimulatedNetwork(time, seed="", weather=NetworkModel(), deliver=deliver, postal=office), id
+    )
+
+
 def carry(weather: NetworkModel, *, seed: int = 1, count: int = 1000) -> PostOffice:
     """Send *count* letters, one a millisecond, in *weather*, and wait for all."""
     time, office = VirtualTime(), PostOffice()
@@ -154,9 +162,9 @@ def test_a_message_to_a_server_that_is_down_is_lost() -> None:
 def test_messages_are_delivered_dropped_and_duplicated_by_name() -> None:
     """Nothing moves by itself; of equal names the oldest is meant."""
     office = PostOffice()
-    manual = ManualNetwork(deliver=office.deliver, observer=office)
+    manual = manual_network(office)
     for number in (1, 2, 3):
-        manual.send(letter(number))
+        manual.held.append(letter(number))
 
     manual.duplicate(manual.find("A", "B", "Prepare"))
     manual.deliver(manual.find("A", "B", "Prepare"))
@@ -172,8 +180,8 @@ def test_messages_are_delivered_dropped_and_duplicated_by_name() -> None:
 def test_an_unknown_name_gives_the_list_of_held_messages() -> None:
     """The person at the post learns what is in flight."""
     office = PostOffice()
-    manual = ManualNetwork(deliver=office.deliver, observer=office)
-    manual.send(letter(1))
+    manual = manual_network(office)
+    manual.held.append(letter(1))
 
     with pytest.raises(NoSuchMessageError, match=r"no Promise from B to A .*: A->B Prepare"):
         manual.find("B", "A", "Promise")
@@ -182,13 +190,16 @@ def test_an_unknown_name_gives_the_list_of_held_messages() -> None:
 def test_manual_delivery_respects_partitions() -> None:
     """What it keeps back stays held."""
     office = PostOffice()
-    manual = ManualNetwork(deliver=office.deliver, observer=office)
-    manual.send(letter(1))
-    manual.wires.partition(("A",), ("B",))
+    network = SimulatedNetwork(
+        VirtualTime(), seed="", weather=NetworkModel(), deliver=office.deliver, postal=office
+    )
+    manual = ManualNetwork(network, id)
+    manual.held.append(letter(1))
+    network.wires.partition(("A",), ("B",))
 
     with pytest.raises(NoSuchMessageError, match="keeps A from reaching B"):
         manual.deliver(manual.held[0])
 
-    manual.wires.heal()
+    network.wires.heal()
     manual.deliver(manual.held[0])
     assert office.arrived == [1]

@@ -3,7 +3,6 @@
 from collections import Counter
 
 import pytest
-from typing_extensions import override
 
 from multipaxos.chain.effects import Outbox
 from multipaxos.chain.messages import Envelope
@@ -11,7 +10,6 @@ from multipaxos.composition import ON_REQUEST, compose, with_quorums
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan, Gone
 from multipaxos.instruments.simulation.network_model import CALM
-from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 
@@ -159,26 +157,23 @@ def test_a_majority_that_never_heals_breaks_progress() -> None:
     assert run.result().answered > 0
 
 
-class Counts(ClusterObserver):
+class Counts:
     """Counts two things, and overrides nothing else."""
 
     def __init__(self) -> None:
         """Begin at zero."""
         self.seen: Counter[str] = Counter()
 
-    @override
     def delivered(self, envelope: Envelope) -> None:
         """Count an arrival."""
         self.seen[type(envelope.message).__name__] += 1
 
-    @override
     def saved(self, outbox: Outbox) -> None:
         """Count a save."""
         assert outbox.save is not None
         self.seen["saves"] += 1
 
-    @override
-    def dropped(self, envelope: Envelope, reason: str) -> None:
+    def dropped(self, _envelope: Envelope, reason: str) -> None:
         """Count a loss."""
         self.seen[f"{reason}"] += 1
 

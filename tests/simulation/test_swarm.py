@@ -29,7 +29,6 @@ from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger, Tri
 from multipaxos.instruments.simulation.network_model import NONE
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.simulation.situations import Situation
 from multipaxos.instruments.simulation.workloads.schedule import RETRY_SECONDS
 
@@ -133,8 +132,8 @@ def test_stragglers_arrive_long_after_their_originals() -> None:
 
 def test_a_lookalike_arrives_just_ahead_of_the_message_that_it_resembles() -> None:
     """B's promise of 2.A for link 1 comes again while A waits for that of link 2."""
-    stragglers = Stragglers(RandomSource("1"), delay_seconds_max=0.0, until=9.0)
-    cluster = stragglers.cluster = SimulatedCluster("AB", founded=True, observers=[stragglers])
+    cluster = SimulatedCluster("AB", founded=True)
+    cluster.watch(Stragglers(cluster, delay_seconds_max=0.0, until=9.0))
     cluster.start()
 
     for value in "xy":
@@ -255,11 +254,12 @@ def test_an_aimed_fault_waits_for_its_trigger(hits: bool) -> None:
 
 def test_no_fault_is_aimed_at_the_founding() -> None:
     """Founders that die before they saved anything may leave no chain; what follows is of use."""
-    watcher = TriggerWatcher([Aim(Trigger.ASKS_FOR_PROMISES, count=1, hits=True)])
     met: list[int] = []
-    cluster = SimulatedCluster(observers=[watcher])
-    watcher.acting = lambda: cluster.acting
-    watcher.on_trigger = lambda uid, _aim: met.append(cluster.servers[uid].replica.instance)
+    cluster, aim = SimulatedCluster(), Aim(Trigger.ASKS_FOR_PROMISES, count=1, hits=True)
+    servers = cluster.servers
+    cluster.watch(
+        TriggerWatcher(cluster, [aim], lambda uid, _: met.append(servers[uid].replica.instance))
+    )
     cluster.start()
     cluster.run_for(2)
     assert met == []
@@ -307,11 +307,9 @@ def test_every_trigger_occurs_in_some_run() -> None:
     for varied in plans:
         if met == set(Trigger):
             break
-        watcher = TriggerWatcher(Aim(trigger, count=1, hits=True) for trigger in Trigger)
-        plan = replace(varied, faults="cruel", state="dictionary")
-        run = RandomRun(plan, observers=(watcher,))
-        watcher.acting = lambda run=run: run.cluster.acting  # type: ignore[misc]
-        watcher.on_trigger = lambda _uid, aim: met.add(aim.trigger)
+        run = RandomRun(replace(varied, faults="cruel", state="dictionary"))
+        aims = [Aim(trigger, count=1, hits=True) for trigger in Trigger]
+        run.cluster.watch(TriggerWatcher(run.cluster, aims, lambda _, aim: met.add(aim.trigger)))
         run.play()
 
     assert met == set(Trigger)

@@ -78,17 +78,11 @@ class OldCopyAlarm:
         message = envelope.message
         if type(message) is IAmAt:
             heard = self._heard.get(envelope.receiver, {})
-            message = replace(message, stamps=tuple((*key, saves) for key, saves in heard.items()))
-        return Envelope(
-            cluster=envelope.cluster,
-            chain_id=envelope.chain_id,
-            instance=envelope.instance,
-            sender=envelope.sender,
-            receiver=envelope.receiver,
-            message=message,
-            decided_by=envelope.decided_by,
-            stamp=self.stamp,
-        )
+            stamps = tuple((*key, saves) for key, saves in heard.items())
+            envelope = replace(envelope, message=replace(message, stamps=stamps))
+        # The stamp is no part of the envelope's value, and a copy costs more than all the rest.
+        object.__setattr__(envelope, "stamp", self.stamp)
+        return envelope
 
     def hear(self, envelope: Envelope) -> None:
         """Remember the stamp on the incoming *envelope*; if it is an answer, judge the disk."""

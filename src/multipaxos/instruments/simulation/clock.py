@@ -5,6 +5,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import TypeAlias
 
@@ -90,7 +91,7 @@ class Gate:
     def __init__(self, perform: Callable[[Action], None] = lambda action: action()) -> None:
         """Begin open; *perform* runs what comes through."""
         self.closed = False
-        self._perform = perform
+        self.perform = perform
         self._from_outside: deque[Action] = deque()
         self._timers: deque[Action] = deque()
 
@@ -99,21 +100,21 @@ class Gate:
         if self.closed:
             self._from_outside.append(action)
         else:
-            self._perform(action)
+            self.perform(action)
 
     def run_timer(self, action: Action) -> None:
         """Run *action*, which is due, now or when the gate opens."""
         if self.closed:
             self._timers.append(action)
         else:
-            self._perform(action)
+            self.perform(action)
 
     def open(self) -> None:
         """Run the queued events; any of them may close the gate again."""
         self.closed = False
         for waiting in (self._from_outside, self._timers):
             while waiting and not self.closed:
-                self._perform(waiting.popleft())
+                self.perform(waiting.popleft())
 
     def forget(self) -> None:
         """Drop what waits, and open: the server died."""
@@ -185,7 +186,7 @@ class SimulatedClock:
         call = self._next_call
         self._next_call += 1
         self._plan(call, self.peek() + delay_seconds, action)
-        return lambda: self._cancel(call)
+        return partial(self._cancel, call)
 
     @property
     def last_call(self) -> int:
@@ -203,10 +204,11 @@ class SimulatedClock:
         for call in list(self._calls):
             self._cancel(call)
 
-    def _plan(self, call: int, deadline: float, action: Action) -> None:
-        at = self._time.now + max(0.0, deadline - self.peek()) / self._rate
-        planned = self._time.call_at(at, lambda: self._gate.run_timer(lambda: self._due(call)))
-        self._calls[call] = (deadline, planned, action)
+    def _plan(self, call: int, deadline: float, action: Action, at: float | None = None) -> None:
+        if at is None:
+            at = self.true_time(deadline)
+        due = partial(self._gate.run_timer, partial(self._due, call))
+        self._calls[call] = (deadline, self._time.call_at(at, due), action)
 
     def _due(self, call: int) -> None:
         # Cancelled while it waited at the gate.
@@ -215,11 +217,7 @@ class SimulatedClock:
         deadline, _, action = self._calls[call]
         if self.peek() < deadline:
             # Rounding woke us slightly early. A timer must never fire early by its own clock.
-            soon = math.nextafter(self._time.now, math.inf)
-            planned = self._time.call_at(
-                soon, lambda: self._gate.run_timer(lambda: self._due(call))
-            )
-            self._calls[call] = (deadline, planned, action)
+            self._plan(call, deadline, action, math.nextafter(self._time.now, math.inf))
             return
         del self._calls[call]
         action()

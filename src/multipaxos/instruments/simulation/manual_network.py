@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.simulation.network import LostBecause, NetworkObserver, Wires
+from multipaxos.instruments.simulation.network import LostBecause, SimulatedNetwork
 
 
 class NoSuchMessageError(Exception):
@@ -16,34 +16,25 @@ def way_of(envelope: Envelope) -> str:
     return f"{envelope.sender}->{envelope.receiver} {type(envelope.message).__name__}"
 
 
-def check_wire(wires: Wires, envelope: Envelope) -> None:
-    """Raise NoSuchMessageError if *envelope* cannot pass on *wires*."""
-    if not wires.carry(envelope.sender, envelope.receiver):
-        raise NoSuchMessageError(
-            f"a partition keeps {envelope.sender} from reaching {envelope.receiver}"
-        )
-
-
 class ManualNetwork:
     """
-    Holds every envelope until a person delivers, drops or doubles it by name.
+    Lets a person deliver, drop, double and delay the envelopes that are held, or on *network*.
 
     State: the envelopes *held*, in the order in which they were sent. A partition only refuses to
     deliver; what it keeps back stays held, as in a network that is merely slow.
     """
 
     def __init__(
-        self, *, deliver: Callable[[Envelope], bool], observer: NetworkObserver[Envelope]
+        self, network: SimulatedNetwork[Envelope], number: Callable[[Envelope], int]
     ) -> None:
-        """Begin with nothing in flight."""
-        self.wires = Wires()
+        """Begin with nothing held; *number* returns that of an envelope in the trace."""
+        self.number = number
         self.held: list[Envelope] = []
-        self._deliver = deliver
-        self._observer = observer
+        self._network = network
 
-    def send(self, envelope: Envelope) -> None:
-        """Hold *envelope*."""
-        self.held.append(envelope)
+    def on_their_way(self) -> list[Envelope]:
+        """Return all messages on their way: first those held, then those that will arrive."""
+        return [*self.held, *self._network.under_way()]
 
     def find(self, sender: PeerID, receiver: PeerID, kind: str) -> Envelope:
         """Return the oldest held envelope from *sender* to *receiver* with a message of *kind*."""
@@ -54,34 +45,58 @@ class ManualNetwork:
             f"no {kind} from {sender} to {receiver} is in flight; in flight: {self.describe()}"
         )
 
+    def find_number(self, number: int) -> Envelope:
+        """Return the message with this *number*, wherever it is."""
+        for envelope in self.on_their_way():
+            if self.number(envelope) == number:
+                return envelope
+        flying = ", ".join(f"#{self.number(each)} {way_of(each)}" for each in self.on_their_way())
+        raise NoSuchMessageError(
+            f"no message #{number} is in flight; in flight: {flying or 'nothing'}"
+        )
+
     def describe(self) -> str:
         """List what is held, oldest first."""
         return ", ".join(map(way_of, self.held)) or "nothing"
 
     def deliver(self, envelope: Envelope) -> None:
-        """Take the held *envelope* to its receiver: NoSuchMessageError across a partition."""
-        check_wire(self.wires, envelope)
-        self.take(envelope)
-        if not self._deliver(envelope):
-            self._observer.dropped(envelope, LostBecause.RECEIVER_DOWN)
+        """Take *envelope* to its receiver now: NoSuchMessageError across a partition."""
+        if not self._network.wires.carry(envelope.sender, envelope.receiver):
+            raise NoSuchMessageError(
+                f"a partition keeps {envelope.sender} from reaching {envelope.receiver}"
+            )
+        self._take(envelope)
+        self._network.arrive(envelope)
 
     def drop(self, envelope: Envelope) -> None:
-        """Lose the held *envelope*."""
-        self.take(envelope)
-        self._observer.dropped(envelope, LostBecause.LOSS)
+        """Lose *envelope*."""
+        self._take(envelope)
+        self._network.observer.dropped(envelope, LostBecause.LOSS)
 
     def duplicate(self, envelope: Envelope) -> None:
-        """Duplicate the held *envelope*; the copy is held right behind it."""
-        self._observer.duplicated(envelope)
-        self.held.insert(self._index(envelope) + 1, envelope)
+        """Let *envelope* arrive once more; if it is held, the copy is held right behind it."""
+        self._network.observer.duplicated(envelope)
+        if (place := self._place_of(envelope)) is None:
+            self._network.carry(envelope)
+        else:
+            self.held.insert(place + 1, envelope)
 
-    def holds(self, envelope: Envelope) -> bool:
-        """Tell whether *envelope* is held."""
-        return any(held is envelope for held in self.held)
+    def delay(self, envelope: Envelope, seconds: float | None = None) -> None:
+        """Let *envelope* arrive in *seconds*; by default the network model sets the delay."""
+        self._take(envelope)
+        self._network.carry(envelope, delay_seconds=seconds)
 
-    def take(self, envelope: Envelope) -> None:
-        """Remove one copy of *envelope* from the held messages."""
-        del self.held[self._index(envelope)]
+    def hold(self) -> None:
+        """Hold the messages that are on the network."""
+        for envelope in self._network.under_way():
+            self._network.take(envelope)
+            self.held.append(envelope)
 
-    def _index(self, envelope: Envelope) -> int:
-        return next(index for index, held in enumerate(self.held) if held is envelope)
+    def _take(self, envelope: Envelope) -> None:
+        if (place := self._place_of(envelope)) is None:
+            self._network.take(envelope)
+        else:
+            del self.held[place]
+
+    def _place_of(self, envelope: Envelope) -> int | None:
+        return next((place for place, held in enumerate(self.held) if held is envelope), None)

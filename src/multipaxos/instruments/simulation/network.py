@@ -152,7 +152,7 @@ class SimulatedNetwork(Generic[E]):
         self._time = time
         self._seed = seed
         self._deliver = deliver
-        self._observer = postal
+        self.observer = postal
         self._chances: dict[Wire, Chance] = {}
         self._stopped_until: dict[Wire, float] = {}
         self._spells: dict[type, tuple[float, bool]] = {}
@@ -203,7 +203,7 @@ class SimulatedNetwork(Generic[E]):
         """Send *envelope* on its way, or lose it."""
         wire = (envelope.sender, envelope.receiver)
         if wire in self.wires.blocked:
-            self._observer.dropped(envelope, LostBecause.PARTITION)
+            self.observer.dropped(envelope, LostBecause.PARTITION)
             return
         chance = self._chances.get(wire) or self._new_chances(wire)
         if self._is_eventful:
@@ -226,11 +226,11 @@ class SimulatedNetwork(Generic[E]):
     def _send_eventfully(self, envelope: E, wire: Wire, chance: Chance) -> None:
         model = self._model.hindrances.get(type(envelope.message), self._model)
         if model.loss and chance() < model.loss:
-            self._observer.dropped(envelope, LostBecause.LOSS)
+            self.observer.dropped(envelope, LostBecause.LOSS)
             return
         self._post(envelope, wire, chance)
         if model.duplication and chance() < model.duplication:
-            self._observer.duplicated(envelope)
+            self.observer.duplicated(envelope)
             self._post(envelope, wire, chance)
 
     def _post(self, envelope: E, wire: Wire, chance: Chance) -> None:
@@ -278,11 +278,11 @@ class SimulatedNetwork(Generic[E]):
     def _arrive(self, envelope: E, wire: Wire) -> None:
         self.in_flight -= 1
         if wire in self.wires.blocked:
-            self._observer.dropped(envelope, LostBecause.PARTITION)
+            self.observer.dropped(envelope, LostBecause.PARTITION)
         elif self._deliver(envelope):
             self.delivered += 1
         else:
-            self._observer.dropped(envelope, LostBecause.RECEIVER_DOWN)
+            self.observer.dropped(envelope, LostBecause.RECEIVER_DOWN)
 
     def _new_chances(self, wire: Wire) -> Chance:
         chance = self._chances[wire] = Random(f"{self._seed}/{wire[0]}->{wire[1]}").random

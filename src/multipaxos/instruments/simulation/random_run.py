@@ -33,7 +33,6 @@ from multipaxos.instruments.simulation.operations.operator import OnCall, Operat
 from multipaxos.instruments.simulation.operations.runbook import Runbook
 from multipaxos.instruments.simulation.operations.schedule import StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.workloads.commands import Commands, commands_of
@@ -129,18 +128,8 @@ class RandomRun:
         self.requests: tuple[Request, ...] = plan.request_schedule()
         error = plan.settings.clock_rate_error * self.fault_plan.clock_error
         swarm = self.swarm = plan.draw_swarm_config()
-        watcher = TriggerWatcher(fault.aim for fault in self.faults if fault.aim is not None)
-        if watcher.waits:
-            observers = (*observers, watcher)
-        on_call = OnCall(is_strict=plan.operations)
-        if plan.changes_members:
-            observers = (*observers, on_call)
-        late = swarm.straggler_seconds if swarm else 0.0
-        stragglers = Stragglers(
-            RandomSource(f"{plan.seed}/stragglers"), delay_seconds_max=late, until=plan.seconds
-        )
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
-        self.cluster = stragglers.cluster = on_call.cluster = SimulatedCluster(
+        self.cluster = SimulatedCluster(
             plan.uids,
             seed=plan.seed,
             replica_class=swarm.with_quorums(replica_class) if swarm else replica_class,
@@ -159,7 +148,7 @@ class RandomRun:
             traced=plan.traced,
             about={"command": plan.command_line(), "bug": plan.bug},
             disks=disks,
-            observers=(*observers, stragglers) if late else observers,
+            observers=observers,
             audited=audited,
             messengers=messengers if plan.operations else None,
         )
@@ -193,8 +182,12 @@ class RandomRun:
             )
         elif plan.spares:
             self.operator = Operator(self.cluster, seed=plan.seed, permits=self.nemesis.permits)
-        watcher.on_trigger = self.nemesis.meet
-        watcher.acting = lambda: self.cluster.acting
+        if aims := [fault.aim for fault in self.faults if fault.aim is not None]:
+            self.cluster.watch(TriggerWatcher(self.cluster, aims, self.nemesis.meet))
+        if plan.changes_members:
+            self.cluster.watch(OnCall(self.cluster, is_strict=plan.operations))
+        if late := swarm and swarm.straggler_seconds:
+            self.cluster.watch(Stragglers(self.cluster, delay_seconds_max=late, until=plan.seconds))
 
         self.undecided: str | None = None
         """The reason why the check of I11 gave up, if it did."""

@@ -8,15 +8,12 @@ campaign has tested and where it should look next.
 from dataclasses import dataclass
 from enum import StrEnum
 
-from typing_extensions import override
-
 from composable_paxos import Accept, Accepted, PeerID, Prepare
 from multipaxos.chain.effects import Answer, Outbox
 from multipaxos.chain.events import Event, EventKind, Reason
 from multipaxos.chain.links import FORGOTTEN, NOT_PROPOSED
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 FORGETFUL = {Reason.NO_MEMBER, Reason.VOTES_FROM}
@@ -59,40 +56,42 @@ class _Request:
     life: int
 
 
-class Witness(ClusterObserver):
+class Witness:
     """
-    Counts how often a run reaches each situation. The code that builds the *cluster* sets it.
+    Watches *cluster*, and counts how often it reaches each situation.
 
     State: the *counts*; the newest request of each proposer, and that before its last crash; the
-    round that each gave up last; the message that is due after the newest save; the snapshot that
+    round that each gave up last; the process whose newest save has messages due; the snapshot that
     each server fetches in parts; who founds a chain.
     """
 
-    cluster: SimulatedCluster
-
-    def __init__(self) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         """Begin at zero."""
+        self.cluster = cluster
         self.counts = dict.fromkeys(Situation, 0)
         self._requests: dict[PeerID, _Request] = {}
         self._before_crash: dict[PeerID, _Request] = {}
         self._given_up: dict[PeerID, tuple[object, object]] = {}
-        self._due: Envelope | None = None
+        self._due: tuple[PeerID, int] | None = None
         self._fetching: dict[PeerID, _Fetching] = {}
         self._founders: set[object] = set()
 
-    @override
     def saved(self, outbox: Outbox) -> None:
-        """Note what must leave next."""
-        if self._due is not None:
-            self.counts[Situation.DIED_BEFORE_SENDING] += 1
-        self._due = outbox.send[0] if outbox.send else None
+        """Note who must send next."""
+        self._look_at_due()
+        if outbox.send:
+            uid = outbox.send[0].sender
+            self._due = uid, self._life_of(uid) if self.cluster.servers[uid].up else 0
 
-    @override
+    def _look_at_due(self) -> None:
+        if self._due is not None:
+            (uid, life), self._due = self._due, None
+            is_alive = self.cluster.servers[uid].up and self._life_of(uid) == life
+            self.counts[Situation.DIED_BEFORE_SENDING] += not is_alive
+
     def sent(self, envelope: Envelope) -> None:
         """Inspect proposals, once per broadcast, and requests for snapshot parts."""
-        if self._due is not None:
-            self.counts[Situation.DIED_BEFORE_SENDING] += envelope is not self._due
-            self._due = None
+        self._look_at_due()
         message = envelope.message
         if type(message) is Prepare or type(message) is Accept:
             before = self._requests.get(envelope.sender)
@@ -119,7 +118,6 @@ class Witness(ClusterObserver):
         if chosen is not None and chosen.proposal_id == before.message.proposal_id:
             self.counts[Situation.CHOSEN_UNNOTICED] += message.proposal_id > chosen.proposal_id
 
-    @override
     def delivered(self, envelope: Envelope) -> None:
         """Look at acceptances, and at parts of snapshots."""
         message, uid = envelope.message, envelope.receiver
@@ -143,7 +141,6 @@ class Witness(ClusterObserver):
             was_asked = last.message.proposal_id >= message.proposal_id
             self.counts[Situation.HEARD_IN_NEXT_LIFE] += was_asked
 
-    @override
     def happened(self, event: Event) -> None:
         """Inspect a protocol event."""
         details = event.details
@@ -184,7 +181,6 @@ class Witness(ClusterObserver):
         newest = self._requests.get(self.cluster.acting)
         return newest is not None and event.details["instance"] == newest.instance + links_ago
 
-    @override
     def answered(self, answer: Answer) -> None:
         """Count requests whose outcome the chain has forgotten."""
         self.counts[Situation.FORGOTTEN_REQUEST] += answer.outcome in (FORGOTTEN, NOT_PROPOSED)

@@ -2,18 +2,15 @@
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from operator import add
-
-from typing_extensions import override
 
 from composable_paxos import LOWEST, Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
-from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.random_run import RunResult
 
 
@@ -49,10 +46,10 @@ MEANINGS: Mapping[Sometimes, str] = {
 """What each of them is, in one line."""
 
 _COUNTED_EVENTS = {
-    EventKind.TAKEOVER: "takeovers",
-    EventKind.CAUGHT_UP: "catch_ups",
-    EventKind.LEASE_ENDED: "lease_losses",
-    EventKind.FORWARDED: "forwarded_requests",
+    EventKind.TAKEOVER: Sometimes.TAKEOVER,
+    EventKind.CAUGHT_UP: Sometimes.CATCH_UP,
+    EventKind.LEASE_ENDED: Sometimes.LEASE_LOSS,
+    EventKind.FORWARDED: Sometimes.FORWARDED,
 }
 
 CRASHES = (
@@ -68,38 +65,28 @@ PARTITIONS = (FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
 """Faults that cut wires."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Statistics:
     """
     The counts of one run, or their sums over several.
 
     *rounds* counts the proposal numbers that were sent; a round is wasted unless it chose its link.
-    *faults* counts injected faults, including *crashes* and *partitions*. *seconds* is simulated
-    time. Old copies of disks were caught in time, late or never, and *harmed* so many runs.
+    *crashes* and *partitions* count injected faults, and *seconds* is simulated time.
+    Old copies of disks were caught in time, late or never, and *harmed* so many runs.
     """
 
     runs: int = 0
     links: int = 0
-    requests: int = 0
     sent: int = 0
     delivered: int = 0
     dropped: int = 0
     duplicated: int = 0
     crashes: int = 0
     partitions: int = 0
-    faults: int = 0
     rounds: int = 0
     wasted_rounds: int = 0
     seconds: float = 0.0
-    duels: int = 0
-    takeovers: int = 0
-    catch_ups: int = 0
-    lease_losses: int = 0
-    forwarded_requests: int = 0
-    refused_accepts: int = 0
-    requests_answered_elsewhere: int = 0
-    failed_conditions: int = 0
-    local_reads: int = 0
+    seen: Counter[Sometimes] = field(default_factory=Counter)
     copies_in_time: int = 0
     copies_late: int = 0
     copies_missed: int = 0
@@ -107,12 +94,11 @@ class Statistics:
 
     def __add__(self, other: "Statistics") -> "Statistics":
         """Return the sum of both, field by field."""
-        return Statistics(*map(add, astuple(self), astuple(other)))
+        return Statistics(*map(add, vars(self).values(), vars(other).values()))
 
     def count_of(self, property_: Sometimes) -> int:
         """Return how often *property_* came true."""
-        count: int = getattr(self, property_.value.replace(" ", "_").replace("-", "_"))
-        return count
+        return self.seen[property_]
 
     @property
     def missing(self) -> tuple[Sometimes, ...]:
@@ -120,20 +106,20 @@ class Statistics:
         return tuple(property_ for property_ in Sometimes if self.count_of(property_) == 0)
 
 
-class Counting(ClusterObserver):
+class Counting:
     """
     Counts what the servers of one run and its network do, and spends next to no time on it.
 
-    State: the *counts* so far, by their names in Statistics, and the rounds of each link.
+    State: the *counts* so far, by their names in Statistics; what was *seen*; each link's rounds.
     """
 
     def __init__(self) -> None:
         """Begin at zero."""
         self.counts: Counter[str] = Counter()
+        self.seen = Counter[Sometimes]()
         self.rounds: dict[int, dict[ProposalID, None]] = {}
         self._newest_request: Prepare | Accept | None = None
 
-    @override
     def sent(self, envelope: Envelope) -> None:
         """Count a departure, and the round that it may begin."""
         self.counts["sent"] += 1
@@ -143,24 +129,21 @@ class Counting(ClusterObserver):
             self._newest_request = message
             self.rounds.setdefault(envelope.instance, {})[message.proposal_id] = None
 
-    @override
-    def dropped(self, envelope: Envelope, reason: str) -> None:
+    def dropped(self, _envelope: Envelope, _reason: str) -> None:
         """Count a loss."""
         self.counts["dropped"] += 1
 
-    @override
-    def duplicated(self, envelope: Envelope) -> None:
+    def duplicated(self, _envelope: Envelope) -> None:
         """Count a duplicate."""
         self.counts["duplicated"] += 1
 
-    @override
     def happened(self, event: Event) -> None:
         """Count a protocol event."""
         counted = _COUNTED_EVENTS.get(event.kind)
         if counted is not None:
-            self.counts[counted] += 1
+            self.seen[counted] += 1
         elif event.kind is EventKind.REFUSED and isinstance(event.details["message"], Accept):
-            self.counts["refused_accepts"] += 1
+            self.seen[Sometimes.REFUSED_ACCEPT] += 1
 
     def result(self, chosen: Mapping[int, ChosenLink], result: RunResult) -> Statistics:
         """Return the statistics of a run with this *result*, in which these links were *chosen*."""
@@ -171,22 +154,23 @@ class Counting(ClusterObserver):
             for link, of_link in self.rounds.items()
             if link in chosen
         )
+        in_the_end = {
+            Sometimes.DUEL: sum(map(is_duel, self.rounds.values())),
+            Sometimes.ANSWERED_ELSEWHERE: result.answered_elsewhere,
+            Sometimes.FAILED_CONDITION: result.failed_conditions,
+            Sometimes.LOCAL_READ: result.local_reads,
+        }
         return Statistics(
             runs=1,
             # A run that starts from a founded chain did not decide link 0.
             links=sum(link.proposal_id != LOWEST for link in chosen.values()),
-            requests=result.requests,
             delivered=result.delivered,
             crashes=sum(faults.get(kind, 0) for kind in CRASHES),
             partitions=sum(faults.get(kind, 0) for kind in PARTITIONS),
-            faults=sum(faults.values()),
             rounds=rounds,
             wasted_rounds=rounds - chosen_in,
             seconds=result.seconds,
-            duels=sum(is_duel(of_link) for of_link in self.rounds.values()),
-            requests_answered_elsewhere=result.answered_elsewhere,
-            failed_conditions=result.failed_conditions,
-            local_reads=result.local_reads,
+            seen=self.seen + Counter(in_the_end),
             copies_in_time=result.old_copies.get("in time", 0),
             copies_late=result.old_copies.get("late", 0),
             copies_missed=result.old_copies.get("missed", 0),

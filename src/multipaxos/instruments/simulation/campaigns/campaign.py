@@ -308,15 +308,16 @@ def play(
     *disks_of* makes the servers' disks for the storage that a plan names, and *messengers*
     their messengers for a run with operations.
     """
-    counting, witness = Counting(), Witness()
+    counting = Counting()
     random_run = RandomRun(
         run.plan,
-        observers=(counting, witness),
+        observers=(counting,),
         disks=disks_of(run.plan),
         messengers=messengers,
         audited=audited,
     )
-    witness.cluster = random_run.cluster
+    witness = Witness(random_run.cluster)
+    random_run.cluster.watch(witness)
     violation: InvariantViolation | None = None
     fault: str | None = None
     try:

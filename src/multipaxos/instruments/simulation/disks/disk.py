@@ -234,14 +234,6 @@ class SimulatedStorage:
         self._disk.release()
 
 
-@dataclass(slots=True)
-class Record:
-    """The record of one save, and how many of its :data:`SECTORS` sectors were written."""
-
-    state: DurableState | None
-    sectors: int
-
-
 SECTORS = 4
 """Sectors per record."""
 
@@ -250,39 +242,36 @@ class SimulatedDisk(Disk):
     """
     A model disk that appends one record per save.
 
-    Additional state: the records on the *platter*, newest last, and those only in the *cache*. A
-    record with missing sectors is torn: its checksum fails, and the reader uses the previous one.
+    Additional state: the newest whole record on the *platter*, and the one that is only in the
+    *cache*. A record with missing sectors is torn: its checksum fails, so the reader skips it.
     """
 
     def __init__(self, state: DurableState | None = None) -> None:
         """Begin with *state* on the disk, or without a file."""
         super().__init__()
-        self.state = state
-        self.platter = [Record(state, SECTORS)]
-        self.cache: Record | None = None
+        self.state = self.platter = state
+        self.cache: DurableState | None = None
 
     @override
     def lose_power(self, amount: float) -> str:
-        cached, self.cache = self.cache, None
-        if cached is None:
-            return ""
         sectors = int(amount * (SECTORS + 1))
-        if sectors == 0:
-            return "lost writes"
-        self.platter.append(Record(cached.state, sectors))
-        return "torn write" if sectors < SECTORS else ""
+        if self.cache is None or sectors >= SECTORS:
+            self._sync()
+            return ""
+        self.cache = None
+        return "torn write" if sectors else "lost writes"
 
     @override
     def _load(self) -> DurableState | None:
         # A dead process's writes are still in the cache; sync them before trusting them.
         self._sync()
-        return next(r.state for r in reversed(self.platter) if r.sectors == SECTORS)
+        return self.platter
 
     @override
     def _write(self, save: Save, *, dies: bool, fails: bool) -> None:
         if self.full:
             raise StorageError("the disk is full: make room and start the server again")
-        self.cache = Record(save.state, SECTORS)
+        self.cache = save.state
         if dies:
             raise PowerCut
         if fails:
@@ -295,10 +284,7 @@ class SimulatedDisk(Disk):
 
     @override
     def _wipe(self) -> None:
-        self.platter = [Record(None, SECTORS)]
-        self.cache = None
+        self.platter = self.cache = None
 
     def _sync(self) -> None:
-        if self.cache is not None:
-            self.platter = [self.cache]
-            self.cache = None
+        self.platter, self.cache = self.cache or self.platter, None

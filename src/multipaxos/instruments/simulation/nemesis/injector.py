@@ -1,5 +1,6 @@
 """Injects scheduled faults into a cluster, and repairs each when its time is up."""
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -49,27 +50,12 @@ class Nemesis:
         self._changes: list[Command] = []
         self._lost_disks: set[PeerID] = set()
         self.gone: tuple[PeerID, ...] = ()
-        self.happened: dict[FaultKind, int] = {}
+        self.happened = Counter[FaultKind]()
         self._cluster = cluster
         self._faults = tuple(faults)
         self._clock_error = clock_error
         self._cuts: dict[int, tuple[Pair, ...]] = {}
         self.old_copies = OldCopies(cluster)
-        self._strikes: dict[FaultKind, Callable[[Fault], bool]] = {
-            FaultKind.CRASH: self._crash,
-            FaultKind.CRASH_IN_SAVE: self._crash_in_save,
-            FaultKind.POWER_FAILURE: self._fail_power,
-            FaultKind.LOST_DISK: self._lose_disk,
-            FaultKind.POWER_CUT: self._cut_power,
-            FaultKind.FULL_DISK: self._fill_disk,
-            FaultKind.FAILING_WRITE: self._fail_write,
-            FaultKind.PAUSE: self._pause,
-            FaultKind.STALL: self._stall,
-            FaultKind.PARTITION: self._partition,
-            FaultKind.ONE_WAY: self._partition,
-            FaultKind.BRIDGE: self._partition,
-            FaultKind.CLOCK: self._change_clock,
-        }
 
     def start(self) -> None:
         """Plan all faults; those with an aim wait for their moment."""
@@ -128,8 +114,10 @@ class Nemesis:
         return tuple(uid for uid in self._cluster.enabled() if uid not in majority)
 
     def _strike(self, fault: Fault) -> None:
-        if not self.stopped and self._strikes[fault.kind](fault):
-            self.happened[fault.kind] = self.happened.get(fault.kind, 0) + 1
+        """Call the method that is named after the kind of *fault*; it returns whether it hit."""
+        strike = getattr(self, f"_{fault.kind.name.lower()}")
+        if not self.stopped and strike(fault, fault.server(self._cluster.uids)):
+            self.happened[fault.kind] += 1
 
     def permits(self, change: Command) -> bool:
         """
@@ -152,8 +140,8 @@ class Nemesis:
 
     # -- processes and disks -----------------------------------------------------------------------
 
-    def _crash(self, fault: Fault) -> bool:
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+    def _crash(self, fault: Fault, uid: PeerID) -> bool:
+        cluster = self._cluster
         if not cluster.servers[uid].up:
             return False
         cluster.crash(uid)
@@ -161,9 +149,9 @@ class Nemesis:
         self._mend_after(fault, partial(cluster.start, uid))
         return True
 
-    def _crash_in_save(self, fault: Fault) -> bool:
+    def _crash_in_save(self, fault: Fault, uid: PeerID) -> bool:
         """Kill the process at its next save; half of the time, cut the power too."""
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        cluster = self._cluster
         if not cluster.servers[uid].up:
             return False
         when, power = divmod(fault.draw // len(cluster.uids) % (2 * len(Cut)), 2)
@@ -178,26 +166,24 @@ class Nemesis:
         self._mend_after(fault, restart)
         return True
 
-    def _fail_power(self, fault: Fault) -> bool:
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+    def _power_failure(self, fault: Fault, uid: PeerID) -> bool:
+        cluster = self._cluster
         cluster.fail_power(uid, amount=fault.amount)
         self._mend_after(fault, partial(cluster.start, uid))
         return True
 
-    def _cut_power(self, fault: Fault) -> bool:
-        cluster = self._cluster
-        for uid in cluster.uids:
-            cluster.fail_power(uid, amount=fault.amount)
-            self._mend_after(fault, partial(cluster.start, uid))
+    def _power_cut(self, fault: Fault, _uid: PeerID) -> bool:
+        for uid in self._cluster.uids:
+            self._power_failure(fault, uid)
         return True
 
-    def _lose_disk(self, fault: Fault) -> bool:
+    def _lost_disk(self, fault: Fault, uid: PeerID) -> bool:
         """
         Crash a server and lose its disk, if those with memory can decide without it.
 
         The disk may be replaced by an older copy, which counts as lost, noticed or not.
         """
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        cluster = self._cluster
         others = [other for other in cluster.enabled() if other != uid]
         if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
             return False
@@ -213,8 +199,8 @@ class Nemesis:
         self._mend_after(fault, partial(cluster.start, uid))
         return True
 
-    def _fill_disk(self, fault: Fault) -> bool:
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+    def _full_disk(self, fault: Fault, uid: PeerID) -> bool:
+        cluster = self._cluster
         if cluster.servers[uid].disk.full:
             return False
 
@@ -226,8 +212,8 @@ class Nemesis:
         self._mend_after(fault, make_room)
         return True
 
-    def _fail_write(self, fault: Fault) -> bool:
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+    def _failing_write(self, fault: Fault, uid: PeerID) -> bool:
+        cluster = self._cluster
         if not cluster.servers[uid].up:
             return False
         cluster.fail_next_save(uid, amount=fault.amount)
@@ -236,9 +222,9 @@ class Nemesis:
 
     # -- time --------------------------------------------------------------------------------------
 
-    def _pause(self, fault: Fault) -> bool:
+    def _pause(self, fault: Fault, uid: PeerID) -> bool:
         """Pause a process, or its machine, which also loses messages from its peers."""
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        cluster = self._cluster
         server = cluster.servers[uid]
         if not server.up or server.gate.closed:
             return False
@@ -255,8 +241,8 @@ class Nemesis:
         self._mend_after(fault, resume)
         return True
 
-    def _stall(self, fault: Fault) -> bool:
-        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+    def _stall(self, fault: Fault, uid: PeerID) -> bool:
+        cluster = self._cluster
         choice = fault.draw // len(cluster.uids) % (2 * READINGS_MAX)
         if choice < READINGS_MAX:
             cluster.stall_at_reading(uid, choice + 1, fault.seconds)
@@ -264,15 +250,17 @@ class Nemesis:
             cluster.stall_at_save(uid, fault.seconds)
         return True
 
-    def _change_clock(self, fault: Fault) -> bool:
+    def _clock(self, fault: Fault, uid: PeerID) -> bool:
         rate = 1.0 + self._clock_error * (2.0 * fault.amount - 1.0)
-        self._cluster.set_clock_rate(fault.server(self._cluster.uids), rate)
+        self._cluster.set_clock_rate(uid, rate)
         return self._clock_error > 0.0
 
     # -- wires -------------------------------------------------------------------------------------
 
-    def _partition(self, fault: Fault) -> bool:
+    def _partition(self, fault: Fault, _uid: PeerID) -> bool:
         return self._cut_for_a_while(fault, fault.cuts(self._cluster.uids))
+
+    _one_way = _bridge = _partition
 
     def _cut_for_a_while(self, fault: Fault, pairs: tuple[Pair, ...]) -> bool:
         def mend() -> None:

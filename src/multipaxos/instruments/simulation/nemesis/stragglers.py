@@ -10,41 +10,38 @@ each kind is copied with probability ALWAYS_COPIED / n, so that rare kinds get t
 """
 
 from collections import Counter
-
-from typing_extensions import override
+from random import Random
 
 from composable_paxos import Accepted, PeerID, Prepare, Promise
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network_model import often_short
-from multipaxos.instruments.simulation.observation import ClusterObserver
-from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 ALWAYS_COPIED = 8
 """The number of messages of each kind that are copied before the probability starts to fall."""
 
 
-class Stragglers(ClusterObserver):
+class Stragglers:
     """
-    Sends late copies of messages. The code that builds the *cluster* sets that attribute.
+    Watches *cluster*, and sends late copies of its messages.
 
     State: how many messages of each kind could have been copied; the latest of each group of
     lookalikes, with the link that it is about; and the votes for each proposer, by link.
     """
 
-    cluster: SimulatedCluster
-
-    def __init__(self, source: RandomSource, *, delay_seconds_max: float, until: float) -> None:
+    def __init__(
+        self, cluster: SimulatedCluster, *, delay_seconds_max: float, until: float
+    ) -> None:
         """Delay each copy by up to *delay_seconds_max*; send none after the time *until*."""
-        self._rng = source.stream("copies")
+        self.cluster = cluster
+        self._rng = Random(f"{cluster.seed}/stragglers/copies")
         self._delay_seconds_max = delay_seconds_max
         self._until = until
         self._candidates = Counter[str]()
         self._latest: dict[object, tuple[int, Envelope]] = {}
         self._votes: dict[tuple[PeerID, int], list[Envelope]] = {}
 
-    @override
     def sent(self, envelope: Envelope) -> None:
         """Decide whether *envelope* arrives again later, and whether a lookalike precedes it."""
         cluster, message = self.cluster, envelope.message

@@ -15,7 +15,7 @@ from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import NewMaster
 from multipaxos.chain.messages import CatchUp, Decided, Envelope, Forward
-from multipaxos.instruments.simulation.observation import ClusterObserver
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 from multipaxos.speed.pipelining import AcceptEarly
 
@@ -90,31 +90,29 @@ class Aim:
         return f"{'each' if self.again else 'only'} time {self.count} that {self.trigger}"
 
 
-class TriggerWatcher(ClusterObserver):
+class TriggerWatcher:
     """
     Watches for the triggers of *aims* from link 1 on, since killing founders may prevent a chain.
 
-    It calls *on_trigger* with the server and the aim; *acting* returns the server whose event is in
-    progress. The code that builds the cluster sets both. State: a count for each awaited trigger.
+    It calls *on_trigger* with the server of *cluster* and the aim. State: a count for each awaited
+    trigger.
     """
 
-    on_trigger: Callable[[PeerID, Aim], None]
-    acting: Callable[[], PeerID]
-
-    def __init__(self, aims: Iterable[Aim]) -> None:
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        aims: Iterable[Aim],
+        on_trigger: Callable[[PeerID, Aim], None],
+    ) -> None:
         """Wait for the moments of *aims*."""
+        self._cluster = cluster
+        self._on_trigger = on_trigger
         self._aims: dict[Trigger, list[Aim]] = {}
         for aim in aims:
             self._aims.setdefault(aim.trigger, []).append(aim)
         self._counts = dict.fromkeys(self._aims, 0)
         self._newest: object = None
 
-    @property
-    def waits(self) -> bool:
-        """Whether it looks out for anything."""
-        return bool(self._aims)
-
-    @override
     def sent(self, envelope: Envelope) -> None:
         """Inspect an outgoing message; a broadcast counts once."""
         message = envelope.message
@@ -126,16 +124,15 @@ class TriggerWatcher(ClusterObserver):
         if trigger in self._counts and envelope.instance > 0:
             self._count(trigger, envelope.sender)
 
-    @override
     def happened(self, event: Event) -> None:
         """Inspect a protocol event."""
         trigger = _OF_EVENTS.get(event.kind)
         is_founding = event.details["instance"] == 0 and trigger is not Trigger.REJOINS
         if trigger in self._counts and not is_founding:
-            self._count(trigger, self.acting())
+            self._count(trigger, self._cluster.acting)
 
     def _count(self, trigger: Trigger, uid: PeerID) -> None:
         self._counts[trigger] += 1
         for aim in self._aims[trigger]:
             if aim.is_met(self._counts[trigger]):
-                self.on_trigger(uid, aim)
+                self._on_trigger(uid, aim)

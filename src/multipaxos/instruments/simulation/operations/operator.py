@@ -4,13 +4,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random
 
-from typing_extensions import override
-
 from composable_paxos import PeerID
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
-from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 
@@ -43,21 +40,18 @@ class Operator:
         self._rng = Random(f"{seed}/operator")
 
     def start(self) -> None:
-        """Plan the first change."""
-        self._plan_next()
+        """Plan the next change."""
+        time = self._cluster.time
+        time.call_at(time.now + self._rng.expovariate(1 / PAUSE_SECONDS), self._act)
 
     def stop(self) -> None:
         """Ask for no further change."""
         self.stopped = True
 
-    def _plan_next(self) -> None:
-        time = self._cluster.time
-        time.call_at(time.now + self._rng.expovariate(1 / PAUSE_SECONDS), self._act)
-
     def _act(self) -> None:
         if self.stopped:
             return
-        self._plan_next()
+        self.start()
         cluster = self._cluster
         there = [
             each for each in cluster.live() if cluster.chain_of(each) is cluster.chains.current
@@ -88,21 +82,18 @@ class Operator:
         yield ("RULES", "SET", since, "sessions_max", str(SESSIONS_MAX + self._rng.randrange(9)))
 
 
-class OnCall(ClusterObserver):
+class OnCall:
     """
     Does what a server asks for when it halts because it keeps a stray or superseded chain.
 
-    The code that builds the cluster sets *cluster*. If *is_strict* is true, no other server may
-    halt for good.
+    If *is_strict* is true, no other server of *cluster* may halt for good.
     """
 
-    cluster: SimulatedCluster
-
-    def __init__(self, *, is_strict: bool) -> None:
+    def __init__(self, cluster: SimulatedCluster, *, is_strict: bool) -> None:
         """Be ready for a call."""
+        self.cluster = cluster
         self._is_strict = is_strict
 
-    @override
     def halted(self, reason: str) -> None:
         """Plan to start the server without its state."""
         cluster = self.cluster

@@ -18,17 +18,17 @@ from multipaxos.machines.state_machine import Command, State
 
 class Feed:
     """
-    Follows the checkers' own model of the chain. It must observe the cluster's saves.
+    Follows the checkers' own model of the chain. It watches the saves of *cluster*.
 
     State: all *changes*, with a gap where a successor begins; the listeners to wake at the next
     one; the true times at which the chain was last *replaced*, by a restore or a recovery, and at
     which keys were last *erased*, by that or by FLUSHDB.
     """
 
-    cluster: SimulatedCluster
-
-    def __init__(self) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         """Begin without changes."""
+        self.cluster = cluster
+        cluster.watch(self)
         self.changes: list[Change] = []
         self.listeners: dict[Callable[[], None], None] = {}
         self.replaced_at = self.erased_at = -inf

@@ -80,9 +80,8 @@ class RecipeRun(RandomRun):
             kept_requests=(),
             operations=True,
         )
-        self._feed = Feed()
-        super().__init__(plan, observers=(self._feed,), audited=False)
-        self._feed.cluster = self.cluster
+        super().__init__(plan, audited=False)
+        self._feed = Feed(self.cluster)
         steps = [
             OperatorStep(number=number, at=at, kind=rng.choice(DISASTERS), seed=rng.getrandbits(32))
             for number, at in enumerate(sorted(self._moments(rng.choice((0, 2, 4)))))

@@ -3,12 +3,13 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from math import inf
 from random import Random
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.ledger import charter_of
-from multipaxos.chain.links import DecidedLink, DurableState, Founding, RequestID, Snapshot
+from multipaxos.chain.links import DecidedLink, DurableState, Founding, RequestID, Snapshot, tag_of
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
@@ -22,7 +23,6 @@ from multipaxos.instruments.simulation.disks.save_worker import SimulatedWorker
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
 from multipaxos.instruments.simulation.network import SimulatedNetwork
 from multipaxos.instruments.simulation.network_model import CALM, NetworkModel
-from multipaxos.instruments.simulation.observation import IDLE
 from multipaxos.instruments.simulation.servers.addresses import Addresses, MessengerFactory
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import Chain, Chains
@@ -50,7 +50,8 @@ class ClusterAssembly(ABC):
 
     State: the *servers*, by uid, and the *equipment* of those that differ from the rest; the
     clients' *calls*; the *time*, *trace*, *network* and *addresses*; the *chains*, with their
-    checkers; and, if tolerant, the first of the *violations* for each invariant and link.
+    checkers; and, if tolerant, the first of the *violations* for each invariant and link. *acting*
+    is the server whose event is in progress or came last.
     """
 
     def __init__(  # noqa: PLR0913 - all that a run depends on
@@ -103,9 +104,9 @@ class ClusterAssembly(ABC):
         self.traced = traced
         self.tags_first_seen: dict[str, float] = {}
         self.disks = disks
-        self.observers = tuple(observers)
-        self._on_dropped = together_with_two(calls_of("dropped", self.observers, idle=IDLE))
-        self._on_duplicated = together(calls_of("duplicated", self.observers, idle=IDLE))
+        self.acting = self.uids[0]
+        self.observers: list[object] = []
+        self.watch(*observers)
         self.transmissions = Transmissions()
         choice = choice_in(self.replica_class, self.founders)
         quorums = choice(self.founders, None)
@@ -143,7 +144,6 @@ class ClusterAssembly(ABC):
         )
         self.tolerant = tolerant
         self.violations: dict[tuple[str, int | None], InvariantViolation] = {}
-        self.manual = ManualNetwork(deliver=self._deliver, observer=self)
         self.network = SimulatedNetwork(
             self.time,
             seed=f"{seed}/network",
@@ -151,7 +151,7 @@ class ClusterAssembly(ABC):
             deliver=self._deliver,
             postal=self,
         )
-        self.manual.wires = self.network.wires
+        self.manual = ManualNetwork(self.network, self.transmissions.number)
         for uid in self.uids:
             # Register late starters now too: every server's quorums define what is chosen.
             self.invariants.quorums.choose(uid, choice)
@@ -170,13 +170,28 @@ class ClusterAssembly(ABC):
         """The members and rules after the chosen links of the current chain."""
         return self.invariants.applied.model.prefixes[-1].charter
 
-    @abstractmethod
+    def watch(self, *observers: object) -> None:
+        """
+        Let *observers* see what happens to all processes that start from now on.
+
+        Each may have any methods of :class:`~multipaxos.runtime.driver.Observer` and of
+        :class:`~multipaxos.instruments.simulation.network.NetworkObserver`.
+        """
+        self.observers += observers
+        self._on_dropped = together_with_two(calls_of("dropped", self.observers))
+        self._on_duplicated = together(calls_of("duplicated", self.observers))
+
     def dropped(self, envelope: Envelope, reason: str) -> None:
         """Record that *envelope* did not arrive."""
+        self._on_dropped(envelope, reason)
+        if self.traced:
+            self.servers[envelope.receiver].trace.dropped(envelope, str(reason))
 
-    @abstractmethod
     def duplicated(self, envelope: Envelope) -> None:
         """Record that *envelope* will arrive once more."""
+        self._on_duplicated(envelope)
+        if self.traced:
+            self.servers[envelope.sender].trace.duplicated(envelope)
 
     @abstractmethod
     def _perform(self, server: SimulatedServer, action: Action) -> None:
@@ -186,13 +201,26 @@ class ClusterAssembly(ABC):
     def _deliver(self, envelope: Envelope) -> bool:
         """Hand *envelope* to its receiver; False if that one is down."""
 
-    @abstractmethod
-    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
-        """Record that a link of *chain* is chosen."""
-
-    @abstractmethod
     def _violated(self, violation: InvariantViolation) -> None:
-        """Record that an invariant broke."""
+        key = (violation.name, violation.link)
+        if key in self.violations:
+            return
+        self.violations[key] = violation
+        self.servers[self.acting].trace.record("violated", violation.traced)
+
+    def _event_began(self, server: SimulatedServer) -> float:
+        """Return the true time at which the current event of *server* began."""
+        if server.driver is None:
+            return self.time.now
+        return server.clock.true_time(server.event_began)
+
+    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
+        began = self._event_began(self.servers[self.acting])
+        seen = self.tags_first_seen.get(tag_of(chosen.value), inf)
+        check = partial(chain.time_watch.chosen, began=began, now=self.time.now, seen=seen)
+        chain.invariants.run_check(check, chosen.link, chosen.value)
+        if self.traced:
+            self.servers[chosen.acceptors[-1]].trace.record("chosen", chosen.traced)
 
     def listed_by(self, uid: PeerID) -> tuple[PeerID, ...]:
         """Return the servers in the configuration of *uid*."""
@@ -204,7 +232,7 @@ class ClusterAssembly(ABC):
         return self.replica_class if equipment is None else equipment.replica_class
 
     def _build_server(self, uid: PeerID, rate: float) -> SimulatedServer:
-        gate = Gate(lambda action: self._perform(self.servers[uid], action))
+        gate = Gate()
         # Clocks have different origins, because nothing may depend on absolute readings.
         origin_seconds = Random(f"{self.seed}/{uid}/clock").uniform(0, 1e6)
         clock = SimulatedClock(self.time, rate=rate, origin_seconds=origin_seconds, gate=gate)
@@ -217,6 +245,7 @@ class ClusterAssembly(ABC):
             trace=self._observe(uid),
             worker=SimulatedWorker(disk, clock),
         )
+        gate.perform = partial(self._perform, server)
         if rate != 1.0:
             server.trace.record("clock rate", {"rate": rate})
         return server
@@ -229,7 +258,7 @@ class ClusterAssembly(ABC):
             uid,
             lambda: self.time.now,
             [self.trace],
-            transmissions=self.transmissions,
+            number=self.transmissions.number,
             began=lambda: self.servers[uid].event_began,
             # The server is built after its trace.
             instant=lambda reading: self.servers[uid].clock.true_time(reading),  # noqa: PLW0108

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from hashlib import sha256
+from itertools import count
 from typing import Any
 
 from typing_extensions import override
@@ -48,42 +49,32 @@ class Transmissions:
 
     def __init__(self) -> None:
         """Begin with nothing on its way."""
-        self.newest = 0
+        self._next = count(1)
         self._numbers: dict[int, tuple[Envelope, int]] = {}
-
-    def begin(self, envelope: Envelope) -> int:
-        """Assign a number to the departing *envelope*."""
-        self.newest += 1
-        # The entry keeps the envelope alive, so that its id cannot be reused.
-        self._numbers[id(envelope)] = (envelope, self.newest)
-        return self.newest
 
     def copy(self, envelope: Envelope, decoded: Envelope) -> None:
         """Give the number of *envelope* to what was *decoded* from it."""
         self._numbers[id(decoded)] = (decoded, self.number(envelope))
 
     def number(self, envelope: Envelope) -> int:
-        """Return the number of *envelope*; an injected one, which no server sent, gets one now."""
-        known = self._numbers.get(id(envelope))
-        return self.begin(envelope) if known is None else known[1]
+        """Return the number of *envelope*; a new one gets the next."""
+        if id(envelope) not in self._numbers:
+            # The entry keeps the envelope alive, so that its id cannot be reused.
+            self._numbers[id(envelope)] = (envelope, next(self._next))
+        return self._numbers[id(envelope)][1]
 
 
 class NumberingObserver(TraceObserver):
-    """A server's trace in which each message carries its number from *transmissions*."""
+    """A server's trace in which each message carries its *number*."""
 
-    def __init__(self, *arguments: Any, transmissions: Transmissions, **options: Any) -> None:
-        """Take the number of each message from *transmissions*, which all servers share."""
+    def __init__(self, *arguments: Any, number: Callable[[Envelope], int], **options: Any) -> None:
+        """Take the numbers from a function that all servers share."""
         super().__init__(*arguments, **options)
-        self._transmissions = transmissions
-
-    @override
-    def sent(self, envelope: Envelope) -> None:
-        self._transmissions.begin(envelope)
-        super().sent(envelope)
+        self._number = number
 
     @override
     def traffic(self, envelope: Envelope) -> dict[str, object]:
-        return {"id": self._transmissions.number(envelope), **super().traffic(envelope)}
+        return {"id": self._number(envelope), **super().traffic(envelope)}
 
 
 class TraceList:

@@ -1,7 +1,6 @@
 """The servers of a simulated cluster, as processes: they start, take events, stall, and end."""
 
 from functools import partial
-from math import inf
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -10,18 +9,15 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
-from multipaxos.chain.links import tag_of
 from multipaxos.chain.messages import SHARED, Envelope, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
-from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.invariants.service_steps import ServiceSteps
-from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
+from multipaxos.instruments.invariants.violation import violation_of
 from multipaxos.instruments.simulation.clock import Action
 from multipaxos.instruments.simulation.disks.disk import PowerCut
 from multipaxos.instruments.simulation.network import LostBecause
-from multipaxos.instruments.simulation.observation import IDLE
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER, ClusterAssembly
 from multipaxos.instruments.simulation.servers.audit import Audit
 from multipaxos.instruments.simulation.servers.chains import Chain
@@ -37,14 +33,13 @@ class Processes(ClusterAssembly):
     """
     The servers as processes: they start, take events, stall, and end.
 
-    State: *acting* is the server whose event is in progress or came last, and *audit* the early
-    checks, if any. A stray chain is a violation unless *expects_stray_chains* is true.
+    State: *audit* holds the early checks, if any. A stray chain is a violation unless
+    *expects_stray_chains* is true.
     """
 
     def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:
         """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
         super().__init__(*arguments, **options)
-        self.acting = self.uids[0]
         self.expects_stray_chains = False
         rate_error = self.settings.clock_rate_error
         audit = Audit(self.chains, self.servers, lambda: self.time.now, rate_error)
@@ -142,27 +137,11 @@ class Processes(ClusterAssembly):
         if self.audit is not None:
             self.audit.sent(envelope)
         if self.is_manual:
-            self.manual.send(envelope)
+            self.manual.held.append(envelope)
         elif self.addresses.are_real and not self.addresses.post(envelope):
             self.dropped(envelope, LostBecause.ADDRESS)
         else:
             self.network.send(envelope)
-
-    # -- what the network tells --------------------------------------------------------------------
-
-    @override
-    def dropped(self, envelope: Envelope, reason: str) -> None:
-        """Record that *envelope* did not arrive."""
-        self._on_dropped(envelope, reason)
-        if self.traced:
-            self.servers[envelope.receiver].trace.dropped(envelope, str(reason))
-
-    @override
-    def duplicated(self, envelope: Envelope) -> None:
-        """Record that *envelope* will arrive once more."""
-        self._on_duplicated(envelope)
-        if self.traced:
-            self.servers[envelope.sender].trace.duplicated(envelope)
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -208,8 +187,8 @@ class Processes(ClusterAssembly):
             messenger=self,
             clock=server.clock,
             observer=observer,
-            on_answer=lambda answer: self._answered(server.uid, answer),
-            on_halt=lambda reason: self._halted(server, reason),
+            on_answer=partial(self._answered, server.uid),
+            on_halt=partial(self._halted, server),
             on_charter=self.addresses.connect(replica, server.ask_where),
             stopwatch=lambda: disk.busy_seconds,
             worker=server.worker,
@@ -261,9 +240,9 @@ class Processes(ClusterAssembly):
                 if self.audit is not None:
                     self.audit.steps_of(uid, envelope.chain_id).delivered(envelope)
 
-        others = self.observers
+        others = list(self.observers)
         if issubclass(self.class_of(uid), Pipelining):
-            others = (*others, TagWatch(self.tags_first_seen, partial(self._event_began, server)))
+            others.append(TagWatch(self.tags_first_seen, partial(self._event_began, server)))
         checks = SimpleNamespace(
             sent=check.sent,
             saved=check_saved,
@@ -272,7 +251,7 @@ class Processes(ClusterAssembly):
         )
         # The trace is written before a check runs, so that it includes the event that fails.
         traces = (server.trace,) if server.trace.sinks else ()
-        return Observers(*traces, *others, checks, idle=IDLE)
+        return Observers(*traces, *others, checks)
 
     def _expect_stray_chain(self, uid: PeerID) -> None:
         """Allow another founding if no server in the configuration of *uid* remembers the last."""
@@ -330,39 +309,24 @@ class Processes(ClusterAssembly):
         server.trace.record(kind, {})
         server.worker.close()
         server.driver.stop()
-        server.driver = None
         server.stalled = False
-        server.clock.cancel_all()
-        server.gate.forget()
-        self._drop_mail(server)
-        server.disk.release()
+        self._halted(server, server.halted)
 
-    def _halted(self, server: SimulatedServer, reason: str) -> None:
+    def _halted(self, server: SimulatedServer, reason: str | None) -> None:
         server.halted = reason
         server.driver = None
         server.clock.cancel_all()
         server.gate.forget()
-        self._drop_mail(server)
-        server.disk.release()
-
-    def _drop_mail(self, server: SimulatedServer) -> None:
-        """Drop the messages that *server* had not read when it ended: they were not delivered."""
+        # The messages that it had not read were not delivered.
         self.network.delivered -= len(server.mail)
         server.mail.clear()
+        server.disk.release()
 
     def _found_out(self, server: SimulatedServer, error: AssertionError) -> None:
         """Halt *server* because one of its own assertions failed."""
         self._violated(violation_of(error))
         server.trace.halted(str(error))
         self._halted(server, str(error))
-
-    @override
-    def _violated(self, violation: InvariantViolation) -> None:
-        key = (violation.name, violation.link)
-        if key in self.violations:
-            return
-        self.violations[key] = violation
-        self.servers[self.acting].trace.record("violated", violation.traced)
 
     def _stall(self, server: SimulatedServer, seconds: float) -> None:
         driver = server.driver
@@ -392,7 +356,7 @@ class Processes(ClusterAssembly):
             server.mail.append(envelope)
             self._perform(server, partial(self._read_mail, server))
         else:
-            self._perform(server, lambda: driver.receive(envelope))
+            self._perform(server, partial(driver.receive, envelope))
         return True
 
     def _read_mail(self, server: SimulatedServer) -> None:
@@ -426,18 +390,3 @@ class Processes(ClusterAssembly):
             call.returned_at = self.time.now
             self.servers[uid].trace.returned(answer.request_id, call.command, answer.outcome)
             call.on_return()
-
-    def _event_began(self, server: SimulatedServer) -> float:
-        """Return the true time at which the current event of *server* began."""
-        if server.driver is None:
-            return self.time.now
-        return server.clock.true_time(server.event_began)
-
-    @override
-    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
-        began = self._event_began(self.servers[self.acting])
-        seen = self.tags_first_seen.get(tag_of(chosen.value), inf)
-        check = partial(chain.time_watch.chosen, began=began, now=self.time.now, seen=seen)
-        chain.invariants.run_check(check, chosen.link, chosen.value)
-        if self.traced:
-            self.servers[chosen.acceptors[-1]].trace.record("chosen", chosen.traced)

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from composable_paxos import PeerID
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Copy
-from multipaxos.instruments.simulation.stage.manual_delivery import ManualDelivery
+from multipaxos.instruments.simulation.manual_network import ManualNetwork
 from multipaxos.instruments.simulation.stage.narration import narrate
 from multipaxos.instruments.simulation.stage.setup import Setup
 from multipaxos.trace import TraceEvent
@@ -91,9 +91,9 @@ class StageBase:
         return self._started
 
     @property
-    def delivery(self) -> ManualDelivery:
+    def delivery(self) -> ManualNetwork:
         """Manual control of the messages, on either network."""
-        return ManualDelivery(self.cluster)
+        return self.cluster.manual
 
     @property
     def events(self) -> list[TraceEvent]:

@@ -45,12 +45,15 @@ class MessageCommands(StageBase):
     def hold(self, rest: str) -> None:
         """Hold all messages from now on, also those under way: a person delivers them."""
         self._no_more(rest)
+        self.cluster.is_manual = True
         self.delivery.hold()
 
     def flow(self, rest: str) -> None:
         """Let the network carry messages again, also those that are held."""
         self._no_more(rest)
-        self.delivery.flow()
+        self.cluster.is_manual = False
+        for envelope in list(self.delivery.held):
+            self.delivery.delay(envelope)
 
     def partition(self, rest: str) -> None:
         """``partition A B | C D E``: nothing passes between the groups."""
@@ -87,8 +90,8 @@ class MessageCommands(StageBase):
                 raise BadCommandError(f"still messages after {DELIVERIES_MAX} deliveries")
 
     def _first_deliverable(self) -> Envelope | None:
-        manual = self.cluster.manual
-        return next((e for e in manual.held if manual.wires.carry(e.sender, e.receiver)), None)
+        wires = self.cluster.network.wires
+        return next((e for e in self.delivery.held if wires.carry(e.sender, e.receiver)), None)
 
     def _deliver(self, envelope: Envelope) -> None:
         number = self.delivery.number(envelope)
@@ -104,7 +107,7 @@ class MessageCommands(StageBase):
         wanted = selector.strip()
         if wanted.startswith("#"):
             number = self._count(wanted[1:], 1, NUMBER_MAX, "the number of a message")
-            return [self.delivery.find(number)]
+            return [self.delivery.find_number(number)]
         pair, _, kind = wanted.partition(" ")
         sender, receiver = self._pair(pair, anyone=True)
         manual = self.cluster.manual

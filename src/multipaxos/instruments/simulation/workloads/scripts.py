@@ -20,9 +20,8 @@ from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
 from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.instruments.simulation.workloads.timed_history import Seen, Unit
 from multipaxos.machines import pipelines
-from multipaxos.machines.expiry import SECOND, Entries
+from multipaxos.machines.expiry import SECOND, Entries, by_key
 from multipaxos.machines.keyed import KeyedMachine
-from multipaxos.machines.register import by_key
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.units import inner
 from multipaxos.machines.workspace import Effects, Workspace, is_unchanged, keys_in
