@@ -171,13 +171,14 @@ def test_the_fast_path_behaves_like_the_strategies(plan: RunPlan) -> None:
     assert TwinDriver.taken["receive, short"] > (0 if plan.faults == "cruel" else 20)
 
 
-def test_an_unwatched_master_records_no_events() -> None:
+@pytest.mark.parametrize("is_counted", [False, True])
+def test_an_untraced_master_records_only_what_metrics_count(*, is_counted: bool) -> None:
     """It proposes, counts and answers all the same, and saves each link if it may keep none."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica
     assert isinstance(replica, Express)
-    vars(replica).update(is_watched=False, decided_links_max=0)
+    vars(replica).update(is_watched=is_counted, is_only_counted=is_counted, decided_links_max=0)
     asked = RequestID("client", 1)
 
     replica.propose_updates([(asked, ("SET", "x"), None)])
@@ -194,7 +195,8 @@ def test_an_unwatched_master_records_no_events() -> None:
     told = [answer.request_id for part in parts_of(decided) for answer in part.answers]
     assert told == [asked]
     assert decided.save is not None
-    assert proposed.events == decided.events == ()
+    assert proposed.events == ()
+    assert [event.kind for event in decided.events] == ["resolved"] * is_counted
 
 
 @pytest.mark.parametrize("is_rivals", [False, True])

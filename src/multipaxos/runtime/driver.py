@@ -306,9 +306,11 @@ class Driver:
             return
         if outbox.events:
             self._report_events(outbox)
-        self._send(outbox.send)
+        if outbox.send:
+            self._send(outbox.send)
         for timer, seconds in outbox.timers.items():
-            self._change_timer(timer, seconds, started_at)
+            if seconds is not None or timer in self._cancel:
+                self._change_timer(timer, seconds, started_at)
         # Watchers first: one may have been handed a lock, for which many others wait.
         for changes in outbox.changes:
             self.on_changes(changes)
@@ -349,7 +351,7 @@ class Driver:
         if is_slow and self.worker and self._express and not self._express.save_decides:
             self._save_in_background(outbox, self.worker)
             return False
-        return self._write(outbox, lambda: self._timed_save(outbox))
+        return self._write(outbox, partial(self._timed_save, outbox))
 
     def _write(self, outbox: Outbox, save: Callable[[], float]) -> bool:
         try:
@@ -386,10 +388,10 @@ class Driver:
             deadline = started_at + seconds
             self._deadlines[timer] = deadline
             delay_seconds = max(0.0, deadline - self.clock.seconds())
-            self._cancel[timer] = self.clock.call_later(delay_seconds, lambda: self._fire(timer))
+            self._cancel[timer] = self.clock.call_later(delay_seconds, partial(self._fire, timer))
             if self.observer is not None:
                 self.observer.timer_set(timer, seconds)
-        elif cancel is not None and self.observer is not None:
+        elif self.observer is not None:
             self.observer.timer_cancelled(timer)
 
     def _fire(self, timer: Timer) -> None:
@@ -434,9 +436,9 @@ class Driver:
         for envelope in envelopes:
             alarm.hear(envelope)
             uid = envelope.sender
-            if alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):
+            if alarm.suspect and alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):
                 self._send([alarm.question(uid, now)])
-        if self.is_starting:
+        if self._cancel_late_start is not None:
             if not alarm.awaits_answers:
                 self._begin()
         elif alarm.witness is not None:

@@ -20,6 +20,7 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST, Accept, Accepted, AcceptorState, ProposalID, Resolution
 from multipaxos.chain.effects import Outbox, Save, Timer
+from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.ledger import Effect, outcome_so_far
 from multipaxos.chain.links import (
     DecidedLink,
@@ -61,6 +62,8 @@ K = TypeVar("K")
 
 HARMLESS = frozenset({"choose_quorums", "first_rules", "roles"})
 """Hooks that another strategy may extend: they are called here too, or much earlier."""
+_NO_VOTES = AcceptorState()
+_RESOLVED = Event(kind=EventKind.RESOLVED, template="a link is decided", details={})
 
 
 class Express(
@@ -113,6 +116,9 @@ class Express(
         for_masters=True,
         is_explored=False,
     )
+
+    is_only_counted = False
+    """Set by a server whose events reach only its metrics, which need no details, and no votes."""
 
     def __init__(self, **arguments: Any) -> None:
         """Begin with nothing done."""
@@ -416,12 +422,14 @@ class Express(
         accepted = self.paxos.receive_accept(accept)
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
         self.paxos.receive_accepted(accepted)
-        if self.is_watched:
+        if self.is_watched and not self.is_only_counted:
             self._note_vote(accept, accepted)
 
     def _learn(self, resolution: Resolution, *, first_seen_at: float) -> None:
         """Apply the link that was decided, and move on to the next instance."""
-        if self.is_watched:
+        if self.is_only_counted:
+            self.outbox.events += (_RESOLVED,)
+        elif self.is_watched:
             self._note_resolution(resolution)
         number, link = self.instance, resolution.value
         effect = self._effect_of(link)
@@ -445,7 +453,7 @@ class Express(
         self.decided_by = resolution.proposal_id
         self._stop_waiting()
         self.instance, self.snapshot = number + 1, after
-        self.paxos = self._new_paxos(AcceptorState())
+        self.paxos = self._new_paxos(_NO_VOTES)
         self._follow_ends(link)
         self._is_clients_turn = self._is_checking_chain = False
         self.rivals = {}
@@ -488,7 +496,7 @@ def _do_nothing() -> None:
 
 def _keep_charter(updates: Iterable[Update]) -> bool:
     """Return whether *updates* leave the chain's members and rules as they are."""
-    return all(update.command[0] != MULTIPAXOS for update in updates)
+    return MULTIPAXOS not in [update.command[0] for update in updates]
 
 
 @lru_cache

@@ -123,6 +123,8 @@ class Node:
         if watching is None and observer.sinks:
             watching = observer
         replica.is_watched = watching is not None
+        if isinstance(replica, Express):
+            replica.is_only_counted = replica.is_watched and not observer.sinks
         self.change_log = ChangeLog(self.replica.instance)
         self.slices = Slices(reactor)
         self.requests = Requests(

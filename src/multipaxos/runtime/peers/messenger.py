@@ -41,6 +41,8 @@ AT_ONCE_MAX = 64
 
 
 _MARKED = (WhereAreYou, IAmAt)
+_OF_PROPOSERS = (Prepare, Accept)
+_OF_ACCEPTORS = (Promise, Accepted, Nack)
 
 
 class ListenError(Exception):
@@ -239,25 +241,28 @@ class PeerMessenger:
         if envelope.receiver != self._uid:
             return Refusal.OTHER_RECEIVER, f"a message to {envelope.receiver}, not {self._uid}"
         sender = envelope.sender
-        if not self._is_heard(envelope, source, by_stream=by_stream):
+        port = port_in(envelope) if by_stream else source[1]
+        if not (
+            self.address_book.knows(envelope, source[0], port)
+            or self._is_heard_anyway(envelope, source[0], port, by_stream=by_stream)
+        ):
             where = self.address_book.address_of(sender)
             if where is None:
                 return Refusal.UNKNOWN_SENDER, f"{sender} is not another server of this cluster"
             return Refusal.WRONG_ADDRESS, f"{sender} sends from {where}, not from this address"
         message = envelope.message
-        if isinstance(message, Prepare | Accept):
+        if isinstance(message, _OF_PROPOSERS):
             speaker = message.proposal_id.uid
         else:
-            speaker = message.acceptor if isinstance(message, Promise | Accepted | Nack) else sender
+            speaker = message.acceptor if isinstance(message, _OF_ACCEPTORS) else sender
         if speaker != sender:
             return Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}"
         return None
 
-    def _is_heard(self, envelope: Envelope, source: SocketAddress, *, by_stream: bool) -> bool:
-        book, host = self.address_book, source[0]
-        port = port_in(envelope) if by_stream else source[1]
-        if book.knows(envelope, host, port):
-            return True
+    def _is_heard_anyway(
+        self, envelope: Envelope, host: str, port: int | None, *, by_stream: bool
+    ) -> bool:
+        book = self.address_book
         if book.meets_stranger(envelope, host, port) and self._vet(envelope):
             return True
         # Behind a proxy, a peer's own port is not the one that we know.
