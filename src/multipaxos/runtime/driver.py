@@ -436,7 +436,11 @@ class Driver:
         for envelope in envelopes:
             alarm.hear(envelope)
             uid = envelope.sender
-            if alarm.suspect and alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):
+            if (
+                alarm.suspect
+                and alarm.awaits(uid)
+                and alarm.is_due(uid, now := self.clock.seconds())
+            ):
                 self._send([alarm.question(uid, now)])
         if self._cancel_late_start is not None:
             if not alarm.awaits_answers:

@@ -19,9 +19,9 @@ in a TCP stream. Its ``type`` tells which message it is; the envelope's fields a
         },
     }
 
-The module ``wire`` defines the fields of links and of the oldest messages, with their character
-sets and ranges; ``derived`` takes those of all other messages from their dataclasses. A proposal is
-``[number, uid]``. A value may be any text without lone surrogates, which UTF-8 cannot encode.
+The module ``wire`` defines the fields of links and envelopes, with their character sets and ranges;
+``derived`` takes those of messages from their dataclasses. A proposal is ``[number, uid]``. A value
+may be any text without lone surrogates, which UTF-8 cannot encode.
 
 Encoding and decoding round-trip exactly. Decoding raises :class:`MalformedDatagramError` for any
 invalid input, and encoding raises it for anything that decoding would refuse. All storage formats

@@ -2,11 +2,12 @@
 Derives the wire format of a message from its dataclass.
 
 ``FetchPart(at=9, number=1)`` becomes ``{"type":"fetch_part",…,"at":9,"number":1}``. A field at its
-default is left out. One whose name the envelope uses gets an underscore: ``"link_"``.
+default is left out. One whose name the envelope uses gets an underscore: ``"link_"``. The oldest
+messages keep the names and limits that their fields had in the first release.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, asdict, fields
+from dataclasses import MISSING, asdict, dataclass, fields
 from functools import lru_cache
 from types import GenericAlias
 from typing import Annotated, Any, NamedTuple, get_args, get_origin
@@ -14,10 +15,12 @@ from typing import Annotated, Any, NamedTuple, get_args, get_origin
 import msgspec
 from msgspec import Meta, Raw
 
-from composable_paxos import LOWEST, ProposalID
+from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain import links
 from multipaxos.chain.fields import INTEGER_MAX, Limits, hints_of, without_none
-from multipaxos.chain.messages import ChainMessage, snake_name
+from multipaxos.chain.messages import ChainMessage, IAmAt, WhereAreYou, snake_name
+from multipaxos.machines.state_machine import Result
+from multipaxos.machines.values import result_to_plain
 from multipaxos.runtime.codec import parts, wire
 
 _ENVELOPE = {"type", *wire.Datagram.__struct_fields__, *wire.Datagram.__struct_encode_fields__}
@@ -36,6 +39,16 @@ class _Form(NamedTuple):
     from_wire: Callable[[Any], Any] = _same
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answered:
+    """The message of this name as it travels, with a field for each part of the request's id."""
+
+    client: str
+    sequence: int
+    at: int
+    result: Result
+
+
 class Format:
     """The *structure* that carries one class of message, and a *decoder* for it alone."""
 
@@ -45,9 +58,9 @@ class Format:
         self._fields: list[tuple[str, str, _Form]] = []
         described = []
         for field in fields(kind):
-            form, name = (
-                _form_of(hints_of(kind)[field.name]),
+            name, form = _OLDEST.get(kind, {}).get(field.name) or (
                 field.metadata.get("wire", field.name),
+                _form_of(hints_of(kind)[field.name]),
             )
             default = msgspec.NODEFAULT if field.default is MISSING else form.to_wire(field.default)
             details = msgspec.field(name=name + "_" * (name in _ENVELOPE), default=default)
@@ -96,10 +109,13 @@ def _form_of(hint: Any) -> _Form:
         unlimited = int if items[0] is int else form.hint
         return form._replace(hint=Annotated[unlimited, Meta(**asdict(limits))])
     if origin is tuple:
-        return _tuple_of(items)
-    if hint in _FORMS:
-        return _FORMS[hint]
-    inner = _form_of(without_none(hint))
+        if items[-1] is Ellipsis:
+            return _any_number_of(_form_of(items[0]))
+        return _tuple_of([_form_of(item) for item in items])
+    return _FORMS.get(hint) or _optional(_form_of(without_none(hint)))
+
+
+def _optional(inner: _Form) -> _Form:
     if inner == _Form(inner.hint):
         return _Form(inner.hint | None)
     return _Form(
@@ -109,15 +125,15 @@ def _form_of(hint: Any) -> _Form:
     )
 
 
-def _tuple_of(items: tuple[Any, ...]) -> _Form:
-    if items[-1] is Ellipsis:
-        hint, to_wire, from_wire = _form_of(items[0])
-        return _Form(
-            GenericAlias(tuple, (hint, ...)),
-            lambda values: tuple(map(to_wire, values)),
-            lambda values: tuple(map(from_wire, values)),
-        )
-    forms = [_form_of(item) for item in items]
+def _any_number_of(item: _Form) -> _Form:
+    return _Form(
+        GenericAlias(tuple, (item.hint, ...)),
+        lambda values: tuple(map(item.to_wire, values)),
+        lambda values: tuple(map(item.from_wire, values)),
+    )
+
+
+def _tuple_of(forms: list[_Form]) -> _Form:
     whole: Any = GenericAlias(tuple, tuple(form.hint for form in forms))
     if all(form == _Form(form.hint) for form in forms):
         return _Form(whole)
@@ -163,3 +179,39 @@ _FORMS: Mapping[Any, _Form] = {
         lambda raw: None if bytes(raw) == _NULL else parts.decode_link(bytes(raw)),
     ),
 }
+
+_NAME, _INTEGER = _Form(wire.Name), _Form(wire.Integer)
+_PROPOSAL = _Form(wire.Proposal, from_wire=ProposalID._make)
+_PROPOSAL_OR_NULL = _Form(
+    wire.Proposal | None, parts.proposal_or_none_to_wire, parts.proposal_id_from_wire
+)
+_OF_PAXOS = {
+    "acceptor": ("acceptor", _Form(wire.Uid)),
+    "proposal_id": ("proposal", _PROPOSAL),
+    "promised_id": ("promised", _PROPOSAL_OR_NULL),
+    "accepted_id": ("accepted", _PROPOSAL_OR_NULL),
+    "accepted_value": ("value", _FORMS[links.Link | None]),
+    "value": ("value", _FORMS[links.Link | None]),
+}
+_OLDEST: Mapping[type, Mapping[str, tuple[str, _Form]]] = {
+    **dict.fromkeys((Prepare, Promise, Accepted, Nack), _OF_PAXOS),
+    Accept: {**_OF_PAXOS, "value": ("value", _FORMS[links.Link])},
+    Answered: {
+        "client": ("client", _Form(wire.Client)),
+        "sequence": ("sequence", _INTEGER),
+        "at": ("at", _INTEGER),
+        "result": ("result", _Form(wire.Result, result_to_plain, parts.result_from_wire)),
+    },
+    WhereAreYou: {"birth": ("birth", _NAME)},
+    IAmAt: {
+        "asked_in": ("asked_in", _NAME),
+        "birth": ("birth", _NAME),
+        "may_have_voted_on": ("voted", _INTEGER),
+        "founders": ("founders", _Form(wire.Founders, from_wire=parts.founders_from_wire)),
+        "heard": ("heard", _optional(_tuple_of([_INTEGER, _PROPOSAL]))),
+        "clock": ("clock", _Form(wire.Seconds | None)),
+        "voters": ("voters", _Form(wire.Voters)),
+        "stamps": ("stamps", _Form(tuple[wire.Stamp, ...])),
+    },
+}
+"""The fields that are not derived from their types, each with its name and form on the wire."""

@@ -1,46 +1,20 @@
 """Converts envelopes and messages between JSON and the protocol's dataclasses."""
 
+from dataclasses import replace
 from functools import cache, lru_cache, reduce
 from operator import or_
-from typing import Any, get_args
+from typing import Any
 
 import msgspec
-from msgspec import Raw
 
-import composable_paxos as paxos
-from composable_paxos import ProposalID
-from multipaxos.chain import links, messages
+from composable_paxos import Promise, ProposalID
 from multipaxos.chain.fields import fault_in_message
-from multipaxos.chain.messages import Envelope
-from multipaxos.machines.values import result_to_plain
-from multipaxos.runtime.codec import wire
-from multipaxos.runtime.codec.derived import Format, format_of
-from multipaxos.runtime.codec.parts import (
-    MalformedDatagramError,
-    acceptance_from_wire,
-    acceptance_to_wire,
-    decode,
-    decode_link,
-    encode,
-    encode_link,
-    founders_from_wire,
-    founding_or_none_from_wire,
-    founding_or_none_to_wire,
-    link_from_wire,
-    link_to_wire,
-    proposal_id_from_wire,
-    proposal_or_none_to_wire,
-    result_from_wire,
-)
+from multipaxos.chain.links import RequestID
+from multipaxos.chain.messages import Answered, Envelope, IAmAt, WhereAreYou, snake_name
+from multipaxos.runtime.codec import derived, wire
+from multipaxos.runtime.codec.parts import MalformedDatagramError, check_acceptance, decode, encode
 
 RELEASE_DIGITS_MAX = 4
-
-_HANDWRITTEN = {
-    kind: structure
-    for structure in get_args(wire.Handwritten)
-    for kind in messages.SHARED
-    if kind.__name__ == structure.__name__
-}
 
 
 class UnknownMessageError(MalformedDatagramError):
@@ -59,15 +33,13 @@ def _built_in() -> frozenset[type]:
     # Imported late, because commands that only check values should not load all strategies.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
-    return frozenset(MESSAGES.values())
+    return frozenset(MESSAGES.values()) - {Answered} | {derived.Answered}
 
 
 @lru_cache
 def _decoder(own: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
     """Return the decoder for the built-in messages and the *own* ones."""
-    structures = (
-        _HANDWRITTEN.get(kind) or format_of(kind).structure for kind in (*_built_in(), *own)
-    )
+    structures = (derived.format_of(kind).structure for kind in (*_built_in(), *own))
     return msgspec.json.Decoder(reduce(or_, structures))
 
 
@@ -89,14 +61,12 @@ def encode_envelope(envelope: Envelope) -> bytes:
         "decided": envelope.decided_by,
         "from_stamp": envelope.stamp,
     }
-    message = envelope.message
+    message = _as_sent(envelope.message)
     kind: type = type(message)
-    if kind in _HANDWRITTEN:
-        return encode(_to_wire(message, head), _decoder(()))
     if kind not in _built_in() and (fault := fault_in_message(message)):
         raise MalformedDatagramError(fault)
-    derived = format_of(kind)
-    return encode(derived.to_wire(message, head), derived.decoder)
+    its_format = derived.format_of(kind)
+    return encode(its_format.to_wire(message, head), its_format.decoder)
 
 
 def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
@@ -116,7 +86,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         instance=datagram.link,
         sender=datagram.sender,
         receiver=datagram.receiver,
-        message=_message_from_wire(datagram),
+        message=_as_meant(datagram.format.from_wire(datagram)),
         decided_by=None if datagram.decided is None else ProposalID(*datagram.decided),
         stamp=datagram.from_stamp,
     )
@@ -128,131 +98,39 @@ def _check_known(text: bytes, own: tuple[type, ...]) -> None:
         name = decode(text, _typed).type
     except MalformedDatagramError:
         return
-    if name not in map(messages.snake_name, (*_built_in(), *own)):
+    if name not in map(snake_name, (*_built_in(), *own)):
         raise UnknownMessageError(f"no strategy of this server takes a message of type {name}")
 
 
-def _to_wire(  # noqa: PLR0911 - one case per message
-    message: Any, head: dict[str, Any]
-) -> wire.Datagram:
+def _as_sent(message: Any) -> Any:
+    """Return *message* in the shape that the first release gave it."""
     match message:
-        case paxos.Prepare():
-            return wire.Prepare(**head, proposal=message.proposal_id)
-        case paxos.Promise():
-            accepted, value = acceptance_to_wire(message.accepted_id, message.accepted_value)
-            return wire.Promise(
-                **head,
-                acceptor=message.acceptor,
-                proposal=message.proposal_id,
-                accepted=accepted,
-                value=value,
-            )
-        case paxos.Accept():
-            proposal = message.proposal_id
-            return wire.Accept(**head, proposal=proposal, value=Raw(encode_link(message.value)))
-        case paxos.Accepted():
-            return wire.Accepted(
-                **head,
-                acceptor=message.acceptor,
-                proposal=message.proposal_id,
-                value=None if message.value is None else link_to_wire(message.value),
-            )
-        case paxos.Nack():
-            return wire.Nack(
-                **head,
-                acceptor=message.acceptor,
-                proposal=message.proposal_id,
-                promised=proposal_or_none_to_wire(message.promised_id),
-            )
-        case messages.Answered():
-            return wire.Answered(
-                **head,
-                client=message.request_id.client,
-                sequence=message.request_id.sequence,
-                at=message.link,
-                result=result_to_plain(message.result),
-            )
-        case messages.WhereAreYou():
-            return wire.WhereAreYou(**head, birth=_with_release(message.birth, message.release))
+        case Answered(request_id=(client, sequence), link=link, result=result):
+            return derived.Answered(client=client, sequence=sequence, at=link, result=result)
+        case WhereAreYou():
+            return WhereAreYou(birth=_with_release(message.birth, message.release))
+        case IAmAt():
+            asked_in = _with_release(message.asked_in, message.release, is_answer=True)
+            return replace(message, asked_in=asked_in, release=0)
         case _:
-            heard = message.heard
-            return wire.IAmAt(
-                **head,
-                asked_in=_with_release(message.asked_in, message.release, is_answer=True),
-                birth=message.birth,
-                newborn=message.newborn,
-                voted=message.may_have_voted_on,
-                founders=message.founders,
-                founding=founding_or_none_to_wire(message.founding),
-                heard=None if heard is None else (heard[0], heard[1]),
-                has_backup=message.has_backup,
-                clock=message.clock,
-                voters=message.voters,
-                stamps=message.stamps,
-            )
+            return message
 
 
-def _message_from_wire(  # noqa: PLR0911 - one case per message
-    datagram: Any,
-) -> paxos.Message | messages.ChainMessage:
-    derived: Format | None = datagram.format
-    if derived is not None:
-        return derived.from_wire(datagram)
-    match datagram:
-        case wire.Prepare():
-            return paxos.Prepare(proposal_id=ProposalID(*datagram.proposal))
-        case wire.Promise():
-            proposal_id = ProposalID(*datagram.proposal)
-            accepted_id, value = acceptance_from_wire(
-                datagram.accepted, datagram.value, proposal_id
-            )
-            return paxos.Promise(
-                acceptor=datagram.acceptor,
-                proposal_id=proposal_id,
-                accepted_id=accepted_id,
-                accepted_value=value,
-            )
-        case wire.Accept():
-            value = decode_link(bytes(datagram.value))
-            return paxos.Accept(proposal_id=ProposalID(*datagram.proposal), value=value)
-        case wire.Accepted():
-            return paxos.Accepted(
-                acceptor=datagram.acceptor,
-                proposal_id=ProposalID(*datagram.proposal),
-                value=None if datagram.value is None else link_from_wire(datagram.value),
-            )
-        case wire.Nack():
-            return paxos.Nack(
-                acceptor=datagram.acceptor,
-                proposal_id=ProposalID(*datagram.proposal),
-                promised_id=proposal_id_from_wire(datagram.promised),
-            )
-        case wire.Answered():
-            return messages.Answered(
-                request_id=links.RequestID(datagram.client, datagram.sequence),
-                link=datagram.at,
-                result=result_from_wire(datagram.result),
-            )
-        case wire.WhereAreYou():
-            birth, release = _without_release(datagram.birth)
-            return messages.WhereAreYou(birth=birth, release=release)
-        case _:
-            heard = datagram.heard
-            asked_in, release = _without_release(datagram.asked_in, is_answer=True)
-            return messages.IAmAt(
-                asked_in=asked_in,
-                birth=datagram.birth,
-                newborn=datagram.newborn,
-                may_have_voted_on=datagram.voted,
-                founders=founders_from_wire(datagram.founders),
-                founding=founding_or_none_from_wire(datagram.founding),
-                release=release,
-                heard=None if heard is None else (heard[0], ProposalID(*heard[1])),
-                has_backup=datagram.has_backup,
-                clock=datagram.clock,
-                voters=datagram.voters,
-                stamps=datagram.stamps,
-            )
+def _as_meant(message: Any) -> Any:
+    """Undo :func:`_as_sent`, and check what concerns several fields."""
+    match message:
+        case derived.Answered():
+            request_id = RequestID(message.client, message.sequence)
+            return Answered(request_id=request_id, link=message.at, result=message.result)
+        case WhereAreYou():
+            birth, release = _without_release(message.birth)
+            return WhereAreYou(birth=birth, release=release)
+        case IAmAt():
+            asked_in, release = _without_release(message.asked_in, is_answer=True)
+            return replace(message, asked_in=asked_in, release=release)
+        case Promise():
+            check_acceptance(message.accepted_id, message.accepted_value, message.proposal_id)
+    return message
 
 
 # A server of release 0 refuses unknown fields, but echoes a birth unchanged. So the release is

@@ -14,7 +14,7 @@ import msgspec
 from immutables import Map
 from msgspec.structs import replace
 
-from composable_paxos import LOWEST, AcceptorState, ProposalID, Value
+from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain import links
 from multipaxos.chain.links import DurableState
 from multipaxos.machines import charter
@@ -207,16 +207,6 @@ def founding_from_wire(link: wire.Founding) -> links.Founding:
     )
 
 
-def founding_or_none_to_wire(link: links.Founding | None) -> wire.Founding | None:
-    """Convert the founding *link*, if any, to its wire form."""
-    return None if link is None else founding_to_wire(link)
-
-
-def founding_or_none_from_wire(link: wire.Founding | None) -> links.Founding | None:
-    """Convert the founding *link*, if any, from its wire form."""
-    return None if link is None else founding_from_wire(link)
-
-
 def _new_master_to_wire(link: links.NewMaster) -> wire.NewMaster:
     return wire.NewMaster(uid=link.uid, lease=link.lease_seconds, bid=link.bid)
 
@@ -313,16 +303,15 @@ def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
 def votes_to_wire(state: DurableState) -> wire.Votes:
     """Convert *state*, without its snapshot, to its wire form."""
     acceptor = state.acceptor
-    accepted, value = acceptance_to_wire(acceptor.accepted_id, acceptor.accepted_value)
     return wire.Votes(
         birth=state.birth,
         founders=state.founders,
-        founding=founding_or_none_to_wire(state.founding),
+        founding=None if state.founding is None else founding_to_wire(state.founding),
         instance=state.instance,
         votes_from=state.votes_from,
         promised=proposal_or_none_to_wire(acceptor.promised_id),
-        accepted=accepted,
-        value=value,
+        accepted=proposal_or_none_to_wire(acceptor.accepted_id),
+        value=None if acceptor.accepted_id == LOWEST else link_to_wire(acceptor.accepted_value),
         early=tuple(map(early_vote_to_wire, state.early_votes)),
     )
 
@@ -330,11 +319,13 @@ def votes_to_wire(state: DurableState) -> wire.Votes:
 def state_from_wire(votes: wire.Votes, snapshot: links.Snapshot) -> DurableState:
     """Combine *votes* and *snapshot* into a durable state."""
     promised_id = proposal_id_from_wire(votes.promised)
-    accepted_id, value = acceptance_from_wire(votes.accepted, votes.value, promised_id)
+    accepted_id = proposal_id_from_wire(votes.accepted)
+    check_acceptance(accepted_id, votes.value, promised_id)
+    value = None if votes.value is None else link_from_wire(votes.value)
     return DurableState(
         birth=votes.birth,
         founders=founders_from_wire(votes.founders),
-        founding=founding_or_none_from_wire(votes.founding),
+        founding=None if votes.founding is None else founding_from_wire(votes.founding),
         instance=votes.instance,
         votes_from=votes.votes_from,
         acceptor=AcceptorState(
@@ -403,27 +394,12 @@ def proposal_id_from_wire(proposal: wire.Proposal | None) -> ProposalID:
     return LOWEST if proposal is None else ProposalID(*proposal)
 
 
-def acceptance_to_wire(
-    accepted_id: ProposalID, value: Value
-) -> tuple[wire.Proposal | None, wire.Link | None]:
-    """Return the wire form of the last acceptance, or ``(None, None)``."""
-    if accepted_id == LOWEST:
-        return None, None
-    return accepted_id, link_to_wire(value)
-
-
-def acceptance_from_wire(
-    accepted: wire.Proposal | None, value: wire.Link | None, promised_id: ProposalID
-) -> tuple[ProposalID, links.Link | None]:
-    """Return the last acceptance, checked against *promised_id*, or ``(LOWEST, None)``."""
-    if (accepted is None) != (value is None):
+def check_acceptance(accepted_id: ProposalID, value: object, promised_id: ProposalID) -> None:
+    """Refuse an acceptance without a *value*, a value without one, and one above the promise."""
+    if (accepted_id == LOWEST) != (value is None):
         raise MalformedDatagramError("an acceptance needs both a proposal and a value, or neither")
-    if accepted is None or value is None:
-        return LOWEST, None
-    accepted_id = ProposalID(*accepted)
     if accepted_id > promised_id:
         raise MalformedDatagramError(f"{accepted_id} accepted above the promise {promised_id}")
-    return accepted_id, link_from_wire(value)
 
 
 def founders_from_wire(founders: links.Founders) -> links.Founders:

@@ -1,5 +1,5 @@
 """
-The wire format, field by field: the structures of links, states and the oldest messages.
+The wire format, field by field: the structures of links, states and envelopes.
 
 These structures mirror the JSON in a packet capture; the protocol's dataclasses document what the
 fields mean. Every name has a character set and a length limit, and every number a range. Anything
@@ -39,6 +39,7 @@ Proposal: TypeAlias = tuple[Number, Uid]
 """``[2,"A"]``. An absent proposal is ``null``."""
 Founders: TypeAlias = Annotated[tuple[tuple[Uid, Name], ...], Meta(max_length=SERVERS_MAX)]
 """``[["A","4f1c"],["B","a200"]]``: each founder with its birth."""
+Voters: TypeAlias = Annotated[tuple[Uid, ...], Meta(max_length=SERVERS_MAX)]
 
 Stamp: TypeAlias = tuple[Name, Name, Integer]
 """``["4f1c","a3e0",812]``: a life, one of its runs, and a count of saves."""
@@ -195,89 +196,5 @@ class Datagram(
     decided: Proposal | None = None
     from_stamp: Stamp | None = None
 
-    format: ClassVar[Any] = None
-    """What converts a derived structure; None for those in this file."""
-
-
-class Prepare(Datagram, tag="prepare", kw_only=True):
-    """``{"type":"prepare",…,"proposal":[2,"A"]}``."""
-
-    proposal: Proposal
-
-
-class Promise(Datagram, tag="promise", kw_only=True):
-    """``{"type":"promise",…,"acceptor":"B","proposal":[3,"A"],"accepted":[2,"C"],"value":{…}}``."""
-
-    acceptor: Uid
-    proposal: Proposal
-    accepted: Proposal | None
-    value: Link | None
-
-
-class Accept(Datagram, tag="accept", kw_only=True):
-    """``{"type":"accept",…,"proposal":[2,"A"],"value":{…}}``; the link is decoded separately."""
-
-    proposal: Proposal
-    value: Raw
-
-
-class Accepted(Datagram, tag="accepted", kw_only=True):
-    """``{"type":"accepted",…,"acceptor":"B","proposal":[2,"A"],"value":{…}}``, or ``null``."""
-
-    acceptor: Uid
-    proposal: Proposal
-    value: Link | None
-
-
-class Nack(Datagram, tag="nack", kw_only=True):
-    """``{"type":"nack",…,"acceptor":"B","proposal":[2,"A"],"promised":[3,"C"]}``."""
-
-    acceptor: Uid
-    proposal: Proposal
-    promised: Proposal | None
-
-
-class Answered(Datagram, tag="answered", kw_only=True):
-    """``{"type":"answered",…,"client":"c","sequence":8,"at":12,"result":"hello"}``."""
-
-    client: Client
-    sequence: Integer
-    at: Integer
-    result: Result
-
-
-class WhereAreYou(Datagram, tag="where_are_you", kw_only=True):
-    """``{"type":"where_are_you",…,"birth":"…"}``."""
-
-    birth: Name
-
-
-class IAmAt(Datagram, tag="i_am_at", kw_only=True):
-    """
-    Its ``voted`` is the highest link that the sender may have voted on.
-
-    Optional fields: ``"stamps":[…]``, those heard from the receiver; ``"heard"``, up to release 3;
-    ``"has_backup":true``, if the sender is to start a chain from a backup; ``"clock":86400.25``, if
-    the receiver supports it; ``"voters":["A","B"]``, if the receiver is on another chain.
-
-    ``{"type":"i_am_at",…,"asked_in":"…","birth":"…","newborn":false,"voted":12,"founders":[…],
-    "founding":{…}}``
-    """
-
-    asked_in: Name
-    birth: Name
-    newborn: bool
-    voted: Integer
-    founders: Founders
-    founding: Founding | None
-    heard: tuple[Integer, Proposal] | None = None
-    has_backup: bool = False
-    clock: Seconds | None = None
-    voters: Annotated[tuple[Uid, ...], Meta(max_length=SERVERS_MAX)] = ()
-    stamps: tuple[Stamp, ...] = ()
-
-
-Handwritten: TypeAlias = (
-    Prepare | Promise | Accept | Accepted | Nack | Answered | WhereAreYou | IAmAt
-)
-"""The messages whose wire format differs from their dataclass. All others are derived from it."""
+    format: ClassVar[Any]
+    """What converts the structure of a message: see ``derived``."""
