@@ -23,6 +23,7 @@ from benchmarks.rivals import report
 from benchmarks.rivals.cases import COST, ETCD, FAILOVER, MEMORY, OURS, Case
 from benchmarks.rivals.etcd import Etcd, PythonEtcd, SharedEtcd, build_load
 from benchmarks.rivals.findings import Cost, Findings
+from benchmarks.rivals.floor import Floor
 from benchmarks.rivals.network import NetworkError, distance, isolate
 from benchmarks.rivals.one_program import OneAsyncValue, OneValue
 from benchmarks.rivals.one_redis import OneRedis
@@ -47,6 +48,7 @@ SYSTEMS: tuple[type[System], ...] = (
     Etcd,
     SharedEtcd,
     PythonEtcd,
+    Floor,
     OneRedis,
     PySyncObjNodes,
     UnbatchedPySyncObjNodes,
@@ -181,7 +183,7 @@ class Comparison:
     # -- what the phases have in common ------------------------------------------------------------
 
     def _those_of(self, *names: str) -> list[type[System]]:
-        able = (Ours, Etcd) if self.found.round_trip_ms else System
+        able = (Ours, Etcd, Floor) if self.found.round_trip_ms else System
         return [kind for kind in self._systems if kind.name in names and issubclass(kind, able)]
 
     @contextmanager
@@ -202,7 +204,7 @@ class Comparison:
             return kind(directory, servers, options=options, has_key=has_key, is_distant=is_distant)
         if issubclass(kind, Etcd):
             return kind(directory, load_program=self._load_program, is_distant=is_distant)
-        return kind(directory)
+        return Floor(directory, is_distant=is_distant) if kind is Floor else kind(directory)
 
     @contextmanager
     def _noted(self, what: str) -> Iterator[None]:
@@ -268,7 +270,7 @@ def main() -> int:
 
 def _installed(options: Options, progress: Console) -> list[type[System]]:
     systems = []
-    for kind in (Ours, SharedEtcd) if options.only_etcd else SYSTEMS:
+    for kind in (Ours, SharedEtcd, Floor) if options.only_etcd else SYSTEMS:
         missing = kind.missing()
         if missing is None:
             systems.append(kind)
@@ -308,7 +310,7 @@ def _publish(
     found: Sequence[Findings], options: Options, method: str, machine: Machine, *, is_complete: bool
 ) -> None:
     """Print the tables, and write them to the files that *options* name."""
-    etcd = report.beside_etcd(found)
+    etcd = report.paragraphs(report.beside_etcd(found), report.beside_floor(found))
     others = [
         table
         for findings in found

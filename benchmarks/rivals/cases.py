@@ -1,6 +1,6 @@
 """The loads of the comparison, and who takes part in each."""
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from multipaxos.instruments.bench.plan import Content, Load
 
@@ -13,6 +13,7 @@ OF_ETCD = (ETCD, SHARED, AETCD)
 
 RATE = "requests/s"
 REST_SECONDS = 0.2
+RANDOM = Content(are_random=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,7 +31,7 @@ class Case:
     load: Load
     figures: tuple[str, ...] = (RATE,)
     systems: tuple[str, ...] = ()
-    content: Content = field(default_factory=Content)
+    content: Content = RANDOM
     rest_seconds: float = 0.0
     is_at_follower: bool = False
 
@@ -46,13 +47,14 @@ CASES: tuple[Case, ...] = (
         title="1 client writes",
         load=Load(clients=1),
         figures=("p50", "p99"),
-        systems=(REDIS, PYSYNCOBJ),
+        systems=(FLOOR, REDIS, PYSYNCOBJ),
     ),
     Case(
         name="resting",
         title="64 resting clients write",
         load=Load(clients=64),
         figures=("p50", "p99"),
+        systems=(FLOOR,),
         rest_seconds=REST_SECONDS,
     ),
     Case(
@@ -112,32 +114,32 @@ CASES: tuple[Case, ...] = (
         name="wide",
         title="128 clients write 4 KiB",
         load=Load(clients=128),
-        content=Content(value_bytes=4096),
+        content=replace(RANDOM, value_bytes=4096),
     ),
     Case(
         name="big",
         title="1 client writes 1 MiB",
         load=Load(clients=1),
         systems=(REDIS,),
-        content=Content(keys=8, value_bytes=2**20),
+        content=replace(RANDOM, keys=8, value_bytes=2**20),
     ),
     Case(
         name="big-reads",
         title="1 client reads 1 MiB",
         load=Load(clients=1, reads=1.0),
-        content=Content(keys=8, value_bytes=2**20),
+        content=replace(RANDOM, keys=8, value_bytes=2**20),
     ),
 )
 CASES += tuple(
     replace(
         case,
-        name=f"{case.name}-bytes",
-        title=f"{case.title}, random bytes",
+        name=f"{case.name}-text",
+        title=f"{case.title}, text",
         systems=tuple(name for name in case.systems if name in (TASKS, REDIS)),
-        content=replace(case.content, are_random=True),
+        content=replace(case.content, are_random=False),
     )
     for case in CASES
-    if case.name in ("many", "wide", "big", "big-reads")
+    if case.name in ("one", "many", "reads", "piped", "wide", "big", "big-reads")
 )
 FAILOVER = Load(clients=64)
 MEMORY = {OURS: Load(clients=64, pipeline=16), ETCD: Load(clients=256)}

@@ -18,18 +18,18 @@ USUAL = {"seconds": 5.0, "warm_up": 1.0, "repeat": 3, "memory_writes": 1_000_000
 SHORT = {"seconds": 1.0, "warm_up": 0.5, "repeat": 1, "memory_writes": 20_000}
 TABLES: dict[str, dict[str, Any]] = {
     "etcd": {
-        "round_trips": "0,2,40,200",
+        "round_trips": "0,2,40",
         "phases": "loads",
         "loads": "one,resting,follower,resting-reads,follower-reads,many,reads,wide",
         "only_etcd": True,
-        "seconds": 3.0,
-        "repeat": 1,
+        "seconds": 2.0,
+        "repeat": 5,
     },
     "others": {
         "loads": "one,many,reads,piped,big",
-        "seconds": 2.0,
+        "seconds": 1.5,
         "warm_up": 0.5,
-        "repeat": 1,
+        "repeat": 5,
         "memory_writes": 100_000,
     },
 }
@@ -106,7 +106,7 @@ def _parser(description: str | None) -> argparse.ArgumentParser:
         metavar="MS,...",
         help="the milliseconds between the servers and back; 0, which is loopback",
     )
-    add("--only-etcd", action="store_true", help="only our servers, and etcd's fastest set-up")
+    add("--only-etcd", action="store_true", help="only ours, etcd at its best, and the floor")
     add("--seconds", type=float, help="how long each load is measured; 5")
     add("--warm-up", type=float, help="how long it runs before; 1")
     add("--repeat", type=int, help="how often each load is put on each system; 3")

@@ -6,7 +6,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from benchmarks.rivals.cases import CASES, OURS, RATE, Case
+from benchmarks.rivals.cases import CASES, FLOOR, OURS, RATE, Case
 from benchmarks.rivals.findings import Findings
 
 from multipaxos.instruments.bench.machine import Machine
@@ -23,7 +23,7 @@ def beside_etcd(found: Sequence[Findings], *, is_brief: bool = False) -> str:
     rows = [
         (
             f"{case.title}: {'per second' if name == RATE else f'{name}, ms'}",
-            *(_pair(findings, case, name) for findings in found),
+            *(_pair(each, case, name, each.best_of_etcd(case, name)) for each in found),
         )
         for case in CASES
         for name in case.figures
@@ -31,6 +31,19 @@ def beside_etcd(found: Sequence[Findings], *, is_brief: bool = False) -> str:
         and (not is_brief or (case.name, name) in HEADLINES)
     ]
     return _table(("ours / etcd (ratio)", *(findings.distance for findings in found)), rows)
+
+
+def beside_floor(found: Sequence[Findings]) -> str:
+    """Return our median latencies beside the floor's, with a column for each round trip."""
+    rows = [
+        (
+            f"{case.title}: p50, ms",
+            *(_pair(each, case, "p50", each.figure(FLOOR, case, "p50")) for each in found),
+        )
+        for case in CASES
+        if any(each.figure(FLOOR, case, "p50") for each in found)
+    ]
+    return _table(("ours / the floor (ratio)", *(each.distance for each in found)), rows)
 
 
 def all_systems(findings: Findings) -> str:
@@ -113,8 +126,8 @@ def document_of(found: Sequence[Findings], machine: Machine) -> dict[str, Any]:
     }
 
 
-def _pair(findings: Findings, case: Case, name: str) -> str:
-    ours, theirs = findings.figure(OURS, case, name), findings.best_of_etcd(case, name)
+def _pair(findings: Findings, case: Case, name: str, theirs: float | None) -> str:
+    ours = findings.figure(OURS, case, name)
     ratio = f" ({ours / theirs:.2f})" if ours and theirs else ""
     return f"{_shown(ours, name)} / {_shown(theirs, name)}{ratio}"
 

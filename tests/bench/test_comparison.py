@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from benchmarks.rivals import report
-from benchmarks.rivals.cases import CASES, ETCD, OURS, SHARED
+from benchmarks.rivals.cases import CASES, ETCD, FLOOR, OURS, SHARED
 from benchmarks.rivals.findings import Cost, Findings
 from benchmarks.rivals.options import TABLES, read_options
 from tests.bench.examples import measurement
@@ -38,6 +38,18 @@ def test_our_median_stands_beside_the_best_set_up_of_etcd() -> None:
         "| 1 client writes: p50, ms | - / - | 50.0 / 40.0 (1.25) |",
         "| 256 clients write: per second | 3,100 / 2,000 (1.55) | - / - |",
     ]
+
+
+def test_the_floor_has_a_table_of_its_own() -> None:
+    """It is no rival, so it never counts as etcd's best."""
+    findings = Findings()
+    add(findings, OURS, "one", 20, seconds=0.05)
+    add(findings, FLOOR, "one", 50, seconds=0.02)
+
+    assert report.beside_floor([findings]).endswith(
+        "| 1 client writes: p50, ms | 50.0 / 20.0 (2.50) |"
+    )
+    assert not report.beside_etcd([findings])
 
 
 def test_a_load_that_failed_shows_no_figure_and_its_errors() -> None:
@@ -81,12 +93,12 @@ def test_only_the_marked_section_is_rewritten(document: str, table: str, tmp_pat
 
 def test_options_override_those_of_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
     """Server options are split as a shell would."""
-    words = ["--table", "etcd", "--repeat", "5", "--server-options", "--with thrifty"]
+    words = ["--table", "etcd", "--repeat", "2", "--server-options", "--with thrifty"]
     monkeypatch.setattr("sys.argv", ["compare.py", *words])
 
     options = read_options(None)
 
-    assert (options.round_trips_ms, options.repeat) == ([0, 2, 40, 200], 5)
+    assert (options.round_trips_ms, options.repeat) == ([0, 2, 40], 2)
     assert options.server_options == ["--with", "thrifty"]
 
 
