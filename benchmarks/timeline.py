@@ -27,6 +27,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals.network import distance, isolate
 from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.system import System
 
 from multipaxos.client.wire import pack
 from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
@@ -82,7 +83,7 @@ def serve(directory: Path) -> None:
     runpy.run_module("multipaxos", run_name="__main__")
 
 
-def write(ours: Ours, rest_seconds: float) -> list[tuple[float, float]]:
+def write(ours: System, rest_seconds: float) -> list[tuple[float, float]]:
     """Return when each of the WRITES was sent, and when it was answered."""
     plan = LoadPlan(
         addresses=(), load=Load(clients=1), content=Content(), warm_up_seconds=0, seconds=0

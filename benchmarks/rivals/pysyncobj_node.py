@@ -62,7 +62,7 @@ class Load:
         self._content = plan.content
         self._rng = random.Random(plan.seed)
         self.pairs = [
-            (plan.content.key(number).decode(), plan.content.value(number).decode())
+            (plan.content.key(number).decode(), plan.content.value(number).decode("latin-1"))
             for number in range(plan.content.keys)
         ]
 

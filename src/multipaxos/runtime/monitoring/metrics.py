@@ -110,13 +110,14 @@ class Metrics(Collector):
         """Yield the counters and the histograms. Unused labels are shown as zero."""
         for kind, (name, text) in COUNTED.items():
             yield self._counter(name, text, (), {(): self._happened[kind]})
-        refused = {(reason.value,): self._refused[reason] for reason in Reason}
+        refused: dict[Labels, int] = {(reason.value,): self._refused[reason] for reason in Reason}
         yield self._counter("messages_refused", REFUSED, ["reason"], refused)
         yield self._counter("messages_sent", SENT, ["type"], _by_name(self._sent))
         yield self._counter("messages_received", RECEIVED, ["type"], _by_name(self._received))
         yield self._counter("requests", REQUESTS, ["command", "outcome"], self._ended)
-        requests = {("read",): self._read_seconds, ("write",): self._write_seconds}
-        yield self._histogram("request", REQUEST_SECONDS, ["kind"], requests)
+        reads, writes = self._read_seconds, self._write_seconds
+        kinds: dict[Labels, Histogram] = {("read",): reads, ("write",): writes}
+        yield self._histogram("request", REQUEST_SECONDS, ["kind"], kinds)
         yield self._histogram("save", SAVE_SECONDS, (), {(): self.save_seconds})
 
     def render(self, accept: str) -> tuple[bytes, str]:
