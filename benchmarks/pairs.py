@@ -4,7 +4,8 @@ What a change gains: ``python benchmarks/pairs.py src ../before/src "src --witho
 Each argument is a cluster: the directory that its servers import ``multipaxos`` from; then, if
 needed, another Python and more options. All clusters run at once, and take a load in turns of a
 fraction of a second. Each turn is compared with the first cluster's turn beside it, which cancels
-most of a machine's noise.
+most of a machine's noise. Equal processes can differ by a few percent for as long as they live, so
+all are started anew several times.
 """
 
 import argparse
@@ -16,12 +17,10 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from heapq import heappop, heappush
 from itertools import cycle
 from math import exp, log, sqrt
-from operator import methodcaller
 from pathlib import Path
 from statistics import median, quantiles
 
@@ -31,7 +30,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals.cases import CASES, Case
 from benchmarks.rivals.floor import Floor
-from benchmarks.rivals.network import distance, isolate
+from benchmarks.rivals.network import NetworkError, distance, isolate
 from benchmarks.rivals.ours import Ours
 from benchmarks.rivals.system import RivalError, System
 
@@ -40,6 +39,9 @@ from multipaxos.instruments.bench.requests import Entry, tape
 
 WARM_UP_SECONDS = 0.6
 FIGURES = ("p50, ms", "p99, ms", "requests/s", "processor, µs")
+
+Turn = list[tuple[float, ...]]
+"""The FIGURES of each cluster."""
 
 
 class Clients:
@@ -130,18 +132,35 @@ def cluster_of(words: str, directory: Path, *, is_distant: bool) -> System:
     return Ours(directory, options=options, is_distant=is_distant, program=program)
 
 
-def compare(systems: Sequence[System], case: Case, turns: int, seconds: float) -> list[list[str]]:
-    """Return the FIGURES of each of *systems*, with their ratios to the first one's."""
+def take_turns(systems: Sequence[System], case: Case, turns: int, seconds: float) -> list[Turn]:
+    """Put *case* on all *systems*, in a random order for each of the *turns*."""
     with ExitStack() as stack:
         loads = [stack.enter_context(closing(Clients(system, case))) for system in systems]
-        found: dict[Clients, list[tuple[float, ...]]] = {load: [] for load in loads}
         for load in loads:
             load.turn(WARM_UP_SECONDS, rests=False)
+        taken = []
         for _ in range(turns):
-            for load in random.sample(loads, len(loads)):
-                found[load].append(load.turn(seconds))
-    first, *_ = columns = [list(zip(*found[load], strict=True)) for load in loads]
-    return [list(map(_beside, own, first)) for own in columns]
+            found = {load: load.turn(seconds) for load in random.sample(loads, len(loads))}
+            taken.append([found[load] for load in loads])
+    return taken
+
+
+def rows_of(turns: Sequence[Turn]) -> list[list[str]]:
+    """Return the FIGURES of each cluster, with their ratios to the first one's."""
+    first, *_ = clusters = [list(zip(*own, strict=True)) for own in zip(*turns, strict=True)]
+    return [list(map(_beside, own, first)) for own in clusters]
+
+
+@contextmanager
+def started(clusters: Sequence[str], *, is_distant: bool) -> Iterator[list[System]]:
+    """Run the *clusters* of the command line."""
+    with ExitStack() as stack:
+        systems = []
+        for words in clusters:
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            systems.append(stack.enter_context(cluster_of(words, directory, is_distant=is_distant)))
+            systems[-1].start()
+        yield systems
 
 
 def _beside(own: Sequence[float], first: Sequence[float]) -> str:
@@ -160,31 +179,28 @@ def main() -> None:
     cases = {case.name: case for case in CASES}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("clusters", nargs="+")
-    parser.add_argument("--load", action="append", choices=cases, help="one and many, by default")
-    parser.add_argument("--turns", type=int, default=200, choices=range(2, 1001), metavar="N")
+    parser.add_argument("--load", action="append", choices=cases, help="default: one")
+    parser.add_argument("--starts", type=int, default=4, choices=range(1, 101), metavar="N")
+    parser.add_argument("--turns", type=int, default=100, choices=range(2, 1001), metavar="N")
     parser.add_argument("--seconds", type=float, default=0.03, help="of one turn")
     parser.add_argument("--round-trip", type=float, default=0, metavar="MS")
     options = parser.parse_args()
-    with ExitStack() as stack:
-        if options.round_trip:
-            isolate()
-            stack.enter_context(distance(options.round_trip / 1000))
-        systems = []
-        for words in options.clusters:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            system = cluster_of(words, directory, is_distant=options.round_trip > 0)
-            systems.append(stack.enter_context(system))
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(methodcaller("start"), systems))
-        click.echo(f"| load | cluster | {' | '.join(FIGURES)} |\n|{'---|' * (2 + len(FIGURES))}")
-        for case in map(cases.__getitem__, options.load or ("one", "many")):
-            rows = compare(systems, case, options.turns, options.seconds)
-            for words, row in zip(options.clusters, rows, strict=True):
-                click.echo(f"| {case.title} | {words} | {' | '.join(row)} |")
+    turns: dict[Case, list[Turn]] = {cases[name]: [] for name in options.load or ["one"]}
+    if options.round_trip:
+        isolate()
+    with distance(options.round_trip / 1000) if options.round_trip else nullcontext():
+        for _ in range(options.starts):
+            with started(options.clusters, is_distant=options.round_trip > 0) as systems:
+                for case, taken in turns.items():
+                    taken.extend(take_turns(systems, case, options.turns, options.seconds))
+    click.echo(f"| load | cluster | {' | '.join(FIGURES)} |\n|{'---|' * (2 + len(FIGURES))}")
+    for case, taken in turns.items():
+        for words, row in zip(options.clusters, rows_of(taken), strict=True):
+            click.echo(f"| {case.title} | {words} | {' | '.join(row)} |")
 
 
 if __name__ == "__main__":
     try:
         main()
-    except RivalError as error:
+    except (RivalError, NetworkError, click.ClickException) as error:
         sys.exit(str(error))
