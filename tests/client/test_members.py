@@ -86,6 +86,20 @@ def test_a_removed_server_redirects_its_clients_to_the_members() -> None:
     assert scene.shell.opened == [A, B]
 
 
+def test_a_server_that_stops_after_its_redirection_is_passed_over(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A removed server is about to be stopped. The client goes on to the others that it knows."""
+    scene = Scene()
+    scene.session = make_session(scene.shell, A, B)
+    scene.cluster.servers[A].plans.append(SENT_AWAY)
+    monkeypatch.setattr(
+        scene.cluster, "member_list", lambda server: setattr(server, "is_down", True)
+    )
+
+    assert scene.set("x") == Chosen(link=1, result=True)
+
+
 def test_a_client_works_with_servers_that_list_no_members() -> None:
     """They are of an older version."""
     scene = Scene()

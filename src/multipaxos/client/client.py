@@ -19,7 +19,14 @@ from multipaxos.client.errors import (
     ProtocolError,
     RefusedError,
 )
-from multipaxos.client.servers import Endpoint, Identity, Progress, Servers, check_client_id
+from multipaxos.client.servers import (
+    ID_LENGTH_MAX,
+    Endpoint,
+    Identity,
+    Progress,
+    Servers,
+    check_name,
+)
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import finish
 from multipaxos.client.wire import Request, pack, refusal_of
@@ -64,9 +71,10 @@ class Client:
         *sequence*. If *identities* name the server expected at an endpoint, any other server there
         gets no request: OtherServerError.
         """
+        client_id = new_name("client") if client_id is None else client_id
         self._connect = connect
         self._session = ClientSession(
-            new_name("client") if client_id is None else check_client_id(client_id),
+            check_name(client_id, "client_id", ID_LENGTH_MAX),
             Servers(servers),
             Progress(),
             BlockingShell(connect),

@@ -49,10 +49,6 @@ class NoReplyError(ClientError):
     """The request was sent, at least in part, but no reply came: its outcome is unknown."""
 
 
-UNANSWERED = (NoReplyError, NotReachableError, ProtocolError)
-"""The errors of a question that another attempt may get an answer to."""
-
-
 class ClosedError(ClientError):
     """The client is closed."""
 

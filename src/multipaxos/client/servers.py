@@ -26,8 +26,8 @@ A server that hangs, or whose machine is gone, does not close its connections. T
 in about this time. Asking one of them is harmless, because it recognizes a request by its id.
 """
 
-NAME_LENGTH_MAX = 23
-"""A client's name has at most 40 characters, and ends with a random part."""
+ID_LENGTH_MAX, NAME_LENGTH_MAX = 40, 23
+"""A client's id begins with its name, and ends with a random part."""
 
 
 class Identity(NamedTuple):
@@ -205,23 +205,13 @@ def check_timeout(timeout_seconds: float) -> float:
     return float(timeout_seconds)
 
 
-def check_name(name: str) -> str:
-    """Return *name*; BadArgumentError unless a client's name may begin with it."""
-    if not re.fullmatch(rf"[A-Za-z0-9_.:-]{{1,{NAME_LENGTH_MAX}}}", name):
+def check_name(name: str, what: str = "name", length_max: int = NAME_LENGTH_MAX) -> str:
+    """Return *name*, the argument *what*; BadArgumentError unless it suits a client's name."""
+    if not re.fullmatch(rf"[A-Za-z0-9_.:-]{{1,{length_max}}}", name):
         raise BadArgumentError(
-            f"name must be 1 to {NAME_LENGTH_MAX} letters, digits or '_', '-', '.', ':', "
-            f"not {name!r}"
+            f"{what} must be 1 to {length_max} letters, digits or '_', '-', '.', ':', not {name!r}"
         )
     return name
-
-
-def check_client_id(client_id: str) -> str:
-    """Return *client_id*; BadArgumentError unless it is a valid client name."""
-    if not re.fullmatch(r"[A-Za-z0-9_.:-]{1,40}", client_id):
-        raise BadArgumentError(
-            f"client_id must be 1 to 40 letters, digits or '_', '-', '.', ':', not {client_id!r}"
-        )
-    return client_id
 
 
 def shown(server: Endpoint) -> str:

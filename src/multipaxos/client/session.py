@@ -8,13 +8,12 @@ import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import hiredis
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID, Unknown
 from multipaxos.client.errors import (
-    UNANSWERED,
     AuthenticationError,
     ClientError,
     ClosedError,
@@ -142,7 +141,7 @@ class ClientSession:
         async def nothing_more(server: Endpoint, _: float) -> Endpoint:
             return server
 
-        return await self._seek(nothing_more, self._attempts(deadline))
+        return await self._seek(nothing_more, self._attempts(deadline), RequestState())
 
     async def execute(self, command: Words, *, deadline: float) -> Outcome:
         """
@@ -173,9 +172,6 @@ class ClientSession:
                 if was_not_proposed(reply) and not state.may_be_taken:
                     request = await self.make_request_anew(command, deadline=share)
                     reply = await self.ask(request.packed(), deadline=share)
-            except NotReachableError as error:
-                state.not_sent(server, error)
-                return None
             except (NoReplyError, ProtocolError) as error:
                 state.unanswered(server, str(error))
                 return None
@@ -187,8 +183,7 @@ class ClientSession:
             self._note(server, outcome)
             return outcome
 
-        found: Outcome | None = await self._seek_with(state, propose, attempts)
-        return found or state.outcome()
+        return await self._seek(propose, attempts, state)
 
     async def question(self, packed: bytes, *, deadline: float) -> tuple[Endpoint, Any]:
         """
@@ -197,15 +192,16 @@ class ClientSession:
         Raises CommandError if the server rejects it, NotReachableError if no server answers.
         """
 
-        async def put(server: Endpoint, share: float) -> tuple[Endpoint, Any] | None:
+        async def put(server: Endpoint, share: float) -> tuple[Endpoint, Any]:
             reply = await self.ask(packed, deadline=share)
-            if not isinstance(reply, hiredis.ReplyError):
-                return server, reply
-            if str(reply).startswith("ERR "):
-                raise CommandError(str(reply).removeprefix("ERR "))
-            raise NotReachableError(str(reply))
+            if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith("ERR "):
+                raise NotReachableError(str(reply))
+            return server, reply
 
-        return await self._seek(put, self._attempts(deadline))
+        server, reply = await self._seek(put, self._attempts(deadline), RequestState())
+        if isinstance(reply, hiredis.ReplyError):
+            raise CommandError(str(reply).removeprefix("ERR "))
+        return server, reply
 
     # -- without retries ---------------------------------------------------------------------------
 
@@ -342,37 +338,25 @@ class ClientSession:
         )
 
     async def _seek(
-        self, serve: Callable[[Endpoint, float], Awaitable[A | None]], attempts: Attempts
-    ) -> A:
-        state = RequestState()
-
-        async def serve_or_fail(server: Endpoint, share: float) -> A | None:
-            try:
-                return await serve(server, share)
-            except UNANSWERED as error:
-                state.not_sent(server, error)
-                return None
-
-        found: A | None = await self._seek_with(state, serve_or_fail, attempts)
-        if found is None:
-            state.outcome()
-            raise AssertionError("a failed search raises its outcome")
-        return found
-
-    async def _seek_with(
         self,
-        state: RequestState,
-        serve: Callable[[Endpoint, float], Awaitable[Any]],
+        serve: Callable[[Endpoint, float], Awaitable[A | None]],
         attempts: Attempts,
-    ) -> Any:
-        """Return the first thing that *serve* finds; None if time runs out."""
+        state: RequestState,
+    ) -> A:
+        """
+        Return the first thing that *serve* finds, or else the outcome that *state* tells or raises.
+
+        If *serve* raises a ClientError, that server has certainly not taken a request.
+        """
         while not attempts.is_over:
             server, share = attempts.next(self.server)
             try:
                 await self.attend(server, deadline=share)
+                if (found := await serve(server, share)) is not None:
+                    return found
             except ClosedError:
                 if state.may_be_taken:
-                    return None
+                    break
                 raise
             except ClientError as error:
                 # The caller must fix the password, unless a request may already be on its way.
@@ -380,14 +364,9 @@ class ClientSession:
                     raise
                 state.not_sent(server, error)
                 if len(state.strangers) == len(self.servers.endpoints):
-                    # Waiting would not help: every endpoint has the wrong server.
-                    return None
-            else:
-                found = await serve(server, share)
-                if found is not None:
-                    return found
+                    break  # Waiting would not help: every endpoint has the wrong server.
             await attempts.failed(server)
-        return None
+        return cast("A", state.outcome())  # Without a request, there is none: it raises.
 
     async def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> int:
         """Return the link in progress at *server*."""

@@ -12,11 +12,11 @@ import hiredis
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client.calls import Text, chosen_in
 from multipaxos.client.errors import (
-    UNANSWERED,
     BadArgumentError,
     ClientError,
     CommandError,
     NoReplyError,
+    NotReachableError,
     OtherServerError,
     ProtocolError,
 )
@@ -38,6 +38,8 @@ SCOUT_SECONDS_MAX = 0.5
 """The other server must answer within this time, because the watch waits for it."""
 GAP_SECONDS_MAX = 3.0
 """How long to wait for an unreachable server if all others lack changes."""
+
+UNANSWERED = (NoReplyError, NotReachableError, ProtocolError)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
