@@ -1,18 +1,21 @@
 """The network's faults on purpose: what is lost, what is late, and what no line can do."""
 
 import json
+import os
 from collections.abc import Callable
 from contextlib import suppress
+from queue import SimpleQueue
 from random import Random
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from twisted.internet.testing import StringTransport
 
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.messages import Envelope
-from multipaxos.runtime.operations.standard_input import FaultLines
+from multipaxos.runtime.operations.standard_input import heed_input
 from multipaxos.runtime.peers.faults import (
     CUT_OFF,
     LINE_BYTES_MAX,
@@ -151,54 +154,41 @@ def test_parsing_raises_only_the_fault_line_error(line: str) -> None:
         parse_faults(line, SERVERS)
 
 
-class Input:
-    """A server's standard input, with what came of it."""
-
-    def __init__(self) -> None:
-        """Begin without a line."""
-        self.taken: list[NetworkFaults] = []
-        self.said: list[str] = []
-        self.ends = 0
-        self.lines = FaultLines(
-            lambda line: self.taken.append(parse_faults(line, SERVERS)), self.said.append, self.end
+def heeded(*pieces: bytes) -> list[object]:
+    """Return the faults and complaints that come of an input of *pieces*, up to its end."""
+    came: SimpleQueue[object] = SimpleQueue()
+    reactor: Any = SimpleNamespace(callFromThread=lambda call: call())
+    reading, writing = os.pipe()
+    with open(reading) as stdin, pytest.MonkeyPatch.context() as patch:  # noqa: PTH123
+        patch.setattr("sys.stdin", stdin)
+        heed_input(
+            reactor,
+            lambda line: came.put(parse_faults(line, SERVERS)),
+            came.put,
+            lambda: came.put(None),
         )
-        self.lines.makeConnection(StringTransport())  # type: ignore[no-untyped-call]
-
-    def receive(self, data: bytes) -> None:
-        """Let *data* come in."""
-        self.lines.dataReceived(data)  # type: ignore[no-untyped-call]
-
-    def end(self) -> None:
-        """Count an end."""
-        self.ends += 1
+        with open(writing, "wb", buffering=0) as pipe:  # noqa: PTH123
+            pipe.writelines(pieces)
+        return list(iter(came.get, None))
 
 
 def test_each_input_line_replaces_the_faults() -> None:
     """Lines may arrive in pieces; an invalid one is reported and skipped."""
-    given_in = Input()
-
-    for piece in (b'{"loss"', b": 0.5}\nnonsense\n{}", b"\n"):
-        given_in.receive(piece)
-
-    assert given_in.taken == [NetworkFaults(loss=0.5), NetworkFaults()]
-    assert given_in.said == ["the faults were not changed: each line must be a JSON object"]
-
-
-def test_an_overlong_line_is_dropped() -> None:
-    """It cannot fill the memory."""
-    given_in = Input()
-
-    given_in.receive(b"x" * (LINE_BYTES_MAX + 1))
-
-    assert given_in.said == [
-        f"the faults were not changed: a line may have at most {LINE_BYTES_MAX} bytes"
+    assert heeded(b'{"loss"', b": 0.5}\nnonsense\n{}", b"\n") == [
+        NetworkFaults(loss=0.5),
+        "the faults were not changed: each line must be a JSON object",
+        NetworkFaults(),
     ]
 
 
-def test_the_end_of_input_is_reported_once() -> None:
+def test_an_overlong_line_is_dropped() -> None:
+    """It cannot fill the memory, and the next one counts."""
+    assert heeded(b" " * (3 * LINE_BYTES_MAX), b"{}\n{}\n") == [
+        f"the faults were not changed: a line may have at most {LINE_BYTES_MAX} bytes",
+        NetworkFaults(),
+    ]
+
+
+def test_the_end_of_input_is_reported() -> None:
     """It means that the parent process has exited."""
-    given_in = Input()
-
-    given_in.lines.connectionLost(None)  # type: ignore[arg-type]
-
-    assert given_in.ends == 1
+    assert heeded(b"{}") == []

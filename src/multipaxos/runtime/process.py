@@ -35,7 +35,7 @@ from multipaxos.runtime.operations.log_output import free_output
 from multipaxos.runtime.operations.reachability import why_unreachable
 from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.operations.service_manager import ServiceManager
-from multipaxos.runtime.operations.standard_input import FaultLines, StandardInput
+from multipaxos.runtime.operations.standard_input import heed_input
 from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX
@@ -221,8 +221,7 @@ class _Process:
     def _heed_input(self, server: Server) -> None:
         """Read fault settings from standard input, and exit with the parent."""
         take = server.take_faults if self.options.takes_faults else lambda _: None
-        lines = FaultLines(take, self._complain, lambda: self._end_with_parent(server))
-        StandardInput(lines, self.reactor)
+        heed_input(self.reactor, take, self._complain, lambda: self._end_with_parent(server))
 
     def _complain(self, sentence: str) -> None:
         sys.stderr.write(f"Server {self.options.uid}: {sentence}\n")
