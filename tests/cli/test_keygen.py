@@ -61,7 +61,7 @@ def test_an_unwritable_path_gets_a_clear_error(tmp_path: Path) -> None:
     done = keygen(tmp_path / "none" / "cluster.key")
 
     assert done.exit_code == 2
-    assert "Cannot write" in done.output
+    assert "cannot be written" in done.output
     assert "No such file or directory" in done.output
 
 

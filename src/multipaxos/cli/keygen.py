@@ -15,6 +15,7 @@ from multipaxos.cli.parameters import (
     read_config,
     timeout_option,
 )
+from multipaxos.cli.whole_file import whole_file
 from multipaxos.configuration.cluster_key import Keys, make_key, names_of, read_keys, written
 from multipaxos.configuration.config import Config
 
@@ -69,7 +70,11 @@ def keygen(
         raise BadInputError("--running makes a new file, and --next changes one: choose one.")
     if not is_next:
         keys = (None, make_key()) if is_running else (make_key(),)
-        _write_new(path, keys)
+        if os.path.lexists(path):
+            raise BadInputError(
+                f"{path} already exists: name a new file, or change its key with --next."
+            )
+        _write(path, keys, replaces=False)
         click.echo(f"{path} holds key {names_of(keys)[-1]}. {COPY}.{_what_follows(keys)}")
         return
     with bad_config_refused():
@@ -77,7 +82,7 @@ def keygen(
     if not force:
         _check_servers(path, before, read_config(config_path, password_path), timeout_seconds)
     after = before[-1:] if len(before) > 1 else (*before, make_key())
-    _rewrite(path, after)
+    _write(path.resolve(), after, replaces=True)
     did = "is no longer" if len(before) > 1 else "is now also"
     changed = " and ".join(sorted(set(names_of(before)) ^ set(names_of(after))))
     click.echo(f"{changed} {did} in {path}. {COPY}.{_what_follows(after)}")
@@ -117,39 +122,11 @@ def _check_servers(path: Path, keys: Keys, config: Config, timeout_seconds: floa
         )
 
 
-def _write_new(path: Path, keys: Keys) -> None:
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except FileExistsError:
-        raise BadInputError(
-            f"{path} already exists: name a new file, or change its key with --next."
-        ) from None
-    except OSError as error:
-        raise _cannot_write(path, error) from error
-    with os.fdopen(descriptor, "w", encoding="ascii") as file:
-        file.write(written(keys))
-
-
-def _rewrite(path: Path, keys: Keys) -> None:
-    """Atomically replace the file at *path*, keeping its owner and permissions."""
-    place = path.resolve()
-    new = place.with_name(f".{place.name}.new")
-    try:
-        old = place.stat()
-        new.unlink(missing_ok=True)
-        descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "w", encoding="ascii") as file:
-            if hasattr(os, "fchown"):  # On Windows, the folder's permissions apply.
-                os.fchown(descriptor, old.st_uid, old.st_gid)
-                os.fchmod(descriptor, stat.S_IMODE(old.st_mode))
-            file.write(written(keys))
-            file.flush()
-            os.fsync(descriptor)
-        new.replace(place)
-    except OSError as error:
-        new.unlink(missing_ok=True)
-        raise _cannot_write(path, error) from error
-
-
-def _cannot_write(path: Path, error: OSError) -> BadInputError:
-    return BadInputError(f"Cannot write {path}: {error.strerror}.")
+def _write(path: Path, keys: Keys, *, replaces: bool) -> None:
+    """Write the file at *path*. If it *replaces* one, it keeps that one's owner and permissions."""
+    with whole_file(path, may_replace=replaces, failure=BadInputError) as file:
+        if replaces and hasattr(os, "fchown"):  # On Windows, the folder's permissions apply.
+            old = path.stat()
+            os.fchown(file.fileno(), old.st_uid, old.st_gid)
+            os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
+        file.write(written(keys).encode())

@@ -3,24 +3,28 @@
 import os
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from multipaxos.cli.entry import BadInputError, writing
+import click
+
+from multipaxos.cli.entry import BadInputError, FailedError, writing
 from multipaxos.runtime.storage.file_system import REAL_FILES, sync_file
 
 
 @contextmanager
-def whole_file(path: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
+def whole_file(
+    path: Path, *, may_replace: bool, failure: type[click.ClickException] = FailedError
+) -> Iterator[BinaryIO]:
     """
     Yield a file that gets the name *path* at the end, unless there is an exception.
 
     Only its owner may read it. Raises BadInputError if *path* exists and *may_replace* is false,
-    and FailedError if the file cannot be written.
+    and *failure* if the file cannot be written.
     """
     _refuse(path, may_replace=may_replace)
-    with writing(path):
+    with writing(path, failure):
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
         os.close(descriptor)
         unfinished = Path(name)
@@ -31,8 +35,7 @@ def whole_file(path: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
                 sync_file(file.fileno())
             _give_name(unfinished, path, may_replace=may_replace)
         finally:
-            with suppress(FileNotFoundError):
-                unfinished.unlink()
+            unfinished.unlink(missing_ok=True)
         REAL_FILES.sync_directory(path.parent)
 
 
