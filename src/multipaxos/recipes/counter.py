@@ -9,17 +9,16 @@ A counter that can reset after a fixed window, for example to limit requests per
 
 from math import ceil, inf
 
-from typing_extensions import override
-
 from multipaxos.chain.links import Chosen
 from multipaxos.client.calls import result_of
-from multipaxos.recipes.recipe import A, KeyedRecipe, Source
-from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.recipe import KeyedRecipe, Source, awaiting, blocking
 from multipaxos.recipes.steps import Steps, execute, transact
 
 
 class BaseCounter(KeyedRecipe):
     """A counter at *key* that resets *window_seconds* after its first addition, or never."""
+
+    is_paced = False  # The more additions are under way, the more share a request.
 
     def __init__(self, value: Source, *, key: str, window_seconds: float | None = None) -> None:
         """Build on the store or session *value*; nothing is written before the first addition."""
@@ -27,10 +26,6 @@ class BaseCounter(KeyedRecipe):
         if window_seconds is not None and not 0 < window_seconds < inf:
             raise ValueError(f"window_seconds must be above 0, not {window_seconds!r}")
         self.window_seconds = window_seconds
-
-    @override
-    def _paced(self, steps: Steps[A]) -> Steps[A]:
-        return steps  # The more additions are under way, the more share a request.
 
     def _add(self, amount: int = 1) -> Steps[int]:
         """Add *amount* and return the total. Raises UnknownOutcomeError if in doubt."""

@@ -17,7 +17,7 @@ from typing_extensions import override
 from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.ownership import Fenced, with_asker
-from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.recipe import awaiting, blocking
 from multipaxos.recipes.steps import Deadline, Steps, execute, names_under, offer
 
 

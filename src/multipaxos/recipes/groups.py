@@ -16,8 +16,7 @@ from typing_extensions import override
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Waiter
 from multipaxos.recipes.ownership import Owned
-from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
-from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.recipe import KeyedRecipe, Options, Source, awaiting, blocking
 from multipaxos.recipes.steps import Deadline, Steps, execute, names_under, persist
 
 

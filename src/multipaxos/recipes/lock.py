@@ -32,8 +32,7 @@ from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.lock_record import OLDER_LEASE_SECONDS, LockRecord, parse_record, wait_out
 from multipaxos.recipes.ownership import Fenced, with_asker
 from multipaxos.recipes.periods import take_period
-from multipaxos.recipes.recipe import Source
-from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.recipe import Source, awaiting, blocking
 from multipaxos.recipes.steps import Deadline, Steps, execute, log, offer
 from multipaxos.recipes.succession import HeirLine, Succession
 

@@ -16,8 +16,7 @@ from weakref import ref
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
-from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
-from multipaxos.recipes.runners import M
+from multipaxos.recipes.recipe import KeyedRecipe, M, Options, Source
 from multipaxos.recipes.steps import Deadline, Steps, persist
 from multipaxos.system.forking import tell_after_fork
 

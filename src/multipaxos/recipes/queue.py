@@ -27,8 +27,7 @@ from typing_extensions import override
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line, ticket_key
-from multipaxos.recipes.recipe import KeyedRecipe
-from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.recipe import KeyedRecipe, awaiting, blocking
 from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, execute, is_refusal, transact
 
 READ_TOGETHER = 32

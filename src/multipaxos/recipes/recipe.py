@@ -1,8 +1,8 @@
 """What all recipes have in common: each takes a store or a session, and the same options."""
 
-from collections.abc import Callable
-from inspect import iscoroutinefunction
-from typing import Any, ClassVar, TypeAlias, TypedDict, TypeVar, Unpack
+from collections.abc import Callable, Coroutine
+from inspect import iscoroutinefunction, signature
+from typing import Any, ClassVar, Concatenate, ParamSpec, TypeAlias, TypedDict, TypeVar, Unpack
 from weakref import WeakValueDictionary
 
 from multipaxos.client.async_methods import AsyncMethods
@@ -14,6 +14,9 @@ from multipaxos.recipes.runners import AsyncRunner, Runner, ThreadRunner
 from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, is_outage, log
 
 A = TypeVar("A")
+M = TypeVar("M")
+P = ParamSpec("P")
+R = TypeVar("R", bound="Recipe")
 
 Source: TypeAlias = "BlockingMethods | AsyncMethods | Runner | Recipe"
 """What a recipe is built on: a store or a session. The simulator passes a runner."""
@@ -42,10 +45,12 @@ class Recipe:
     The base class of recipes and sessions.
 
     *value* is the store. *leases* holds the keys: it is the session's, or the recipe's own. Recipes
-    that *share leases* have one among them for equal options, and so one renewal.
+    that *share leases* have one among them for equal options, and so one renewal. The calls of
+    one that *is paced* take turns; see :mod:`.crowds`.
     """
 
     is_async: ClassVar = False
+    is_paced: ClassVar = True
     shares_leases: ClassVar = False
     leases_type: ClassVar[type[Leases]] = Leases
 
@@ -100,9 +105,6 @@ class Recipe:
     def _deadline(self, timeout_seconds: float | None) -> Deadline:
         return Deadline.after(self.runner.now, timeout_seconds)
 
-    def _paced(self, steps: Steps[A]) -> Steps[A]:
-        return self.leases.runner.paced(steps)
-
     def _hold_key(
         self, key: str, *, is_kept: bool, on_lost: OnLost | None, deadline: Deadline = NO_DEADLINE
     ) -> Steps[Hold | None]:
@@ -147,6 +149,41 @@ class KeyedRecipe(Recipe):
                 raise
             log.warning("the wait for %r has ended without an answer: %s", self.key, error)
             return None
+
+
+def blocking(steps_of: Callable[Concatenate[R, P], Steps[A]]) -> Callable[Concatenate[R, P], A]:
+    """Turn a method that returns steps into one that blocks."""
+
+    def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
+        result: A = self.runner.run(_steps(self, steps_of, arguments, options))
+        return result
+
+    return _described(method, steps_of)
+
+
+def awaiting(
+    steps_of: Callable[Concatenate[R, P], Steps[A]],
+) -> Callable[Concatenate[R, P], Coroutine[Any, Any, A]]:
+    """Turn a method that returns steps into a coroutine method."""
+
+    async def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
+        result: A = await self.runner.run(_steps(self, steps_of, arguments, options))
+        return result
+
+    return _described(method, steps_of)
+
+
+def _steps(recipe: Recipe, method: Callable[..., object], arguments: Any, options: Any) -> Any:
+    """Return the steps of *method* as *recipe* has it: a subclass may override it."""
+    steps = getattr(recipe, method.__name__)(*arguments, **options)
+    return recipe.runner.paced(steps) if recipe.is_paced else steps
+
+
+def _described(method: M, steps_of: Callable[..., object]) -> M:
+    method.__doc__ = steps_of.__doc__
+    shown = signature(steps_of)
+    vars(method)["__signature__"] = shown.replace(return_annotation=shown.empty)
+    return method
 
 
 def _warn_of_loss(key: str) -> None:

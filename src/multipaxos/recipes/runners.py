@@ -9,10 +9,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import closing, suppress
 from functools import partial
-from inspect import signature
 from math import inf
 from types import coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from typing_extensions import override
@@ -37,8 +36,6 @@ from multipaxos.system.clock import boot_seconds, wall_milliseconds
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
-P = ParamSpec("P")
-M = TypeVar("M")
 
 CALLS_MAX, JOBS_MAX = 8, 4
 """So many calls, and so many jobs in the background, send requests to one store at a time."""
@@ -366,53 +363,3 @@ class _AsyncJob:
     def stop(self) -> None:
         if self._task is not None and not self._task.get_loop().is_closed():
             self._task.cancel()
-
-
-# ------------------------------------------------------------------------------------------ methods
-
-
-class HasRunner(Protocol):
-    """A recipe, as its methods need it."""
-
-    @property
-    def runner(self) -> Any:
-        """The runner of its steps."""
-
-    def _paced(self, steps: Steps[A]) -> Steps[A]: ...
-
-
-R = TypeVar("R", bound=HasRunner)
-
-
-def blocking(steps_of: Callable[Concatenate[R, P], Steps[A]]) -> Callable[Concatenate[R, P], A]:
-    """Turn a method that returns steps into one that blocks."""
-
-    def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
-        result: A = self.runner.run(_steps(self, steps_of, arguments, options))
-        return result
-
-    return _described(method, steps_of)
-
-
-def awaiting(
-    steps_of: Callable[Concatenate[R, P], Steps[A]],
-) -> Callable[Concatenate[R, P], Coroutine[Any, Any, A]]:
-    """Turn a method that returns steps into a coroutine method."""
-
-    async def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
-        result: A = await self.runner.run(_steps(self, steps_of, arguments, options))
-        return result
-
-    return _described(method, steps_of)
-
-
-def _steps(recipe: HasRunner, method: Callable[..., object], arguments: Any, options: Any) -> Any:
-    """Return the steps of *method* as *recipe* has it: a subclass may override it."""
-    return recipe._paced(getattr(recipe, method.__name__)(*arguments, **options))  # noqa: SLF001
-
-
-def _described(method: M, steps_of: Callable[..., object]) -> M:
-    method.__doc__ = steps_of.__doc__
-    shown = signature(steps_of)
-    vars(method)["__signature__"] = shown.replace(return_annotation=shown.empty)
-    return method

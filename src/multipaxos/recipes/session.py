@@ -11,8 +11,7 @@ True
 
 from typing import Self
 
-from multipaxos.recipes.recipe import Recipe
-from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.recipe import Recipe, awaiting, blocking
 from multipaxos.recipes.steps import Steps
 from multipaxos.recipes.ties import SessionLeases
 
