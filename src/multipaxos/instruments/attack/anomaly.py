@@ -11,6 +11,7 @@ from multipaxos.instruments.attack.protocol import (
     PRECONDITION_FAILED,
     Body,
     canonical,
+    command_of,
     shown,
 )
 from multipaxos.instruments.invariants.linearizability import (
@@ -88,22 +89,19 @@ class Call:
     def operation(self) -> Operation:
         """Return it as an operation on our own dictionary."""
         request, result = self.request, self.succeeded or self.status is not Status.OK
-        name, *fields = {
-            "read": ("GET", "key"),
-            "write": ("SET", "key", "value"),
-            "cas": ("CAS", "key", "from", "to"),
-        }[request["type"]]
         read = None if self.leaves is None else canonical(self.leaves)
         operation = Operation(
             name=f"{self.client}/{request['msg_id']}",
-            command=(name, *(canonical(request[field]) for field in fields)),
+            command=command_of(request),
             status=self.status,
             called_at=self.called,
         )
         if self.status is not Status.OK:
             return operation
         return replace(
-            operation, result=read if name == "GET" else result, returned_at=self.returned
+            operation,
+            result=read if request["type"] == "read" else result,
+            returned_at=self.returned,
         )
 
 

@@ -5,7 +5,6 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -35,20 +34,23 @@ TIMER_MARGIN_SECONDS = 1e-6
 """Keeps rounding from making a timer early by its node's clock."""
 
 
-class Checker(Protocol):
+class Checker(ABC):
     """Sees what clients see and what nodes report. Its methods may raise Violation."""
 
+    @abstractmethod
     def admit(self, request: Message) -> bool:
         """Note *request*; return False if its client could not send it now."""
 
+    @abstractmethod
     def answered(self, reply: Message) -> None:
         """Note a *reply* to a client."""
 
+    @abstractmethod
     def decided(self, node: str, decided: Decided, *, too_late: bool = False) -> None:
         """Note a report of *node*. One that is *too_late* was cut off by a crash."""
 
-    def crashed(self, node: str) -> None:
-        """Note that *node* has lost its memory."""
+    def crashed(self, node: str) -> None:  # noqa: B027 - optional
+        """Note that *node* has lost its memory. Does nothing by default."""
 
 
 @dataclass(slots=True, eq=False)

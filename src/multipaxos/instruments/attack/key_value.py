@@ -8,6 +8,7 @@ from typing_extensions import override
 
 from multipaxos.instruments.attack.anomaly import Call, anomaly_in
 from multipaxos.instruments.attack.protocol import (
+    COMMANDS,
     LINEARIZABILITY,
     PROGRESS,
     PROTOCOL,
@@ -25,7 +26,7 @@ CLIENTS = tuple(f"c{number}" for number in range(1, 41))
 REGULARS = CLIENTS[:5]
 """These ask at random; the others make and audit marks."""
 
-FIELDS = {"read": {"key"}, "write": {"key", "value"}, "cas": {"key", "from", "to"}}
+FIELDS = {kind: fields for kind, (_, *fields) in COMMANDS.items()}
 TIMEOUT_SECONDS = 1.0
 RETRY_SECONDS = 0.5
 LOST_REPLY_CHANCE = 0.2

@@ -20,6 +20,13 @@ NOT_SUPPORTED, MALFORMED_REQUEST, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 10, 
 DEFINITE_ERRORS = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
 """The codes which promise that the request never takes effect."""
 
+COMMANDS = {
+    "read": ("GET", "key"),
+    "write": ("SET", "key", "value"),
+    "cas": ("CAS", "key", "from", "to"),
+}
+"""For each request of lin-kv: the name of our command for it, and then its fields."""
+
 AGREEMENT, VALIDITY, PROGRESS, SPEED = "Agreement", "Validity", "Progress", "Speed"
 LINEARIZABILITY, DETERMINISM, PROTOCOL = "Linearizability", "Determinism", "Protocol"
 DIED, STUCK, TIME_LIMIT = "The program died", "The program is stuck", "Time limit"
@@ -113,6 +120,12 @@ def notice_in(message: Message) -> Notice:
     """Return the notice that *message* holds. Raises ValueError."""
     notice: Notice = msgspec.convert(message.body, Notice)
     return notice
+
+
+def command_of(request: Body) -> tuple[str, ...]:
+    """Return the command of our own dictionary that does what a *request* of lin-kv asks."""
+    name, *fields = COMMANDS[request["type"]]
+    return (name, *(canonical(request[field]) for field in fields))
 
 
 def canonical(value: object) -> str:

@@ -1,8 +1,11 @@
 """What every workload does: it plays the clients, and checks that the nodes agree."""
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from functools import partial
 
+from typing_extensions import override
+
+from multipaxos.instruments.attack.cluster import Checker
 from multipaxos.instruments.attack.protocol import (
     AGREEMENT,
     Decided,
@@ -17,7 +20,7 @@ from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.trace.words.values import phrase
 
 
-class Workload(ABC):
+class Workload(Checker):
     """
     The clients of one run, and the checker of what they see.
 
@@ -46,10 +49,6 @@ class Workload(ABC):
         """Return a step in which a client asks *node* for something, if a client is ready."""
 
     @abstractmethod
-    def admit(self, request: Message) -> bool:
-        """Note *request*; return False if its client could not send it now."""
-
-    @abstractmethod
     def settle(self, scheduler: Scheduler) -> None:
         """Check that the nodes serve requests, now that the faults have stopped."""
 
@@ -57,23 +56,17 @@ class Workload(ABC):
     def summary(self) -> dict[str, int]:
         """Return how much the clients got done, by what it is."""
 
-    @abstractmethod
-    def answered(self, reply: Message) -> None:
-        """Note a *reply* to a client."""
-
     def mark(self, scheduler: Scheduler, node: str) -> None:
         """Let a client ask *node* for a change that no later one hides."""
         self.ask(scheduler, node)
 
-    def audit(self, scheduler: Scheduler) -> None:  # noqa: B027 - optional
+    def audit(self, scheduler: Scheduler) -> None:
         """Let clients look for the latest marks. Does nothing by default."""
 
-    def crashed(self, node: str) -> None:  # noqa: B027 - optional
-        """Note that *node* has lost its memory. Does nothing by default."""
-
-    def check(self) -> None:  # noqa: B027 - optional
+    def check(self) -> None:
         """Check the run so far as a whole. Does nothing by default."""
 
+    @override
     def decided(self, node: str, decided: Decided, *, too_late: bool = False) -> None:
         """Check a report of *node* against the first one of that slot."""
         if too_late:

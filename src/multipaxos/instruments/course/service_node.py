@@ -19,7 +19,7 @@ from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.attack.protocol import (
     KEY_DOES_NOT_EXIST,
     PRECONDITION_FAILED,
-    canonical,
+    command_of,
 )
 from multipaxos.instruments.course.starters.python.node import Body, Node, run
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -30,11 +30,6 @@ from multipaxos.runtime import codec
 from multipaxos.runtime.driver import Driver
 
 REPLICA_CLASS = compose(strategy_names(master=True))
-COMMANDS = {
-    "read": ("GET", "key"),
-    "write": ("SET", "key", "value"),
-    "cas": ("CAS", "key", "from", "to"),
-}
 INDEFINITE_ERROR = 13
 
 
@@ -80,9 +75,8 @@ class ServiceNode(Node):
     def on_request(self, client: str, body: Body) -> None:
         """Submit a client's request under its id, so that a retry is applied once."""
         request_id = RequestID(client, body["msg_id"])
-        name, *fields = COMMANDS[body["type"]]
         self._requests[request_id] = body
-        self._driver.submit(request_id, (name, *(canonical(body[field]) for field in fields)))
+        self._driver.submit(request_id, command_of(body))
 
     on_read = on_write = on_cas = on_request
 
