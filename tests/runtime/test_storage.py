@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -1142,11 +1143,9 @@ def test_the_json_file_is_human_readable(json_disk: Disk) -> None:
 )
 def test_content_with_the_right_checksum_is_still_checked(json_disk: Disk, content: bytes) -> None:
     """A checksum guards against accidents, not against programs with mistakes."""
-    from multipaxos.runtime.storage.base import checksum  # noqa: PLC0415 - only needed here
-
     json_disk.directory.mkdir(mode=0o700)
     json_disk.path.write_bytes(
-        b'{"checksum":"%s","content":%s}' % (checksum(content).encode(), content)
+        b'{"checksum":"%s","content":%s}' % (sha256(content).hexdigest().encode(), content)
     )
 
     with pytest.raises(StorageError, match="is damaged"):

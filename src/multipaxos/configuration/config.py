@@ -178,7 +178,7 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
             minimum=1,
             maximum=VALUE_BYTES_MAX,
         ),
-        cluster_key_file=_read_path(document, "cluster_key_file", path.parent, "cluster.key"),
+        cluster_key_file=read_path(document, "cluster_key_file", path.parent, "cluster.key"),
         tls=read_tls(document, path.parent),
         path=path,
     )
@@ -186,14 +186,8 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
 
 def _read_password(document: Mapping[str, object], directory: Path, *, reads: bool) -> str | None:
     key = "client_password_file"
-    path = _read_path(document, key, directory, "password")
+    path = read_path(document, key, directory, "password")
     return read_password(path, key) if path is not None and reads else None
-
-
-def _read_path(
-    document: Mapping[str, object], key: str, directory: Path, example: str
-) -> Path | None:
-    return read_path(document[key], key, directory, example) if key in document else None
 
 
 def _read_cluster(document: Mapping[str, object]) -> str:

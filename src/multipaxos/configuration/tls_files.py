@@ -53,7 +53,7 @@ def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None
         raise ConfigError(f"tls.{HTTPS} must be true or false, not {is_https!r}")
     keys = [key for key in table if key != HTTPS]
     files: dict[str, Any] = {
-        key: read_path(table[key], f"tls.{key}", directory, "ca.crt") for key in keys
+        key: read_path(table, f"tls.{key}", directory, "ca.crt") for key in keys
     }
     return TlsFiles(**files, https=is_https)
 

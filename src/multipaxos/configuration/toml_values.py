@@ -22,11 +22,14 @@ def read_table(value: object, key: str, known: Sequence[str] | None = None) -> M
     return value
 
 
-def read_path(name: object, key: str, directory: Path, example: str) -> Path:
-    """Return the file *name* that *key* holds, relative to *directory*."""
+def read_path(table: Mapping[str, object], key: str, directory: Path, example: str) -> Path | None:
+    """Return the file that *key* names in its *table*, relative to *directory*; or None."""
+    own = key.rpartition(".")[2]
+    if own not in table:
+        return None
+    name = table[own]
     if not isinstance(name, str) or not name or "\0" in name:
-        written = f'{key.rpartition(".")[2]} = "{example}"'
-        raise ConfigError(f"{key} must name a file, as in {written}, not {name!r}")
+        raise ConfigError(f'{key} must name a file, as in {own} = "{example}", not {name!r}')
     return user_path(name, directory)
 
 

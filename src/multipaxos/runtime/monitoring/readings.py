@@ -92,8 +92,18 @@ class Readings(Collector):
         )
         yield from self._quota()
         yield from self._room()
-        yield self._certificate()
-        yield self._datagrams_refused()
+        yield _gauge(
+            "certificate_expiry_timestamp_seconds",
+            "When the certificate that clients see ends, since unix epoch; only with TLS.",
+            None if server.certificate is None else server.certificate.ends.timestamp(),
+        )
+        yield _labelled(
+            "datagrams_refused",
+            "Data that was not a valid message, or could not be sent, by reason.",
+            "reason",
+            {reason.value: server.messenger.refused[reason] for reason in Refusal},
+            CounterMetricFamily,
+        )
         yield _gauge(
             "fault_layer",
             "Whether the server was started for the lab: 1 or 0.",
@@ -131,28 +141,8 @@ class Readings(Collector):
             yield _gauge("disk_size_bytes", "Bytes that this disk can hold.", room.size_bytes)
             yield _gauge("state_bytes", "Bytes that the state takes there.", room.state_bytes)
 
-    def _certificate(self) -> Metric:
-        family = GaugeMetricFamily(
-            "multipaxos_certificate_expiry_timestamp_seconds",
-            "When the certificate that clients see ends, since unix epoch; only with TLS.",
-            labels=(),
-        )
-        if self._server.certificate is not None:
-            family.add_metric([], self._server.certificate.ends.timestamp())
-        return family
-
     def _seconds_left(self, timer: Timer) -> float:
         return max(0.0, self._server.driver.seconds_left(timer))
-
-    def _datagrams_refused(self) -> Metric:
-        family = CounterMetricFamily(
-            "multipaxos_datagrams_refused",
-            "Data that was not a valid message, or could not be sent, by reason.",
-            labels=["reason"],
-        )
-        for reason in Refusal:
-            family.add_metric([reason.value], self._server.messenger.refused[reason])
-        return family
 
 
 def failures_tolerated(
@@ -165,12 +155,18 @@ def failures_tolerated(
     return max(0, len(replica.quorums.acceptors - silent) - replica.quorums.size)
 
 
-def _gauge(name: str, text: str, value: float) -> Metric:
+def _gauge(name: str, text: str, value: float | None) -> Metric:
     return GaugeMetricFamily(f"multipaxos_{name}", text, value)
 
 
-def _labelled(name: str, text: str, label: str, values: dict[str, float]) -> Metric:
-    family = GaugeMetricFamily(f"multipaxos_{name}", text, labels=[label])
+def _labelled(
+    name: str,
+    text: str,
+    label: str,
+    values: Mapping[str, float],
+    kind: type[CounterMetricFamily | GaugeMetricFamily] = GaugeMetricFamily,
+) -> Metric:
+    family = kind(f"multipaxos_{name}", text, labels=[label])
     for each, value in values.items():
         family.add_metric([each], value)
     return family

@@ -1,6 +1,5 @@
 """What all storage formats share: opening, identity checks, conversion and error reporting."""
 
-import hashlib
 import os
 import sqlite3
 from abc import ABC, abstractmethod
@@ -93,18 +92,6 @@ def only_links_lead_to(save: Save, before: DurableState) -> bool:
     return len(save.decided) == save.state.instance - before.instance and (
         bool(save.decided) or save.state.snapshot is before.snapshot
     )
-
-
-def checksum(text: bytes) -> str:
-    """Return the checksum of *text*."""
-    return hashlib.sha256(text).hexdigest()
-
-
-def check(text: bytes, expected: str) -> bytes:
-    """Return *text* if its checksum is the *expected* one; DamagedError otherwise."""
-    if checksum(text) != expected:
-        raise DamagedError("its checksum is wrong")
-    return text
 
 
 class FileStorage(ABC):

@@ -1,6 +1,7 @@
 """The state in one JSON file, rewritten on each save: slower than SQLite, but easy to inspect."""
 
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -18,8 +19,6 @@ from multipaxos.runtime.storage.base import (
     FileStorage,
     Identity,
     Version,
-    check,
-    checksum,
     identity_in,
     refuse_other_format,
 )
@@ -80,7 +79,9 @@ class JsonStorage(FileStorage):
     def _parse(self, text: bytes) -> _Content:
         try:
             file = msgspec.json.decode(text, type=_File)
-            content = check(bytes(file.content), file.checksum)
+            content = bytes(file.content)
+            if sha256(content).hexdigest() != file.checksum:
+                raise DamagedError("its checksum is wrong")
             refuse_other_format(msgspec.json.decode(content, type=Version).format, self.path)
             return msgspec.json.decode(content, type=_Content)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -101,7 +102,7 @@ class JsonStorage(FileStorage):
                 history=[(number, msgspec.Raw(link)) for number, link in self._history],
             )
         )
-        return as_json(_File(checksum=checksum(content), content=msgspec.Raw(content)))
+        return as_json(_File(checksum=sha256(content).hexdigest(), content=msgspec.Raw(content)))
 
     def _replace_file(self, text: bytes) -> None:
         with closing(self._create_new()) as file:
