@@ -1,6 +1,6 @@
 """What the chain holds, from a client's request to what a server must remember across a crash."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
@@ -212,6 +212,12 @@ class EarlyVote:
         """The acceptor's state once the vote has taken effect."""
         number = self.proposal_id
         return AcceptorState(promised_id=number, accepted_id=number, accepted_value=self.value)
+
+
+def votes_beyond(known: Sequence[EarlyVote], votes: Iterable[EarlyVote]) -> list[EarlyVote]:
+    """Return those *votes* that are not *known*. Most are the very same, which is quick to see."""
+    same = set(map(id, known))
+    return [vote for vote in votes if id(vote) not in same and vote not in known]
 
 
 def acceptor_on_entering(

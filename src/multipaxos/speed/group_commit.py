@@ -20,7 +20,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, AcceptorState, Message, ProposalID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import DurableState, Link, Snapshot, acceptor_on_entering
+from multipaxos.chain.links import DurableState, Link, Snapshot, acceptor_on_entering, votes_beyond
 from multipaxos.chain.messages import ChainMessage
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
@@ -120,7 +120,7 @@ def _votes_alike(saved: DurableState, state: DurableState) -> bool:
     """Return whether going back from *state* to *saved* takes no vote back."""
     return (
         state.acceptor == _acceptor_at(saved, state.instance, state.snapshot)
-        and all(vote in saved.early_votes for vote in state.early_votes)
+        and not votes_beyond(saved.early_votes, state.early_votes)
         and state.votes_from == saved.votes_from
         and state.founding == saved.founding
         and state.founders == saved.founders

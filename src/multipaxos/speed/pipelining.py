@@ -177,10 +177,10 @@ class Pipelining(SpeedHooks):
         if self._is_pausing:
             return ()
         in_flight = [update for link in links for update in _updates_in(link)]
-        if sum(update.characters for update in in_flight) >= WINDOW_CHARACTERS_MAX:
-            return ()
         proposed = {update.request_id for update in in_flight}
-        rest = (update for update in waiting if update.request_id not in proposed)
+        rest = [update for update in waiting if update.request_id not in proposed]
+        if rest and sum(update.characters for update in in_flight) >= WINDOW_CHARACTERS_MAX:
+            return ()
         return takewhile(_keeps_members, rest)
 
     @override

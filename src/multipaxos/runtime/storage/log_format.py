@@ -16,7 +16,15 @@ from msgspec import Raw
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.history import replay
-from multipaxos.chain.links import DecidedLink, DurableState, EarlyVote, Link, Snapshot, tag_of
+from multipaxos.chain.links import (
+    DecidedLink,
+    DurableState,
+    EarlyVote,
+    Link,
+    Snapshot,
+    tag_of,
+    votes_beyond,
+)
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import (
     decode,
@@ -109,8 +117,7 @@ def save_text(state: DurableState, before: DurableState | None, decided: Sequenc
         life = replace(state, instance=0, acceptor=AcceptorState(), early_votes=())
         record.life, saved_early = Raw(encode_votes(life)), ()
     if state.early_votes:
-        new = (vote for vote in state.early_votes if vote not in saved_early)
-        record.early = tuple(map(early_vote_to_wire, new))
+        record.early = tuple(map(early_vote_to_wire, votes_beyond(saved_early, state.early_votes)))
     return as_json(record)
 
 
