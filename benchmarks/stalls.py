@@ -115,8 +115,9 @@ def fill(client: Redis, count: int) -> None:
         client.mset({f"key{number}": f"v{number}" for number in range(begin, begin + 8000)})
         expiring = [("3", "EXPIRE", f"key{at}", "9999") for at in range(begin, begin + 8000, 2)]
         client.execute_command("TRANSACTION", *(word for one in expiring for word in one))
-    client.mset({"x" * 4000 + str(number): "v" for number in range(1000)})
-    client.mset({**VALUES, "digits": "1" * 4900, "junk": "1" * 5000 + "x"})
+    client.mset({"x" * 4000 + str(number): "v" for number in range(700)})
+    for key, value in {**VALUES, "digits": "1" * 4900, "junk": "1" * 5000 + "x"}.items():
+        client.set(key, value)
     client.set("lock", '{"holder": "ann", "hold": "5f"}', ex=9999)
 
 
@@ -131,7 +132,7 @@ def measure(probe: Probe, wanted: str) -> Sequence[tuple[float, str, str]]:
             request = request_of(commands, is_transaction=way == "MULTI", at_most=at_most)
             seconds = AFTERMATH_SECONDS if commands in LAST else 0
             rows.append((max(probe.stalls(*request, seconds)), way, commands))
-            print(rows[-1][0], way, ascii(commands[:50]), flush=True) if rows[-1][0] > .1 else 0
+            print(rows[-1][0], way, ascii(commands[:50]), flush=True) if rows[-1][0] > 0.1 else 0
     return rows
 
 

@@ -123,7 +123,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         "A sequence or link number: <chain.fields.INTEGER_MAX>.",
         (
             "A reply to `multipaxos history`: "
-            "<runtime.redis.commands.own_commands.HISTORY_COUNT_MAX> "
+            "<runtime.redis.port.replies.HISTORY_COUNT_MAX> "
             "links, <runtime.node.status.HISTORY_BYTES_MAX> bytes."
         ),
     ],

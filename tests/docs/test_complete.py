@@ -32,7 +32,6 @@ from multipaxos.runtime.monitoring.metrics import OUTCOMES
 from multipaxos.runtime.node import status
 from multipaxos.runtime.peers.arrivals import Refusal as DatagramRefusal
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules, Say
-from multipaxos.runtime.redis.commands.command_table import forms
 from multipaxos.runtime.redis.commands.interpreter import TABLE, interpret
 from multipaxos.trace import KINDS, VERSION
 from multipaxos.trace.schema import DISK_FAULTS, ENGINES, REFUSAL_DATA, STATUSES
@@ -89,7 +88,7 @@ def test_every_request_of_clients_is_described() -> None:
     described = [request.strip("`") for request, _ in rows(read(REDIS_PAGE), ("request", "reply"))]
     for _, commands in rows(read(REDIS_PAGE), ("purpose", "commands")):
         described += code_words(commands)
-    usages = [form.usage for form in forms(TABLE).values()]
+    usages = [row.form.usage for rows_of_one in TABLE.values() for row in rows_of_one.values()]
 
     assert sorted(described) == sorted(usages)
 

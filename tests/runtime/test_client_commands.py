@@ -7,6 +7,7 @@ import hiredis
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.scripting.servers import Cluster
 from typing_extensions import override
 
 from multipaxos.chain.links import RequestID
@@ -28,17 +29,15 @@ from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Ask,
     Become,
     ConnectionState,
-    Greet,
     Propose,
     Quit,
     ReadStale,
     RefusedError,
     Rules,
     Say,
-    TellInfo,
-    TellRole,
     Welcome,
 )
 from multipaxos.runtime.redis.commands.command_table import NOT_THERE, values
@@ -108,7 +107,6 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
             ["MULTIPAXOS", "status", "x"],
             b"-ERR wrong number of arguments for 'multipaxos|status' command\r\n",
         ),
-        (["MULTIPAXOS", "HELLO", "main"], b"-ERR syntax error\r\n"),
         (["MULTIPAXOS", "x"], b"-ERR unknown subcommand 'x'.\r\n"),
         (
             ["FLY", "a", "b"],
@@ -156,10 +154,6 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
             ["MULTIPAXOS", "STALE", "SET", "x"],
             b"-ERR 'set' is not a read, so it cannot be stale\r\n",
         ),
-        (
-            ["MULTIPAXOS", "HISTORY", "-1"],
-            b"-ERR count must be a whole number from 1 to 100000\r\n",
-        ),
     ],
 )
 def test_invalid_commands_get_the_errors_of_redis(
@@ -167,6 +161,23 @@ def test_invalid_commands_get_the_errors_of_redis(
 ) -> None:
     """An error has Redis' form, stays one line, and changes nothing."""
     assert say(*arguments) == reply
+
+
+def test_the_port_refuses_invalid_questions() -> None:
+    """Each gets its error, and the connection goes on."""
+    errors = {
+        "MULTIPAXOS HELLO main": "syntax error",
+        "MULTIPAXOS BACKUP now": "syntax error",
+        "MULTIPAXOS HISTORY -1": "count must be a whole number from 1 to 100000",
+        "SCRIPT FLUSH now": "SCRIPT FLUSH only support SYNC|ASYNC option",
+        "CLIENT LIST ID 1 x": "Invalid client ID",
+    }
+    cluster = Cluster(uids="A")
+    vars(cluster.servers["A"]).update(cluster="main", uid="A", history=str)
+
+    replies = cluster.connect().ask_all(*map(str.split, errors))
+
+    assert replies == [f"-ERR {error}" for error in errors.values()]
 
 
 @given(st.lists(st.binary(max_size=30), min_size=1, max_size=5), st.booleans(), st.booleans())
@@ -295,11 +306,9 @@ def test_commands_of_the_state_machine_are_proposed() -> None:
 def test_commands_that_need_the_server_become_actions() -> None:
     """The connection performs them."""
     assert ask("QUIT") == Quit(reply=b"+OK\r\n")
-    assert ask("ROLE") == TellRole()
-    assert ask("INFO") == ask("INFO", "all", "server") == TellInfo(sections=frozenset())
-    assert ask("INFO", "Server", "stats") == TellInfo(sections=frozenset({"server", "stats"}))
-    assert ask("MULTIPAXOS", "HELLO") == Greet()
-    assert ask("MULTIPAXOS", "HELLO", "m", "A") == Greet(cluster="m", uid="A")
+    assert ask("ROLE") == Ask("ROLE", ())
+    assert ask("INFO", "Server", "stats") == Ask("INFO", ("Server", "stats"))
+    assert ask("MULTIPAXOS", "hello", "m", "A") == Ask("MULTIPAXOS|HELLO", ("m", "A"))
     assert ask("MULTIPAXOS", "STALE", "get") == ReadStale(command=("GET",))
 
 
@@ -480,8 +489,10 @@ def test_info_has_the_sections_that_were_asked_for() -> None:
     info: Info = {"Server": {"redis_version": "7.2.0", "tcp_port": 1}, "Stats": {"x": 2}}
 
     assert info_text(info, frozenset({"stats"})) == "# Stats\r\nx:2\r\n"
-    assert info_text(info, frozenset()) == (
-        "# Server\r\nredis_version:7.2.0\r\ntcp_port:1\r\n\r\n# Stats\r\nx:2\r\n"
+    assert (
+        info_text(info, ["all", "server"])
+        == info_text(info, frozenset())
+        == ("# Server\r\nredis_version:7.2.0\r\ntcp_port:1\r\n\r\n# Stats\r\nx:2\r\n")
     )
     assert info_text(info, frozenset({"nope"})) == ""
 

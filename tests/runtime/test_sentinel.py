@@ -9,7 +9,7 @@ from tests.runtime.test_client_commands import ask
 
 from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.role import Role
-from multipaxos.runtime.redis.commands.actions import ConnectionState, TellSentinel
+from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 
@@ -39,7 +39,7 @@ class Source:
 def told(*words: str, source: Source, session: ConnectionState = CLIENT) -> Any:
     """Return what a client reads that asks *words*."""
     asked = ask("SENTINEL", *words)
-    assert isinstance(asked, TellSentinel)
+    assert isinstance(asked, Ask)
     reader = hiredis.Reader(encoding="utf-8")
     reader.feed(sentinel_reply(asked, source, session))
     return reader.gets()

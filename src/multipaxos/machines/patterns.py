@@ -1,7 +1,7 @@
 """Redis' patterns for keys: ``*``, ``?``, ``[abc]``, ``[^a]``, ``[a-z]``, and a backslash."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 PATTERN_CHARACTERS_MAX = 1024
@@ -11,6 +11,7 @@ NOTHING_MATCHES = "(?!)"
 _SIGN = re.compile(r"\\.?|\[(?:\\.|[^\]\\])*\]|.", re.DOTALL)
 """A part of a pattern: an escaped character, a class, or any other character."""
 _MEMBER = re.compile(r"\\.|.-[^\\]|.", re.DOTALL)
+_WIDE = re.compile(r"[^\x00-\x7f]")
 _RANGE = re.compile(r"(.)-(.)", re.DOTALL)
 
 
@@ -30,6 +31,13 @@ def matcher(pattern: str) -> Callable[[str], object]:
     *middle, last = others
     jumps = "".join(f"(?>.*?{part})" for part in middle if part)
     return re.compile(f"{first}{jumps}.*{last}", re.DOTALL).fullmatch
+
+
+def names_matching(pattern: str, names: Sequence[str]) -> list[str]:
+    """Return those of the short ASCII *names* that match. No *pattern* is slow to compile then."""
+    narrow = _WIDE.sub("\x80", pattern)
+    is_too_long = sum(sign != "*" for sign in _SIGN.findall(narrow)) > max(map(len, names))
+    return [] if is_too_long else [*filter(matcher(narrow), names)]
 
 
 def work_to_compile(pattern: str) -> int:

@@ -1,6 +1,6 @@
 """A connection's state, and the actions that a connection can perform."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeAlias
 
@@ -29,8 +29,8 @@ class ConnectionState:
     password. Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
     *is_spoilt*. *watched* maps keys to the conditions that they are unchanged, and is None once one
     has changed. *transaction_bytes* is the size of the conditions and the queue. The client is
-    subscribed to *channels*, and to those that match *patterns*. If *is_packed* is true, it
-    takes packed values in JSON.
+    subscribed to *channels* and *patterns*, each with the channels that it matches. If *is_packed*
+    is true, it takes packed values in JSON.
     """
 
     number: int = 0
@@ -42,8 +42,8 @@ class ConnectionState:
     is_spoilt: bool = False
     watched: Mapping[str, Command] | None = field(default_factory=dict)
     transaction_bytes: int = 0
-    channels: tuple[str, ...] = ()
-    patterns: tuple[str, ...] = ()
+    channels: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    patterns: Mapping[str, Sequence[str]] = field(default_factory=dict)
     name: str = ""
     library_name: str = ""
     library_version: str = ""
@@ -58,20 +58,6 @@ class ConnectionState:
     def is_only_listening(self) -> bool:
         """Whether the client could not tell a command's reply from a message, as in RESP2."""
         return bool(self.channels or self.patterns) and self.encoding.version < resp.NEWER_VERSION
-
-    def begun_anew(self, *, is_trusted: bool) -> "ConnectionState":
-        """Return the session as it was when the connection was made."""
-        return replace(
-            self,
-            is_trusted=is_trusted,
-            encoding=Encoding(),
-            channels=(),
-            patterns=(),
-            name="",
-            library_name="",
-            library_version="",
-            is_packed=False,
-        ).without_transaction()
 
     def without_transaction(self) -> "ConnectionState":
         """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
@@ -181,83 +167,11 @@ class Watch:
     is_packed: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class TellStatus:
-    """Reply with the server's status."""
+class Ask(NamedTuple):
+    """Have the port answer the command *name* about the server, which has these *words*."""
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TellMembers:
-    """Reply with the chain's members and rules; with *asks_around*, also probe the members."""
-
-    asks_around: bool
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GoOnAlone:
-    """Continue as the only member of *chain_id*, whose majority is permanently lost."""
-
-    chain_id: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HandOver:
-    """Begin to pass mastership to the server *uid*."""
-
-    uid: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TellHistory:
-    """Reply with the newest *count* links."""
-
-    count: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TellBackup:
-    """Start a backup and reply with a link that it covers; with *is_next*, send its next part."""
-
-    is_next: bool
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TellInfo:
-    """Reply with these *sections* of INFO, or with all if the set is empty."""
-
-    sections: frozenset[str]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TellClients:
-    """Reply with one line per connection, optionally only for those in *numbers*."""
-
-    numbers: frozenset[int] | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TellSentinel:
-    """Answer the Sentinel subcommand *question*, about *service* if given."""
-
-    question: str
-    service: str | None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TellScripts:
-    """Reply which of these *digests* the script cache has."""
-
-    digests: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class FlushScripts:
-    """Empty the script cache."""
-
-
-@dataclass(frozen=True, slots=True)
-class TellRole:
-    """Reply with this server's role."""
+    name: str
+    words: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -275,53 +189,17 @@ class Execute:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Greet:
-    """
-    Reply with the link in progress if this is server *uid* of *cluster*, or if *uid* is None.
-
-    Otherwise reply with this server's identity and close the connection.
-    """
-
-    cluster: str | None = None
-    uid: str | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Quit:
     """Reply and close the connection."""
 
     reply: resp.Reply
 
 
-Question: TypeAlias = (
-    Say
-    | ReadStale
-    | TellStatus
-    | TellMembers
-    | GoOnAlone
-    | HandOver
-    | TellHistory
-    | TellInfo
-    | TellClients
-    | TellRole
-    | TellSentinel
-    | TellScripts
-    | FlushScripts
-)
-"""An action that a server answers at once, without a link."""
+Question: TypeAlias = Say | ReadStale | Ask
+"""An action that a transaction may hold, and that needs no link."""
 
 Action: TypeAlias = (
-    Question
-    | Become
-    | Welcome
-    | Propose
-    | Evaluate
-    | Watch
-    | TellBackup
-    | WatchKeys
-    | Execute
-    | Greet
-    | Quit
+    Question | Become | Welcome | Propose | Evaluate | Watch | WatchKeys | Execute | Quit
 )
 
 Queued: TypeAlias = tuple[()] | tuple["Queued", Action]

@@ -4,17 +4,27 @@ Command syntax: argument parsing, and tables for the commands outside the state 
 Arguments arrive as bytes. Errors use Redis' wording.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+import re
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
-from multipaxos.runtime.codec import COMMAND_BYTES_MAX, is_client_id, value_bytes
-from multipaxos.runtime.redis.commands.actions import Action, ConnectionState, RefusedError, Rules
+from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
+from multipaxos.runtime.redis.commands.actions import (
+    Action,
+    Ask,
+    ConnectionState,
+    RefusedError,
+    Rules,
+)
 
 SHOWN_CHARACTERS_MAX = 128
 NOT_THERE = "(there are no lists, hashes, sets or streams here)"
+
+_OPTIONAL = re.compile(r"\[.*\]")
+_ALTERNATIVE = re.compile(r"\| \S+")
 
 
 def shown(argument: bytes) -> str:
@@ -45,28 +55,13 @@ def within_limits(texts: tuple[str, ...], value_bytes_max: int) -> tuple[str, ..
     return texts
 
 
-def client_id(argument: bytes) -> str:
-    """Parse a client id."""
-    client = shown(argument)
-    if not is_client_id(client):
-        raise RefusedError(
-            "ERR a client's name must be 1 to 40 letters, digits or '_', '-', '.', ':'"
-        )
-    return client
-
-
-def integer(argument: bytes, name: str, maximum: int, *, minimum: int = 1) -> int:
+def integer(argument: bytes | str, name: str, maximum: int, *, minimum: int = 1) -> int:
     """Parse the integer argument *name*, which must be from *minimum* to *maximum*."""
-    digits_max = len(str(maximum))
     # int() alone would also accept signs, spaces and underscores.
-    if argument.isdigit() and len(argument) <= digits_max and minimum <= int(argument) <= maximum:
+    is_number = argument.isascii() and argument.isdigit() and len(argument) <= len(str(maximum))
+    if is_number and minimum <= int(argument) <= maximum:
         return int(argument)
     raise RefusedError(f"ERR {name} must be a whole number from {minimum} to {maximum}")
-
-
-def wrong_number(command: str) -> RefusedError:
-    """Return the arity error for *command*, written as ``name`` or ``name|subcommand``."""
-    return RefusedError(f"ERR wrong number of arguments for '{command}' command")
 
 
 def unknown_command(name: bytes, arguments: Sequence[bytes]) -> RefusedError:
@@ -82,92 +77,70 @@ def unknown_command(name: bytes, arguments: Sequence[bytes]) -> RefusedError:
     )
 
 
-def unknown_subcommand(name: bytes) -> RefusedError:
-    """Return the error for the unknown subcommand *name*."""
-    return RefusedError(f"ERR unknown subcommand '{shown(name)}'.")
-
-
 # ------------------------------------------------------------------------------------------- tables
 
 
 class Request(NamedTuple):
-    """A command's arguments, with the context needed to interpret them."""
+    """A command's *name*, such as ``PING`` or ``CLIENT|ID``, its arguments, and their context."""
 
+    name: str
     arguments: Sequence[bytes]
     session: ConnectionState
     rules: Rules
+
+
+Interpret: TypeAlias = Callable[[Request], Action]
 
 
 class Entry(NamedTuple):
     """A command's syntax, and the function that turns a request into an action."""
 
     form: CommandForm
-    interpret: Callable[[Request], Action]
+    interpret: Interpret
 
 
-class Container(NamedTuple):
+class Table(dict[str, dict[str, Entry]]):
     """
-    A command whose first argument is one of its *subcommands*, which are named in capitals.
+    The commands of a module, by name and then by subcommand, which is empty if there is none.
 
-    *alone* handles a call without arguments; if it is None, such a call is an error.
+    A usage line gives both, and the number of arguments.
     """
 
-    subcommands: Mapping[str, Entry]
-    alone: Entry | None = None
+    def serves(self, *usages: str, is_open: bool = False) -> Callable[[Interpret], Interpret]:
+        """Declare a function. One that *is_open* judges by itself whether there are too many."""
+
+        def declare(interpret: Interpret) -> Interpret:
+            for usage in usages:
+                name, *needed = _ALTERNATIVE.sub("", _OPTIONAL.sub("", usage)).split()
+                subcommand = needed.pop(0) if needed and needed[0].isupper() else ""
+                options = "".join(_OPTIONAL.findall(usage)).split("|")
+                most = len(needed) + max(len(option.split()) for option in options)
+                form = CommandForm(
+                    usage=usage,
+                    arguments_min=len(needed),
+                    arguments_max=None if is_open or "..." in usage else most,
+                )
+                self.setdefault(name, {})[subcommand] = Entry(form, interpret)
+            return interpret
+
+        return declare
+
+    def interpret(self, request: Request) -> Action:
+        """Return the action for *request*, whose command is in this table."""
+        rows, subcommand = self[request.name], ""
+        if request.arguments and rows.keys() != {""}:
+            first, *arguments = request.arguments
+            subcommand = shown(first).upper()
+            if not subcommand or subcommand not in rows:
+                raise RefusedError(f"ERR unknown subcommand '{shown(first)}'.")
+            request = request._replace(name=f"{request.name}|{subcommand}", arguments=arguments)
+        if subcommand not in rows or not rows[subcommand].form.fits(len(request.arguments)):
+            raise RefusedError(
+                f"ERR wrong number of arguments for '{request.name.lower()}' command"
+            )
+        return rows[subcommand].interpret(request)
 
 
-Table: TypeAlias = Mapping[str, Entry | Container]
-"""Commands by name, in capitals."""
-
-MANY = None
-"""As the most arguments of a command: there is no limit."""
-
-
-def entry(
-    usage: str, interpret: Callable[[Request], Action], least: int = 0, most: int | None = 0
-) -> Entry:
-    """Return the entry of a command with this *usage*, which takes *least* to *most* arguments."""
-    return Entry(CommandForm(usage=usage, arguments_min=least, arguments_max=most), interpret)
-
-
-def container(*entries: Entry, alone: Entry | None = None) -> Container:
-    """Return a command with these subcommands; the second word of each usage is its name."""
-    return Container({each.form.usage.split()[1]: each for each in entries}, alone)
-
-
-def interpret_by(table: Table, name: str, request: Request) -> Action | None:
-    """Return the action for the command *name*, or None if it is not in *table*."""
-    row = table.get(name)
-    if row is None:
-        return None
-    if isinstance(row, Container):
-        name, row, request = _unpack(row, name, request)
-    if not row.form.fits(len(request.arguments)):
-        raise wrong_number(name.lower())
-    return row.interpret(request)
-
-
-def _unpack(parent: Container, name: str, request: Request) -> tuple[str, Entry, Request]:
-    if not request.arguments:
-        if parent.alone is None:
-            raise wrong_number(name.lower())
-        return name, parent.alone, request
-    first, *rest = request.arguments
-    subcommand = shown(first).upper()
-    row = parent.subcommands.get(subcommand)
-    if row is None:
-        raise unknown_subcommand(first)
-    return f"{name}|{subcommand}", row, request._replace(arguments=rest)
-
-
-def forms(table: Table) -> dict[str, CommandForm]:
-    """Return the syntax of each command and subcommand (``CLIENT|ID``) in *table*."""
-    found = {}
-    for name, row in table.items():
-        if isinstance(row, Entry):
-            found[name] = row.form
-            continue
-        if row.alone is not None:
-            found[name] = row.alone.form
-        found |= {f"{name}|{each}": sub.form for each, sub in row.subcommands.items()}
-    return found
+def ask(request: Request) -> Ask:
+    """Leave *request* to the client port, because it concerns the server."""
+    return Ask(request.name, tuple(map(shown, request.arguments)))

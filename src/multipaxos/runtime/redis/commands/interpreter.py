@@ -9,13 +9,21 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
 from multipaxos.machines.keyed import WALKING
-from multipaxos.machines.patterns import matcher
+from multipaxos.machines.patterns import names_matching
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.texts import text_of
 from multipaxos.machines.units import command_from
-from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands import (
+    own_commands,
+    redis_commands,
+    resp,
+    script_commands,
+    sentinel,
+    subscriptions,
+    transactions,
+)
 from multipaxos.runtime.redis.commands.actions import (
     TELLING_STATUS,
     Action,
@@ -27,18 +35,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Rules,
     Say,
 )
-from multipaxos.runtime.redis.commands.command_table import (
-    MANY,
-    Entry,
-    Request,
-    Table,
-    container,
-    entry,
-    interpret_by,
-    shown,
-)
-from multipaxos.runtime.redis.commands.own_commands import MULTIPAXOS, machine_command
-from multipaxos.runtime.redis.commands.redis_commands import OPEN_TO_STRANGERS, REDIS_COMMANDS
+from multipaxos.runtime.redis.commands.command_table import Request, Table, shown
 from multipaxos.runtime.redis.commands.request_reader import (
     LIMITS_OF_STRANGERS,
     RequestError,
@@ -46,14 +43,14 @@ from multipaxos.runtime.redis.commands.request_reader import (
     TooLargeError,
     limits_for,
 )
-from multipaxos.runtime.redis.commands.script_commands import SCRIPT_COMMANDS
 from multipaxos.runtime.redis.commands.script_messages import Call
-from multipaxos.runtime.redis.commands.sentinel import SENTINEL_COMMANDS
-from multipaxos.runtime.redis.commands.subscriptions import (
-    SUBSCRIPTION_COMMANDS,
-    check_for_listener,
-)
-from multipaxos.runtime.redis.commands.transactions import AT_ONCE, TRANSACTION_COMMANDS, queue
+from multipaxos.runtime.redis.commands.transactions import AT_ONCE, queue
+
+_LATER = script_commands.COMMANDS | sentinel.COMMANDS | subscriptions.COMMANDS
+TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_commands.COMMANDS)
+"""The commands available with every state machine. They take precedence over the machine's."""
+YIELDING = frozenset({"TIME", "UNWATCH", "WATCH", *_LATER})
+"""Commands added after the first release: a custom machine's command of the same name wins."""
 
 _UNKNOWN = "", 0
 _OF_BROWSERS = frozenset({"POST", "HOST:"})
@@ -192,19 +189,18 @@ def _interpret(
     if known in _OF_BROWSERS:
         # A cross-protocol attack: a web page can make a browser send commands in an HTTP body.
         return Quit(reply=b"")
-    if not session.is_trusted and known not in OPEN_TO_STRANGERS:
+    if not session.is_trusted and known not in redis_commands.OPEN_TO_STRANGERS:
         raise RefusedError("NOAUTH Authentication required.")
     machine = rules.machine
     if session.is_only_listening and (known in TABLE or known in machine.forms):
-        check_for_listener(known)
+        subscriptions.check_for_listener(known)
     is_of_state = known in YIELDING and known in machine.forms and not machine.is_built_in
-    action = None if is_of_state else interpret_by(TABLE, known, Request(arguments, session, rules))
-    if action is not None:
-        return action
+    if known in TABLE and not is_of_state:
+        return TABLE.interpret(Request(known, arguments, session, rules))
     encoding = session.encoding
     if known in TELLING_STATUS:
         encoding = resp.StatusEncoding(encoding.version)
-    return Propose(None, machine_command(name, arguments, rules), encoding)
+    return Propose(None, own_commands.machine_command(name, arguments, rules), encoding)
 
 
 # ----------------------------------------------------------------------------------------- COMMAND
@@ -214,11 +210,13 @@ def _forms(rules: Rules) -> Mapping[str, CommandForm]:
     """Return the syntax of each top-level command."""
     any_arguments = CommandForm(usage="", arguments_min=1, arguments_max=None)
     own = {
-        name: row.form if isinstance(row, Entry) else any_arguments for name, row in TABLE.items()
+        name: rows[""].form if rows.keys() == {""} else any_arguments
+        for name, rows in TABLE.items()
     }
     return {**rules.machine.forms, **own}
 
 
+@TABLE.serves("COMMAND", "COMMAND INFO [command ...]")
 def _command_info(request: Request) -> Action:
     forms = _forms(request.rules)
     names = [shown(name).upper() for name in request.arguments] or list(forms)
@@ -231,6 +229,7 @@ def _command_info(request: Request) -> Action:
     return Say(reply=resp.array(rows))
 
 
+@TABLE.serves("COMMAND DOCS [command ...]")
 def _command_docs(request: Request) -> Action:
     forms, encoding = _forms(request.rules), request.session.encoding
     names = [shown(name).upper() for name in request.arguments] or list(forms)
@@ -242,18 +241,20 @@ def _command_docs(request: Request) -> Action:
     return Say(reply=encoding.mapping(docs))
 
 
+@TABLE.serves("COMMAND LIST [FILTERBY PATTERN pattern]")
 def _command_list(request: Request) -> Action:
     names = sorted(name.lower() for name in _forms(request.rules))
     match [shown(word) for word in request.arguments]:
         case []:
             found = names
         case [by, "pattern" | "PATTERN", pattern] if by.upper() == "FILTERBY":
-            found = [name for name in names if matcher(pattern)(name)]
+            found = names_matching(pattern, names)
         case _:
             raise RefusedError("ERR syntax error")
     return Say(reply=resp.array([resp.bulk(name) for name in found]))
 
 
+@TABLE.serves("COMMAND GETKEYS command argument [argument ...]")
 def _command_getkeys(request: Request) -> Action:
     name, *arguments = request.arguments
     machine, known = request.rules.machine, shown(name).upper()
@@ -267,6 +268,7 @@ def _command_getkeys(request: Request) -> Action:
     return Say(reply=resp.array([resp.bulk(key) for key in keys]))
 
 
+@TABLE.serves("COMMAND COUNT")
 def _command_count(request: Request) -> Action:
     return Say(reply=resp.integer(len(_forms(request.rules))))
 
@@ -299,27 +301,3 @@ def documentation(form: CommandForm, encoding: resp.Encoding, *, is_of_state: bo
     """Return a command's entry for COMMAND DOCS."""
     group = "generic" if is_of_state else "connection"
     return encoding.mapping({"summary": resp.bulk(form.usage), "group": resp.bulk(group)})
-
-
-TABLE: Table = {
-    **REDIS_COMMANDS,
-    **TRANSACTION_COMMANDS,
-    **SCRIPT_COMMANDS,
-    **SENTINEL_COMMANDS,
-    **SUBSCRIPTION_COMMANDS,
-    "COMMAND": container(
-        entry("COMMAND COUNT", _command_count),
-        entry("COMMAND GETKEYS command argument [argument ...]", _command_getkeys, 2, MANY),
-        entry("COMMAND LIST [FILTERBY PATTERN pattern]", _command_list, 0, 3),
-        entry("COMMAND DOCS [command ...]", _command_docs, 0, MANY),
-        entry("COMMAND INFO [command ...]", _command_info, 0, MANY),
-        alone=entry("COMMAND", _command_info),
-    ),
-    "MULTIPAXOS": MULTIPAXOS,
-}
-"""The commands available with every state machine. They take precedence over the machine's."""
-
-YIELDING = frozenset(
-    {"TIME", "UNWATCH", "WATCH", *SCRIPT_COMMANDS, *SENTINEL_COMMANDS, *SUBSCRIPTION_COMMANDS}
-)
-"""Commands added after the first release: a custom machine's command of the same name wins."""

@@ -11,7 +11,7 @@ from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import ConfigError, parse_address
 from multipaxos.machines import escapes, pipelines
-from multipaxos.machines.charter import MULTIPAXOS as MULTIPAXOS_COMMAND
+from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import (
     ALONE,
     LEFT_OUT,
@@ -25,31 +25,23 @@ from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.units import TOO_COSTLY, Pipelining, command_from, inner
+from multipaxos.runtime.codec import is_client_id
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     DRAWN,
     Action,
     Become,
-    GoOnAlone,
-    Greet,
-    HandOver,
     Propose,
     ReadStale,
     RefusedError,
     Rules,
-    TellBackup,
-    TellHistory,
-    TellMembers,
-    TellStatus,
     Watch,
 )
 from multipaxos.runtime.redis.commands.command_table import (
-    MANY,
     Request,
-    client_id,
-    container,
-    entry,
+    Table,
+    ask,
     integer,
     shown,
     unknown_command,
@@ -58,15 +50,23 @@ from multipaxos.runtime.redis.commands.command_table import (
 )
 from multipaxos.system.clock import wall_milliseconds
 
-HISTORY_COUNT_MAX = 100_000
+COMMANDS = Table()
+COMMANDS.serves(
+    "MULTIPAXOS HELLO [cluster uid]",
+    "MULTIPAXOS STATUS",
+    "MULTIPAXOS HISTORY count",
+    "MULTIPAXOS BACKUP [NEXT]",
+    "MULTIPAXOS RECOVER chain",
+    "MULTIPAXOS HANDOVER uid",
+)(ask)
 
 
 def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Command:
     """Return a validated state machine command, or raise RefusedError."""
     known = shown(name).upper()
-    if known == MULTIPAXOS_COMMAND and shown(b"".join(arguments[:1])).upper() == TOGETHER:
+    if known == MULTIPAXOS and shown(b"".join(arguments[:1])).upper() == TOGETHER:
         return shared_pipeline(arguments[1:], rules)
-    if known == MULTIPAXOS_COMMAND:
+    if known == MULTIPAXOS:
         return change_command(arguments, rules)
     machine = rules.machine
     if known == TRANSACTION and knows_transactions(machine):
@@ -75,7 +75,11 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
         raise unknown_command(name, arguments)
     command = command_from(rules.machine, known, arguments)
     within_limits(command[1:], rules.value_bytes_max)
-    return _checked(command, machine, rules)
+    command = completed(command, machine)
+    fault = machine.refusal(command)
+    if fault is not None:
+        raise RefusedError(fault)
+    return machine.bounded(command, rules.value_bytes_max)
 
 
 def completed(command: Command, machine: StateMachine) -> Command:
@@ -85,18 +89,10 @@ def completed(command: Command, machine: StateMachine) -> Command:
     return machine.dated(command, wall_milliseconds())
 
 
-def _checked(command: Command, machine: StateMachine, rules: Rules) -> Command:
-    command = completed(command, machine)
-    fault = machine.refusal(command)
-    if fault is not None:
-        raise RefusedError(fault)
-    return machine.bounded(command, rules.value_bytes_max)
-
-
 def change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
     """Return a command that changes members or rules; the chain decides whether it is allowed."""
     words = values(arguments, rules.value_bytes_max)
-    command = (MULTIPAXOS_COMMAND, *(word.upper() for word in words[:2]), *words[2:])
+    command = (MULTIPAXOS, *(word.upper() for word in words[:2]), *words[2:])
     fault = fault_of(command, rules.machine)
     if fault is not None:
         raise RefusedError(fault)
@@ -136,10 +132,15 @@ def _fault_of_addresses(peer: str, client: str) -> str | None:
     return None
 
 
+@COMMANDS.serves("MULTIPAXOS PROPOSE client sequence since command [argument ...]")
 def _propose(request: Request) -> Action:
     client, sequence, since, name, *arguments = request.arguments
+    if not is_client_id(shown(client)):
+        raise RefusedError(
+            "ERR a client's name must be 1 to 40 letters, digits or '_', '-', '.', ':'"
+        )
     return Propose(
-        request_id=RequestID(client_id(client), integer(sequence, "sequence", INTEGER_MAX)),
+        request_id=RequestID(shown(client), integer(sequence, "sequence", INTEGER_MAX)),
         since=integer(since, "since", INTEGER_MAX, minimum=0),
         command=machine_command(name, arguments, request.rules),
         encoding=None,
@@ -147,10 +148,12 @@ def _propose(request: Request) -> Action:
     )
 
 
+@COMMANDS.serves("MULTIPAXOS PACKED")
 def _pack(request: Request) -> Action:
     return Become(session=replace(request.session, is_packed=True), reply=resp.OK)
 
 
+@COMMANDS.serves("MULTIPAXOS STALE command [argument ...]")
 def _read_stale(request: Request) -> Action:
     name, *arguments = request.arguments
     command = machine_command(name, arguments, request.rules)
@@ -159,6 +162,7 @@ def _read_stale(request: Request) -> Action:
     return ReadStale(command=command)
 
 
+@COMMANDS.serves("MULTIPAXOS WATCH link index [key | PREFIX prefix]")
 def _watch(request: Request) -> Action:
     link, place, *words = request.arguments
     position = Position(
@@ -176,68 +180,14 @@ def _watch(request: Request) -> Action:
             return watch(key=texts[0] if texts else None)
 
 
-def _greet(request: Request) -> Action:
-    match request.arguments:
-        case []:
-            return Greet()
-        case [cluster, uid]:
-            return Greet(cluster=shown(cluster), uid=shown(uid))
-        case _:
-            raise RefusedError("ERR syntax error")
-
-
-def _members(request: Request) -> Action:
-    words = [shown(word).upper() for word in request.arguments]
-    if words in ([], ["CHECK"]):
-        return TellMembers(asks_around=bool(words))
-    return _change(request, b"MEMBERS")
-
-
-def _recover(request: Request) -> Action:
-    return GoOnAlone(chain_id=shown(request.arguments[0]))
-
-
-def _hand_over(request: Request) -> Action:
-    return HandOver(uid=shown(request.arguments[0]))
-
-
-def _change(request: Request, word: bytes) -> Action:
-    return Propose(
-        request_id=None,
-        command=change_command((word, *request.arguments), request.rules),
-        encoding=None,
-    )
-
-
-def _tell_status(_: Request) -> Action:
-    return TellStatus()
-
-
-def _tell_history(request: Request) -> Action:
-    return TellHistory(count=integer(request.arguments[0], "count", HISTORY_COUNT_MAX))
-
-
-def _tell_backup(request: Request) -> Action:
-    words = [shown(word).upper() for word in request.arguments]
-    if words not in ([], ["NEXT"]):
-        raise RefusedError("ERR syntax error")
-    return TellBackup(is_next=bool(words))
-
-
-MULTIPAXOS = container(
-    entry("MULTIPAXOS PROPOSE client sequence since command [argument ...]", _propose, 4, MANY),
-    entry("MULTIPAXOS STALE command [argument ...]", _read_stale, 1, MANY),
-    entry("MULTIPAXOS WATCH link index [key | PREFIX prefix]", _watch, 2, 4),
-    entry("MULTIPAXOS MEMBERS [word [argument ...]]", _members, 0, MANY),
-    entry("MULTIPAXOS RULES SET since name value", partial(_change, word=b"RULES"), 4, 4),
-    entry("MULTIPAXOS RECOVER chain", _recover, 1, 1),
-    entry("MULTIPAXOS HANDOVER uid", _hand_over, 1, 1),
-    entry("MULTIPAXOS HELLO [cluster uid]", _greet, 0, 2),
-    entry("MULTIPAXOS PACKED", _pack),
-    entry("MULTIPAXOS STATUS", _tell_status),
-    entry("MULTIPAXOS HISTORY count", _tell_history, 1, 1),
-    entry("MULTIPAXOS BACKUP [NEXT]", _tell_backup, 0, 1),
+@COMMANDS.serves(
+    "MULTIPAXOS MEMBERS [word [argument ...]]", "MULTIPAXOS RULES SET since name value"
 )
+def _change(request: Request) -> Action:
+    if [word.upper() for word in request.arguments] in ([], [b"CHECK"]):
+        return ask(request)
+    subcommand = request.name.partition("|")[2].encode()
+    return Propose(None, change_command((subcommand, *request.arguments), request.rules), None)
 
 
 # -- the commands of many callers of one program, under one id -------------------------------------

@@ -15,19 +15,9 @@ from multipaxos.runtime.redis.commands.actions import (
     RefusedError,
     Rules,
     Say,
-    TellClients,
-    TellInfo,
-    TellRole,
     Welcome,
 )
-from multipaxos.runtime.redis.commands.command_table import (
-    MANY,
-    Request,
-    Table,
-    container,
-    entry,
-    shown,
-)
+from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
@@ -35,13 +25,20 @@ REDIS_VERSION = "7.2.0"
 USER = "default"
 NAME_BYTES_MAX = 1024
 
+OPEN_TO_STRANGERS = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
+"""The commands allowed before authentication."""
+
 _NAME = re.compile(r"[!-~]*")
 _INTEGER = re.compile(rb"-?[0-9]{1,18}")
+
+COMMANDS = Table()
+COMMANDS.serves("CLIENT LIST [TYPE type | ID id ...]", "INFO [section ...]", "ROLE")(ask)
 
 
 # ----------------------------------------------------------------------------------- basic commands
 
 
+@COMMANDS.serves("PING [message]")
 def _ping(request: Request) -> Action:
     if request.session.is_only_listening:
         return Say(reply=resp.array([resp.bulk("pong"), resp.bulk(b"".join(request.arguments))]))
@@ -50,14 +47,17 @@ def _ping(request: Request) -> Action:
     return Say(reply=resp.simple("PONG"))
 
 
+@COMMANDS.serves("ECHO message")
 def _echo(request: Request) -> Action:
     return Say(reply=resp.bulk(request.arguments[0]))
 
 
+@COMMANDS.serves("QUIT", is_open=True)
 def _quit(_: Request) -> Action:
     return Quit(reply=resp.OK)
 
 
+@COMMANDS.serves("SELECT 0")
 def _select(request: Request) -> Action:
     if not _INTEGER.fullmatch(request.arguments[0]):
         raise RefusedError("ERR value is not an integer or out of range")
@@ -69,6 +69,7 @@ def _select(request: Request) -> Action:
 # ----------------------------------------------------------------------------------- authentication
 
 
+@COMMANDS.serves("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", is_open=True)
 def _hello(request: Request) -> Action:
     session, rules = request.session, request.rules
     version, *options = request.arguments or (b"%d" % session.encoding.version,)
@@ -94,6 +95,7 @@ def _hello(request: Request) -> Action:
     return Welcome(session=replace(session, encoding=resp.Encoding(int(version))))
 
 
+@COMMANDS.serves("AUTH [username] password", is_open=True)
 def _auth(request: Request) -> Action:
     session, rules = request.session, request.rules
     match request.arguments:
@@ -122,8 +124,10 @@ def _trusted(
     return replace(session, is_trusted=True)
 
 
+@COMMANDS.serves("RESET")
 def _reset(request: Request) -> Action:
-    anew = request.session.begun_anew(is_trusted=request.rules.password is None)
+    old, is_trusted = request.session, request.rules.password is None
+    anew = ConnectionState(number=old.number, peer=old.peer, own=old.own, is_trusted=is_trusted)
     return Become(session=anew, reply=resp.simple("RESET"))
 
 
@@ -137,39 +141,26 @@ def _client_name(argument: bytes, what: str) -> str:
     return name
 
 
+@COMMANDS.serves("CLIENT SETNAME name")
 def _client_setname(request: Request) -> Action:
     name = _client_name(request.arguments[0], "Client names")
     return Become(session=replace(request.session, name=name), reply=resp.OK)
 
 
+@COMMANDS.serves("CLIENT GETNAME")
 def _client_getname(request: Request) -> Action:
     return Say(reply=request.session.encoding.bulk(request.session.name or None))
 
 
+@COMMANDS.serves("CLIENT ID")
 def _client_id(request: Request) -> Action:
     return Say(reply=resp.integer(request.session.number))
 
 
+@COMMANDS.serves("CLIENT INFO")
 def _client_info(request: Request) -> Action:
     encoding = request.session.encoding
     return Say(reply=encoding.verbatim(f"{client_line(request.session)}\n"))
-
-
-def _client_list(request: Request) -> Action:
-    match [shown(word).lower() for word in request.arguments]:
-        case [] | ["type", "normal"]:
-            return TellClients()
-        case ["type", "master" | "replica" | "slave" | "pubsub"]:
-            return TellClients(numbers=frozenset())
-        case ["type", kind]:
-            raise RefusedError(f"ERR Unknown client type '{kind}'")
-        case ["id", _, *_]:
-            numbers = request.arguments[1:]
-            if not all(map(_INTEGER.fullmatch, numbers)):
-                raise RefusedError("ERR Invalid client ID")
-            return TellClients(numbers=frozenset(map(int, numbers)))
-        case _:
-            raise RefusedError("ERR syntax error")
 
 
 def client_line(own: ConnectionState) -> str:
@@ -193,6 +184,7 @@ def client_line(own: ConnectionState) -> str:
     return " ".join(f"{name}={value}" for name, value in fields.items())
 
 
+@COMMANDS.serves("CLIENT SETINFO LIB-NAME | LIB-VER value")
 def _client_setinfo(request: Request) -> Action:
     option, value = request.arguments
     session = request.session
@@ -209,6 +201,7 @@ def _client_setinfo(request: Request) -> Action:
 # -------------------------------------------------------------------------------------- the server
 
 
+@COMMANDS.serves("CONFIG GET parameter [parameter ...]")
 def _config_get(request: Request) -> Action:
     parameters = {
         "appendonly": "yes",  # Acknowledged writes are on disk.
@@ -227,43 +220,7 @@ def _config_get(request: Request) -> Action:
     return Say(reply=request.session.encoding.mapping(told))
 
 
-def _info(request: Request) -> Action:
-    sections = frozenset(shown(each).lower() for each in request.arguments)
-    everything = {"all", "default", "everything"}
-    return TellInfo(sections=frozenset() if sections & everything else sections)
-
-
+@COMMANDS.serves("TIME")
 def _time(_: Request) -> Action:
     seconds, nanoseconds = divmod(time.time_ns(), 10**9)
     return Say(reply=resp.array([resp.bulk(str(seconds)), resp.bulk(str(nanoseconds // 1000))]))
-
-
-def _role(_: Request) -> Action:
-    return TellRole()
-
-
-REDIS_COMMANDS: Table = {
-    "AUTH": entry("AUTH [username] password", _auth, 1, MANY),
-    "CLIENT": container(
-        entry("CLIENT GETNAME", _client_getname),
-        entry("CLIENT ID", _client_id),
-        entry("CLIENT INFO", _client_info),
-        entry("CLIENT LIST [TYPE type | ID id ...]", _client_list, 0, MANY),
-        entry("CLIENT SETINFO LIB-NAME | LIB-VER value", _client_setinfo, 2, 2),
-        entry("CLIENT SETNAME name", _client_setname, 1, 1),
-    ),
-    "CONFIG": container(entry("CONFIG GET parameter [parameter ...]", _config_get, 1, MANY)),
-    "ECHO": entry("ECHO message", _echo, 1, 1),
-    "HELLO": entry("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", _hello, 0, MANY),
-    "INFO": entry("INFO [section ...]", _info, 0, MANY),
-    "PING": entry("PING [message]", _ping, 0, 1),
-    "QUIT": entry("QUIT", _quit, 0, MANY),
-    "RESET": entry("RESET", _reset),
-    "ROLE": entry("ROLE", _role),
-    "SELECT": entry("SELECT 0", _select, 1, 1),
-    "TIME": entry("TIME", _time),
-}
-"""The commands and their syntax."""
-
-OPEN_TO_STRANGERS = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
-"""The commands allowed before authentication."""

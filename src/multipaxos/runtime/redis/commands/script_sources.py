@@ -3,6 +3,9 @@
 from collections import OrderedDict
 from hashlib import sha1
 
+from multipaxos.runtime.redis.commands.actions import RefusedError
+from multipaxos.runtime.redis.commands.command_table import shown
+
 CACHED_BYTES_MAX = 16 * 2**20
 """The limit on the cache. Beyond it, the script that was unused for longest is dropped."""
 OVERHEAD_BYTES = 256
@@ -18,10 +21,6 @@ FLAGS = frozenset(
 """The flags that a script may declare. Only the first has an effect."""
 
 
-class ShebangError(ValueError):
-    """A script's first line is invalid; the message is the error reply."""
-
-
 def digest_of(source: bytes) -> str:
     """Return the SHA-1 digest that names the script."""
     return sha1(source, usedforsecurity=False).hexdigest()
@@ -29,7 +28,7 @@ def digest_of(source: bytes) -> str:
 
 def flags_of(source: bytes) -> frozenset[bytes]:
     r"""
-    Return the flags in a script's first line. Raises ShebangError.
+    Return the flags in a script's first line. Raises RefusedError.
 
     >>> flags_of(b"#!lua flags=no-writes\nreturn 1")
     frozenset({b'no-writes'})
@@ -38,22 +37,18 @@ def flags_of(source: bytes) -> frozenset[bytes]:
         return frozenset()
     line, end, _ = source.partition(b"\n")
     if not end:
-        raise ShebangError("ERR Invalid script shebang")
+        raise RefusedError("ERR Invalid script shebang")
     engine, *options = line.split()
     if engine != b"#!lua":
-        raise _unexpected("Unexpected engine in script shebang", engine)
+        raise RefusedError(f"ERR Unexpected engine in script shebang: {shown(engine)}")
     flags: set[bytes] = set()
     for option in options:
         if not option.startswith(b"flags="):
-            raise _unexpected("Unknown lua shebang option", option)
+            raise RefusedError(f"ERR Unknown lua shebang option: {shown(option)}")
         flags.update(filter(None, option.removeprefix(b"flags=").split(b",")))
     if not flags <= FLAGS:
-        raise _unexpected("Unexpected flag in script shebang", min(flags - FLAGS))
+        raise RefusedError(f"ERR Unexpected flag in script shebang: {shown(min(flags - FLAGS))}")
     return frozenset(flags)
-
-
-def _unexpected(what: str, word: bytes) -> ShebangError:
-    return ShebangError(f"ERR {what}: {word[:100].decode(errors='backslashreplace')}")
 
 
 class SourceCache:

@@ -11,15 +11,18 @@ from typing import Protocol
 from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Action, ConnectionState, TellSentinel
-from multipaxos.runtime.redis.commands.command_table import (
-    Entry,
-    Request,
-    Table,
-    container,
-    entry,
-    shown,
-)
+from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
+from multipaxos.runtime.redis.commands.command_table import Table, ask
+
+COMMANDS = Table()
+COMMANDS.serves(
+    "SENTINEL GET-MASTER-ADDR-BY-NAME cluster",
+    "SENTINEL MASTER cluster",
+    "SENTINEL MASTERS",
+    "SENTINEL REPLICAS cluster",
+    "SENTINEL SENTINELS cluster",
+    "SENTINEL SLAVES cluster",
+)(ask)
 
 
 class Source(Protocol):
@@ -36,41 +39,18 @@ class Source(Protocol):
         """Return each server's client address."""
 
 
-def _tell(question: str, request: Request) -> Action:
-    name = shown(request.arguments[0]) if request.arguments else None
-    return TellSentinel(question=question, service=name)
-
-
-def _question(usage: str) -> Entry:
-    _, question, *arguments = usage.split()
-    return entry(usage, partial(_tell, question), len(arguments), len(arguments))
-
-
-SENTINEL_COMMANDS: Table = {
-    "SENTINEL": container(
-        _question("SENTINEL GET-MASTER-ADDR-BY-NAME cluster"),
-        _question("SENTINEL MASTER cluster"),
-        _question("SENTINEL MASTERS"),
-        _question("SENTINEL REPLICAS cluster"),
-        _question("SENTINEL SENTINELS cluster"),
-        _question("SENTINEL SLAVES cluster"),
-    )
-}
-"""The commands and their syntax."""
-
-
-def sentinel_reply(asked: TellSentinel, source: Source, session: ConnectionState) -> resp.Reply:
+def sentinel_reply(asked: Ask, source: Source, session: ConnectionState) -> resp.Reply:
     """Return the reply to a SENTINEL subcommand."""
     own = own_address(session)
     master = master_of(source, own)
-    encoding = session.encoding
-    if asked.service not in (None, source.cluster):
-        is_address = asked.question == "GET-MASTER-ADDR-BY-NAME"
+    encoding, question = session.encoding, asked.name.removeprefix("SENTINEL|")
+    if asked.words not in ((), (source.cluster,)):
+        is_address = question == "GET-MASTER-ADDR-BY-NAME"
         return encoding.null if is_address else resp.error("ERR No such master with that name")
     others = [address for address in source.client_addresses().values() if address != own]
     replicas = [address for address in (own, *others) if address != master]
     state = partial(_state, encoding=encoding, source=source, others=len(others))
-    match asked.question:
+    match question:
         case "GET-MASTER-ADDR-BY-NAME":
             return resp.array([resp.bulk(master.host), resp.bulk(str(master.port))])
         case "MASTER":

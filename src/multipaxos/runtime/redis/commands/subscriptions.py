@@ -1,16 +1,14 @@
 """Subscriptions. Clients cannot publish: the only messages are Sentinel's, about a new master."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
 
-from multipaxos.configuration.address import Address
-from multipaxos.machines.patterns import matcher
+from multipaxos.machines.patterns import names_matching
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Become, ConnectionState, RefusedError
-from multipaxos.runtime.redis.commands.command_table import MANY, Entry, Request, Table, entry
+from multipaxos.runtime.redis.commands.command_table import Request, Table
 from multipaxos.runtime.redis.commands.sentinel import Source, master_of, own_address
 
 SUBSCRIPTIONS_MAX = 128
@@ -18,30 +16,38 @@ NAME_CHARACTERS_MAX = 256
 """The limits on a connection's channels and patterns."""
 LOOK_SECONDS = 0.1
 """How often the master is looked up for a subscriber."""
+SWITCH, REPLICA = CHANNELS = "+switch-master", "+slave"
+"""A new master is announced on both. node-redis hears only the second."""
+
+COMMANDS = Table()
 
 
-def _change(request: Request, *, verb: str) -> Action:
-    """Subscribe or unsubscribe, as the *verb* says, and confirm each name."""
-    session, is_ending, is_pattern = request.session, "un" in verb, verb.startswith("p")
+@COMMANDS.serves("SUBSCRIBE channel [channel ...]", "PSUBSCRIBE pattern [pattern ...]")
+@COMMANDS.serves("UNSUBSCRIBE [channel ...]", "PUNSUBSCRIBE [pattern ...]")
+def _change(request: Request) -> Action:
+    """Subscribe or unsubscribe, and confirm each name."""
+    session, verb = request.session, request.name.lower()
+    is_pattern = verb.startswith("p")
     if len(request.arguments) > SUBSCRIPTIONS_MAX:
         raise _too_much()
-    held = dict.fromkeys(session.patterns if is_pattern else session.channels)
+    held = dict(session.patterns if is_pattern else session.channels)
     others = session.subscriptions - len(held)
     confirmations = []
     for name in list(map(text_of, request.arguments)) or list(held):
-        if is_ending:
-            held.pop(name, None)
-        else:
-            held[name] = None
-        if others + len(held) > SUBSCRIPTIONS_MAX or len(name) > NAME_CHARACTERS_MAX:
+        is_one_more = "un" not in verb and name not in held
+        if others + len(held) + is_one_more > SUBSCRIPTIONS_MAX or len(name) > NAME_CHARACTERS_MAX:
             raise _too_much()
+        if is_one_more:
+            # Patterns are matched now: at a failover, those of all clients would be due at once.
+            held[name] = names_matching(name, CHANNELS) if is_pattern else [name]
+        elif "un" in verb:
+            held.pop(name, None)
         confirmations.append([resp.bulk(name), resp.integer(others + len(held))])
     reply = b"".join(
         _push(session, [resp.bulk(verb), *confirmation])
         for confirmation in confirmations or [[session.encoding.null, resp.integer(others)]]
     )
-    names = tuple(held)
-    after = replace(session, patterns=names) if is_pattern else replace(session, channels=names)
+    after = replace(session, patterns=held) if is_pattern else replace(session, channels=held)
     return Become(session=after, reply=reply)
 
 
@@ -52,23 +58,9 @@ def _too_much() -> RefusedError:
     )
 
 
-def _entry(usage: str) -> Entry:
-    verb, first, *_ = usage.lower().split()
-    return entry(usage, partial(_change, verb=verb), int(first[0] != "["), MANY)
-
-
-SUBSCRIPTION_COMMANDS: Table = {
-    "SUBSCRIBE": _entry("SUBSCRIBE channel [channel ...]"),
-    "UNSUBSCRIBE": _entry("UNSUBSCRIBE [channel ...]"),
-    "PSUBSCRIBE": _entry("PSUBSCRIBE pattern [pattern ...]"),
-    "PUNSUBSCRIBE": _entry("PUNSUBSCRIBE [pattern ...]"),
-}
-"""The commands and their syntax."""
-
-
 def check_for_listener(name: str) -> None:
     """Refuse the command *name* unless a subscriber may send it in RESP2."""
-    if name not in (*SUBSCRIPTION_COMMANDS, "PING", "QUIT", "RESET"):
+    if name not in (*COMMANDS, "PING", "QUIT", "RESET"):
         raise RefusedError(
             f"ERR Can't execute '{name.lower()}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / "
             "QUIT / RESET are allowed in this context"
@@ -118,22 +110,16 @@ class SwitchFeed:
         old, new = self._master, master_of(self._source, self._own)
         if new != old and self._may_write():
             self._master = new
-            for channel, text in _events(self._source.cluster, old=old, new=new).items():
-                for message in _messages(self._session(), channel, text):
-                    self._write(message)
+            cluster = self._source.cluster
+            was, now = f"{old.host} {old.port}", f"{new.host} {new.port}"
+            self._announce(SWITCH, f"{cluster} {was} {now}")
+            self._announce(REPLICA, f"slave {old.host}:{old.port} {was} @ {cluster} {now}")
 
-
-def _events(cluster: str, *, old: Address, new: Address) -> dict[str, str]:
-    """Return the text on each channel. node-redis hears only the second."""
-    was, now = f"{old.host} {old.port}", f"{new.host} {new.port}"
-    return {
-        "+switch-master": f"{cluster} {was} {now}",
-        "+slave": f"slave {old.host}:{old.port} {was} @ {cluster} {now}",
-    }
-
-
-def _messages(session: ConnectionState, channel: str, text: str) -> Iterator[resp.Reply]:
-    kinds = [("message",)] if channel in session.channels else []
-    matching = [("pmessage", pattern) for pattern in session.patterns if matcher(pattern)(channel)]
-    for kind in (*kinds, *matching):
-        yield _push(session, [resp.bulk(word) for word in (*kind, channel, text)])
+    def _announce(self, channel: str, text: str) -> None:
+        session = self._session()
+        kinds = [("message",)] if channel in session.channels else []
+        matching = [
+            ("pmessage", one) for one, found in session.patterns.items() if channel in found
+        ]
+        for kind in (*kinds, *matching):
+            self._write(_push(session, [resp.bulk(word) for word in (*kind, channel, text)]))

@@ -15,26 +15,22 @@ from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Ask,
     Become,
     ConnectionState,
     Evaluate,
     Execute,
-    GoOnAlone,
-    Greet,
-    HandOver,
     Propose,
     Queued,
     Quit,
     ReadStale,
     RefusedError,
     Say,
-    TellBackup,
-    TellMembers,
     Watch,
     WatchKeys,
     Welcome,
 )
-from multipaxos.runtime.redis.commands.command_table import MANY, Request, Table, entry, values
+from multipaxos.runtime.redis.commands.command_table import Request, Table, values
 
 SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED")
 """Prefixes of the errors that abort a transaction; other errors become their command's reply."""
@@ -52,19 +48,11 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = (
-    Become,
-    Welcome,
-    Greet,
-    Watch,
-    Quit,
-    Execute,
-    WatchKeys,
-    GoOnAlone,
-    HandOver,
-    TellBackup,
-)
+_ALONE = Become, Welcome, Watch, Quit, Execute, WatchKeys
 """Actions not allowed in a transaction: they change the connection or use the protocol directly."""
+_ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
+
+COMMANDS = Table()
 
 
 def queue(action: Action, session: ConnectionState) -> Action:
@@ -75,7 +63,8 @@ def queue(action: Action, session: ConnectionState) -> Action:
     elif (
         isinstance(action, _ALONE)
         or (isinstance(action, Propose) and action.encoding is None)
-        or (isinstance(action, TellMembers) and action.asks_around)
+        or (isinstance(action, Ask) and action.name in _ASKED_ALONE)
+        or (isinstance(action, Ask) and action.name == "MULTIPAXOS|MEMBERS" and action.words)
     ):
         fault = resp.error("ERR this is not allowed in a transaction")
     size = session.transaction_bytes + _size_of(action)
@@ -118,12 +107,14 @@ def _actions(queued: Queued) -> tuple[Action, ...]:
 # ----------------------------------------------------------------------------------------- commands
 
 
+@COMMANDS.serves("MULTI")
 def _multi(request: Request) -> Action:
     if request.session.queued is not None:
         raise RefusedError("ERR MULTI calls can not be nested")
     return Become(session=replace(request.session, queued=()), reply=resp.OK)
 
 
+@COMMANDS.serves("EXEC")
 def _exec(request: Request) -> Action:
     session = request.session
     if session.queued is None:
@@ -134,12 +125,14 @@ def _exec(request: Request) -> Action:
     return Become(session=session.without_transaction(), reply=reply)
 
 
+@COMMANDS.serves("DISCARD")
 def _discard(request: Request) -> Action:
     if request.session.queued is None:
         raise RefusedError("ERR DISCARD without MULTI")
     return Become(session=request.session.without_transaction(), reply=resp.OK)
 
 
+@COMMANDS.serves("WATCH key [key ...]")
 def _watch(request: Request) -> Action:
     if request.session.queued is not None:
         raise RefusedError("ERR WATCH inside MULTI is not allowed")
@@ -151,16 +144,8 @@ def _watch(request: Request) -> Action:
     return WatchKeys(keys=keys)
 
 
+@COMMANDS.serves("UNWATCH")
 def _unwatch(request: Request) -> Action:
     if request.session.queued is not None:
         return Say(reply=resp.OK)
     return Become(session=request.session.without_transaction(), reply=resp.OK)
-
-
-TRANSACTION_COMMANDS: Table = {
-    "DISCARD": entry("DISCARD", _discard),
-    "EXEC": entry("EXEC", _exec),
-    "MULTI": entry("MULTI", _multi),
-    "UNWATCH": entry("UNWATCH", _unwatch),
-    "WATCH": entry("WATCH key [key ...]", _watch, 1, MANY),
-}

@@ -3,21 +3,21 @@
 from collections.abc import Callable
 
 from multipaxos.chain.links import Chosen
+from multipaxos.machines.syntax import SYNTAX
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.long_reads import LOOK, MAY_WALK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Ask,
     Become,
     ConnectionState,
     Evaluate,
     Execute,
-    Greet,
     Propose,
     Question,
     Quit,
     ReadStale,
-    TellBackup,
     Watch,
     WatchKeys,
     Welcome,
@@ -75,8 +75,10 @@ class Dispatcher:
                 watch_keys(self._client, keys)
             case Execute():
                 execute(self._client, action)
-            case Greet():
-                self._greet(action)
+            case Ask("MULTIPAXOS|HELLO", words):
+                self._greet(words)
+            case Ask("MULTIPAXOS|BACKUP", words):
+                self._back_up(words)
             case Evaluate():
                 evaluate(self._client, self._intake.gather_scripts(action))
             case Watch():
@@ -85,7 +87,7 @@ class Dispatcher:
                 self._output.send(reply)
                 self._close()
             case _:
-                self._tell(action)
+                self._reply_to(action)
 
     def end_feeds(self) -> None:
         """Push nothing more to the client."""
@@ -102,10 +104,11 @@ class Dispatcher:
         self._output.stop()
         self._proposals.give_up()
 
-    def _tell(self, action: Question | TellBackup) -> None:
-        if not isinstance(action, TellBackup):
-            self._reply_to(action)
-        elif action.is_next:
+    def _back_up(self, words: tuple[str, ...]) -> None:
+        """Reply with a link that a new backup covers, or with the next part."""
+        if words and words[0].upper() != "NEXT":
+            self._output.send(resp.error(SYNTAX))
+        elif words:
             self._output.send(self._client.backups.next_part(self._intake.session.encoding))
         elif self._port.backups >= BACKUPS_MAX:
             self._output.send(TOO_MANY_BACKUPS)
@@ -126,14 +129,19 @@ class Dispatcher:
         reply = stale_reply(read, is_packed=self._intake.session.is_packed)
         self._on_reply(reply, None if read is None else read.result)
 
-    def _greet(self, greeting: Greet) -> None:
+    def _greet(self, words: tuple[str, ...]) -> None:
+        """Reply with the link in progress, unless *words* name another cluster or server."""
         service = self._port.service
-        if greeting.uid is None or greeting == Greet(cluster=service.cluster, uid=service.uid):
+        if words in ((), (service.cluster, service.uid)):
             self._output.send(resp.integer(service.instance))
-            return
-        # Whatever follows the greeting, even in the same packet, was meant for another server.
-        self._output.send(resp.error(f"OTHER server {service.uid} of cluster {service.cluster}"))
-        self._close()
+        elif len(words) == 1:
+            self._output.send(resp.error(SYNTAX))
+        else:
+            # Whatever follows the greeting, even in the same packet, was meant for another server.
+            self._output.send(
+                resp.error(f"OTHER server {service.uid} of cluster {service.cluster}")
+            )
+            self._close()
 
     def _propose(self, first: Propose) -> None:
         if self._intake.session.watched and first.encoding is not None:

@@ -5,8 +5,10 @@ HELLO, ROLE and INFO describe the server in Redis' terms.
 """
 
 import os
+import re
 import resource
 import sys
+from collections.abc import Collection, Sequence
 from operator import attrgetter
 from pathlib import Path
 
@@ -24,68 +26,93 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     NO_MAJORITY,
+    Ask,
     ConnectionState,
-    FlushScripts,
-    GoOnAlone,
-    HandOver,
     Question,
     ReadStale,
+    RefusedError,
     Say,
-    TellClients,
-    TellHistory,
-    TellInfo,
-    TellMembers,
-    TellRole,
-    TellScripts,
-    TellSentinel,
-    TellStatus,
 )
+from multipaxos.runtime.redis.commands.command_table import integer
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 from multipaxos.runtime.redis.port.context import Info, PortContext
 
+HISTORY_COUNT_MAX = 100_000
 
-def reply_at_once(  # noqa: C901, PLR0911, PLR0912 - a case for each question
+_NUMBER = re.compile("-?[0-9]{1,18}")
+
+
+def reply_at_once(
     question: Question, port: PortContext, session: ConnectionState
 ) -> resp.Reply | resp.Pieces:
     """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
-    match question:
-        case Say(reply=reply):
-            return reply
-        case ReadStale(command=command):
-            return stale_reply(port.service.read_stale(command), is_packed=session.is_packed)
-        case TellStatus():
-            return resp.bulk(port.service.status())
-        case TellMembers(asks_around=asks_around):
-            return resp.bulk(port.service.members(asks_around=asks_around))
-        case GoOnAlone(chain_id=chain_id):
-            return _go_on_alone(chain_id, port.service)
-        case HandOver(uid=uid):
-            refusal = port.service.hand_over(uid)
+    if isinstance(question, Say):
+        return question.reply
+    if isinstance(question, ReadStale):
+        return stale_reply(port.service.read_stale(question.command), is_packed=session.is_packed)
+    try:
+        return _answer(question, port, session)
+    except RefusedError as error:
+        return resp.error(str(error))
+    except CannotGoOnError as error:
+        return resp.error(f"REFUSED {error}")
+    except StorageError as error:
+        return resp.error(f"ERR {error}")
+
+
+def _answer(  # noqa: C901, PLR0911 - a case for each question
+    asked: Ask, port: PortContext, session: ConnectionState
+) -> resp.Reply:
+    service, words = port.service, [word.lower() for word in asked.words]
+    match asked.name:
+        case "MULTIPAXOS|STATUS":
+            return resp.bulk(service.status())
+        case "MULTIPAXOS|MEMBERS":
+            return resp.bulk(service.members(asks_around=bool(words)))
+        case "MULTIPAXOS|RECOVER":
+            return resp.bulk(service.go_on_alone(asked.words[0]))
+        case "MULTIPAXOS|HANDOVER":
+            refusal = service.hand_over(asked.words[0])
             return resp.OK if refusal is None else resp.error(f"REFUSED {refusal}")
-        case TellHistory(count=count):
-            return _history(count, port.service)
-        case TellInfo(sections=sections):
-            return session.encoding.verbatim(info_text(port.info(), sections))
-        case TellClients(numbers=numbers):
-            return session.encoding.verbatim(_clients(port, numbers))
-        case TellSentinel():
-            return sentinel_reply(question, port.service, session)
-        case TellScripts(digests=digests):
-            known = map(port.scripts.cache.get, digests)
+        case "MULTIPAXOS|HISTORY":
+            return resp.bulk(service.history(integer(words[0], "count", HISTORY_COUNT_MAX)))
+        case "INFO":
+            return session.encoding.verbatim(info_text(port.info(), words))
+        case "ROLE":
+            return role_reply(service.role())
+        case "CLIENT|LIST":
+            lines = map(client_line, _clients(port, words))
+            return session.encoding.verbatim("".join(f"{line}\n" for line in lines))
+        case "SCRIPT|EXISTS":
+            known = map(port.scripts.cache.get, words)
             return resp.array([resp.integer(source is not None) for source in known])
-        case FlushScripts():
+        case "SCRIPT|FLUSH":
+            if words not in ([], ["async"], ["sync"]):
+                raise RefusedError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
             port.scripts.cache.clear()
             return resp.OK
-        case TellRole():
-            return role_reply(port.service.role())
+        case _:
+            return sentinel_reply(asked, service, session)
 
 
-def _clients(port: PortContext, numbers: frozenset[int] | None) -> str:
+def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:
+    """Return the sessions that CLIENT LIST with these *words* shows."""
     sessions = sorted(port.sessions(), key=attrgetter("number"))
-    return "".join(
-        f"{client_line(each)}\n" for each in sessions if numbers is None or each.number in numbers
-    )
+    match words:
+        case [] | ["type", "normal"]:
+            return sessions
+        case ["type", "master" | "replica" | "slave" | "pubsub"]:
+            return []
+        case ["type", kind]:
+            raise RefusedError(f"ERR Unknown client type '{kind}'")
+        case ["id", _, *_]:
+            if not all(map(_NUMBER.fullmatch, words[1:])):
+                raise RefusedError("ERR Invalid client ID")
+            numbers = {*map(int, words[1:])}
+            return [each for each in sessions if each.number in numbers]
+        case _:
+            raise RefusedError("ERR syntax error")
 
 
 def stale_reply(read: Chosen | None, *, is_packed: bool) -> resp.Reply | resp.Pieces:
@@ -93,20 +120,6 @@ def stale_reply(read: Chosen | None, *, is_packed: bool) -> resp.Reply | resp.Pi
     if read is None:
         return resp.error("REFUSED this server has no memory yet")
     return resp.link_and_pieces(read.link, read.result, is_packed=is_packed)
-
-
-def _go_on_alone(chain_id: str, service: Node) -> resp.Reply:
-    try:
-        return resp.bulk(service.go_on_alone(chain_id))
-    except CannotGoOnError as error:
-        return resp.error(f"REFUSED {error}")
-
-
-def _history(count: int, service: Node) -> resp.Reply:
-    try:
-        return resp.bulk(service.history(count))
-    except StorageError as error:
-        return resp.error(f"ERR {error}")
 
 
 # ---------------------------------------------------------------------------------- in Redis' terms
@@ -156,11 +169,11 @@ def _memory_bytes() -> int:
     return pages * resource.getpagesize()
 
 
-def info_text(info: Info, sections: frozenset[str]) -> str:
+def info_text(info: Info, sections: Collection[str]) -> str:
     """Format the given *sections* of *info*, or all if none is given, as INFO does."""
-    parts = []
+    parts, is_all = [], not sections or bool({"all", "default", "everything"} & {*sections})
     for title, fields in info.items():
-        if not sections or title.lower() in sections:
+        if is_all or title.lower() in sections:
             lines = [f"# {title}", *(f"{name}:{value}" for name, value in fields.items())]
             parts.append("".join(f"{line}\r\n" for line in lines))
     return "\r\n".join(parts)
