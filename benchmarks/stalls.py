@@ -132,7 +132,6 @@ def measure(probe: Probe, wanted: str) -> Sequence[tuple[float, str, str]]:
             request = request_of(commands, is_transaction=way == "MULTI", at_most=at_most)
             seconds = AFTERMATH_SECONDS if commands in LAST else 0
             rows.append((max(probe.stalls(*request, seconds)), way, commands))
-            print(rows[-1][0], way, ascii(commands[:50]), flush=True) if rows[-1][0] > 0.1 else 0
     return rows
 
 

@@ -1,6 +1,6 @@
 """Three servers with client ports and script workers, in one process and in virtual time."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -78,15 +78,10 @@ class LocalWorker:
         self._index = self._index if self._stop else index
         return True
 
-    def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
-        """Ask the lane for entries."""
-        self._on_report(Fetch(list(keys)))
-        return dict(self._answer)
-
-    def list_keys(self, *, are_held: bool) -> Sequence[str] | None:
-        """Ask the lane for all keys."""
-        self._on_report(ListKeys(are_held))
-        return None if self._answer is None else list(self._answer)
+    def ask(self, question: Fetch | ListKeys) -> Any:
+        """Ask the lane."""
+        self._on_report(question)
+        return self._answer
 
     def stop(self, reason: Stop) -> NoReturn:
         """Stop the task."""

@@ -61,7 +61,13 @@ def _import_machine(name: str) -> type[StateMachine]:
         found = import_class(name)
     except ClassNotFoundError as error:
         raise UnknownMachineError(str(error)) from error.__cause__
-    return _checked(name, found)
+    if not (isinstance(found, type) and issubclass(found, StateMachine)):
+        raise UnknownMachineError(f"the object {name} is not a subclass of multipaxos.StateMachine")
+    missing = [each for each in ("kind", "forms") if not hasattr(found, each)]
+    missing += sorted(found.__abstractmethods__)
+    if missing:
+        raise UnknownMachineError(f"the class {name} does not define {', '.join(missing)}")
+    return found
 
 
 def _class_fault(machine: type[StateMachine]) -> str | None:
@@ -82,13 +88,3 @@ def _class_fault(machine: type[StateMachine]) -> str | None:
         if not isinstance(command, str) or not command or command != command.upper():
             return f"a command's name must be written in capitals, not {command!r}"
     return None
-
-
-def _checked(name: str, found: object) -> type[StateMachine]:
-    if not (isinstance(found, type) and issubclass(found, StateMachine)):
-        raise UnknownMachineError(f"the object {name} is not a subclass of multipaxos.StateMachine")
-    missing = [each for each in ("kind", "forms") if not hasattr(found, each)]
-    missing += sorted(found.__abstractmethods__)
-    if missing:
-        raise UnknownMachineError(f"the class {name} does not define {', '.join(missing)}")
-    return found

@@ -170,24 +170,19 @@ def amend(charter: Charter | None, number: int, command: Command) -> tuple[Chart
         amended = _amended(charter, command)
         quorums_of(amended.voters, amended.rules)
         quorums_of(amended.expected_voters, amended.rules)
-    except _RefusedError as refused:
-        return charter, Failure(str(refused))
     except ValueError as error:
         return charter, Failure(f"ERR {error}")
     return (charter, False) if amended == charter else (replace(amended, since=number), True)
 
 
-class _RefusedError(Exception):
-    """A command is invalid; the message says why."""
-
-
 def _amended(charter: Charter | None, command: Command) -> Charter:
+    """Return the charter after *command*; ValueError says why there is none."""
     match command:
         case (_, "BEGIN", *words):
             return charter or _begun(words)
         case _ if charter is None:
-            raise _RefusedError(
-                "ERR this chain does not know its members yet: start all servers with this version"
+            raise ValueError(
+                "this chain does not know its members yet: start all servers with this version"
             )
         case (_, "NAME", uid, birth, before):
             return replace(charter, members=tuple(_named(charter.members, uid, birth, before)))
@@ -205,7 +200,7 @@ def _amended(charter: Charter | None, command: Command) -> Charter:
             _check_there(charter, uid)
             left = tuple(member for member in charter.members if member.uid != uid)
             if not any(member.birth for member in left):
-                raise _RefusedError(f"ERR {uid} is the last member: nobody would be left to vote")
+                raise ValueError(f"{uid} is the last member: nobody would be left to vote")
             return replace(charter, members=left)
         case _:
             return replace(charter, rules=_amended_rules(charter, command))
@@ -220,12 +215,10 @@ def _amended_rules(charter: Charter, command: Command) -> Rules:
             _check_since(charter, since)
             rules = _with_rule(charter.rules, name, value)
             if rules.machine_version < charter.rules.machine_version:
-                raise _RefusedError(
-                    "ERR a chain never goes back to an earlier version of its machine"
-                )
+                raise ValueError("a chain never goes back to an earlier version of its machine")
             return rules
         case _:
-            raise _RefusedError("ERR syntax error")
+            raise ValueError("syntax error")
 
 
 def _begun(words: Sequence[str]) -> Charter:
@@ -244,13 +237,13 @@ def _begun(words: Sequence[str]) -> Charter:
 def _check_since(charter: Charter, since: str) -> None:
     # Each change names the charter it is based on, so two operators cannot undo each other.
     if since != str(charter.since):
-        raise _RefusedError(CHANGED_MEANWHILE.format(charter.since))
+        raise ValueError(CHANGED_MEANWHILE.format(charter.since).removeprefix("ERR "))
 
 
 def _check_there(charter: Charter, uid: PeerID) -> None:
     if charter.member(uid) is None:
         members = ", ".join(member.uid for member in charter.members)
-        raise _RefusedError(f"ERR there is no member {uid}: the members are {members}")
+        raise ValueError(f"there is no member {uid}: the members are {members}")
 
 
 def _located(members: tuple[Member, ...], known: Sequence[str]) -> tuple[Member, ...]:
@@ -274,20 +267,20 @@ def _located(members: tuple[Member, ...], known: Sequence[str]) -> tuple[Member,
 
 def _with(members: tuple[Member, ...], added: Member) -> tuple[Member, ...]:
     if not _is_plain(added.uid, UID_LENGTH_MAX, "_-"):
-        raise _RefusedError(f"ERR a server has a name of 1 to {UID_LENGTH_MAX} letters and digits")
+        raise ValueError(f"a server has a name of 1 to {UID_LENGTH_MAX} letters and digits")
     for address in (added.peer, added.client):
         if not _is_address(address):
-            raise _RefusedError(f"ERR {address!r} is no address")
+            raise ValueError(f"{address!r} is no address")
     there = next((member for member in members if member.uid == added.uid), None)
     if there is not None:
         what = "a member" if there.birth else "expected"
-        raise _RefusedError(f"ERR {added.uid} is {what} already")
+        raise ValueError(f"{added.uid} is {what} already")
     if len(members) >= MEMBERS_MAX:
-        raise _RefusedError(f"ERR a cluster has at most {MEMBERS_MAX} members")
+        raise ValueError(f"a cluster has at most {MEMBERS_MAX} members")
     taken = {address for m in members for address in (m.peer, m.client)} - {""}
     for address in (added.peer, added.client):
         if address in taken:
-            raise _RefusedError(f"ERR {address} is the address of another member")
+            raise ValueError(f"{address} is the address of another member")
     return (*members, added)
 
 
@@ -320,10 +313,10 @@ def _names_in(rules: Rules) -> list[str]:
 def _with_rule(rules: Rules, name: str, value: str) -> Rules:
     known = _names_in(rules)
     if name not in known:
-        raise _RefusedError(f"ERR there is no rule {name}: these are {', '.join(known)}")
+        raise ValueError(f"there is no rule {name}: these are {', '.join(known)}")
     if not (value.isascii() and value.isdigit() and len(value) <= len("1000000000")):
-        raise _RefusedError(f"ERR {name} must be a number")
+        raise ValueError(f"{name} must be a number")
     least = 0 if name in ("promise_size", "accept_size") else 1
     if int(value) < least:
-        raise _RefusedError(f"ERR the rule {name} must be at least {least}")
+        raise ValueError(f"the rule {name} must be at least {least}")
     return replace(rules, **{name: int(value)})

@@ -19,6 +19,7 @@ from multipaxos.machines.keyspace import Coding, Keyspace, Spared
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.syntax import NO_TIME_OF_DAY, NOW, SYNTAX, FailedError, Time, integer
+from multipaxos.machines.walks import Steps
 
 _TODAY = strings.COMMANDS | lifetimes.COMMANDS | listing.COMMANDS | lines.COMMANDS
 
@@ -68,6 +69,15 @@ def _set_range(keys: Keyspace, key: str, offset: int, value: str, *bound: str) -
         keys.delete(key)
     result: Result = _TODAY["SETRANGE"].function(keys, key, offset, value, *bound)
     return result
+
+
+@THIRD.reads("RANDOMKEY [draw]")
+def _any_key(keys: Keyspace, draw: int = 0) -> Steps[Result]:
+    """Pick among the expired keys too, and find none if it is one of them."""
+    time, keys.time = keys.time, 0
+    key: str | None = yield from _TODAY["RANDOMKEY"].function(keys, draw)
+    keys.time = time
+    return None if key is None or keys.get(key) is None else key
 
 
 @THIRD.writes("TIE key anchorkey value")

@@ -48,10 +48,5 @@ def bytes_of(text: str) -> bytes:
     return twice.decode().encode("latin-1")
 
 
-def count_escaped(text: str) -> int:
-    """Return about how many characters of *text* stand for a byte that is not UTF-8."""
-    return 0 if text.isascii() else text.encode(errors="surrogatepass").count(BEGINNING)
-
-
 def _escaped(character: re.Match[bytes]) -> bytes:
     return "".join(chr(_FIRST + byte) for byte in character[0]).encode()

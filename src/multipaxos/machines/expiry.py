@@ -18,6 +18,8 @@ TIED = INTEGER_MAX
 """The end of a tied key. It has none of its own: servers remove it after its anchor."""
 NO_KEY, NO_END = -2, -1
 """The time to live reported for a missing key, and for one without an expiry."""
+HELD = '{"holder"'
+"""Begins the value of an expiring key that a recipe holds."""
 
 Expiry: TypeAlias = tuple[()] | tuple[int] | tuple[int, int | str]
 """
@@ -59,10 +61,16 @@ def text_at(time: int, entry: Entry) -> str | None:
 
 def expiry_of(entry: Entry) -> Expiry:
     """Return the expiry of *entry*."""
-    if not isinstance(entry, tuple):
+    if type(entry) is not tuple:
         return ()
-    expiry = entry[1:] if stamp_of(entry) is None else entry[1:-1]
+    expiry = entry[1:-1] if type(entry[-1]) is tuple else entry[1:]
     return () if expiry == (TIED,) else expiry
+
+
+def is_held(entry: object) -> bool:
+    """Tell whether *entry* looks like a key that a recipe holds."""
+    text = entry[0] if type(entry) is tuple and entry else None
+    return type(text) is str and text.startswith(HELD)
 
 
 def stamp_of(entry: Entry) -> str | None:

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 
 from multipaxos.machines.expiry import TIED, Entries, Entry, due
+from multipaxos.machines.quota import held_in
 
 READERS = "#readers/"
 """A reader holds a key that consists of the lock's key, this, and a name that the lock lists."""
@@ -29,8 +30,8 @@ def revoked(text: str) -> str | None:
 
 def survivors(time: int, entries: Entries) -> Iterator[tuple[str, Entry]]:
     """Yield what FLUSHDB leaves of *entries*: revoked keys, and the locks of revoked readers."""
-    for key, entry in entries.items():
-        if type(entry) is tuple and (text := revoked(entry[0])):
+    for key in held_in(entries):
+        if text := revoked((entry := entries[key])[0]):
             end = due(entries.get, entry)
             end = due(entries.get, entries[end]) if isinstance(end, str) else end
             if isinstance(end, int) and time < end < TIED:

@@ -16,12 +16,13 @@ from multipaxos.machines.expiry import (
     Span,
     due,
     expiry_of,
+    is_held,
     stamp_of,
     text_at,
 )
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
-from multipaxos.machines.quota import growth_of, note_growth, size_of
+from multipaxos.machines.quota import growth_of, held_in, note_change, size_of
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.machines.syntax import FailedError
 from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, within
@@ -59,13 +60,15 @@ class Keyspace:
     its *peak*, and the *exempt* part does not count against the quota. All servers record the same,
     so they refuse the same commands.
 
-    State, beside that: the entries, and their copy once one has changed; the value that was
-    measured last, with the most that its size can be; and the *order* of the keys, if there is one.
+    State, beside that: the entries, and their copy once one has changed; the keys that are *held*,
+    once that has changed; the value that was measured last, with the most that its size can be;
+    and the *order* of the keys, if there is one.
     """
 
     spent = growth = peak = exempt = 0
     work_max: float = inf
     order: ScanOrder | None = None
+    _held: Entries | None = None
     _measured = "", 0
 
     def __init__(self, entries: Entries, time: int, coding: Coding) -> None:
@@ -87,7 +90,7 @@ class Keyspace:
         if self._changed is None:
             return None
         after = self._all()
-        note_growth(self._before, after, self.growth)
+        note_change(self._before, after, self.growth, self._held)
         return after
 
     # -- reading -----------------------------------------------------------------------------------
@@ -160,7 +163,7 @@ class Keyspace:
 
     def put(self, key: str, value: str, expiry: Expiry = ()) -> None:
         """Give *key* this *value* and *expiry*; one that has passed deletes the key."""
-        if not value.isascii() or "\0" in value:
+        if not value.isascii() or ("\0" in value and not value.startswith(texts.PACKED)):
             self.spend(0 if value.isascii() else WIDE_WORK * len(value))
             value = self.coding.as_value(value)
         self._store(key, (value, *expiry) if expiry else value)
@@ -213,9 +216,9 @@ class Keyspace:
 
     def clear(self, spared: Spared = survivors) -> None:
         """Delete all keys, except those that are *spared*: by default, held locks are revoked."""
-        left = dict(spared(self.time, self._all()))
+        left = dict(spared(self.time, self.finish() or self._all()))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
-        self.growth = -size_of(self._before)
+        self.growth, self._held = -size_of(self._before), Map()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
             self._store(key, entry)
@@ -238,6 +241,9 @@ class Keyspace:
             if entry is None and old is None:
                 return
             growth = growth_of(key, old, entry)
+            if (holds := is_held(entry)) != is_held(old):
+                held = (held_in(self._before) if self._held is None else self._held).set(key, None)
+                self._held = held if holds else held.delete(key)
         if entries is not self._changed:
             entries = self._entries = self._changed = entries.mutate()
         if entry is None:

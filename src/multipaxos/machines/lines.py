@@ -12,7 +12,7 @@ do the same for a lock that keeps a record when it is free, as those of older li
 import re
 
 from multipaxos.machines.declarations import Table
-from multipaxos.machines.expiry import TIED, Entries, Expiry, Span, text_at
+from multipaxos.machines.expiry import HELD, TIED, Entries, Expiry, Span, text_at
 from multipaxos.machines.keyspace import FOUND_WORK, Keyspace, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
 from multipaxos.machines.texts import as_text, is_packed
@@ -28,7 +28,6 @@ ESCAPE_WORK = 50
 CLAIM_BYTES_MAX = 2048
 """The most that a claim may add to a full state."""
 
-_HELD = '{"holder"'
 _LINE = "key linekey ticketkey"
 _NAME = re.compile(r"\S+")
 _FREE = re.compile(r'\{"token": \d+, "owner": null, "renewals": \d+\}')
@@ -43,7 +42,7 @@ def bell_key(key: str, heir: str) -> str:
 
 def would_wait(entries: Entries, lock: Command) -> bool:
     """Tell whether the command *lock* finds an exclusive holder, whose lease may be over."""
-    return (text_at(0, entries.get(lock[1])) or "").startswith(_HELD)
+    return (text_at(0, entries.get(lock[1])) or "").startswith(HELD)
 
 
 def rings(before: Entries, after: Entries, command: Command) -> tuple[Change, ...]:
@@ -126,7 +125,7 @@ def _enter(
     ahead = listing.count(" ")
     keys.put(line, f"{listing}{ticket.removeprefix(f'{line}/')} ")
     keys.put(ticket, WAITING + as_text(text), end)
-    return ahead if held.startswith(_HELD) and listing.count(HEIR) == ahead else None
+    return ahead if held.startswith(HELD) and listing.count(HEIR) == ahead else None
 
 
 def _hand_over(keys: Keyspace, key: str, line: str, own_ticket: str) -> bool:

@@ -24,7 +24,7 @@ def matcher(pattern: str) -> Callable[[str], object]:
     exponential backtracking. Each part may still be tried at every position.
     """
     if pattern == "*":
-        return _matches_all
+        return lambda _: True
     first, *others = _parts(pattern)
     if not others:
         return re.compile(first, re.DOTALL).fullmatch
@@ -49,10 +49,6 @@ def work_to_compile(pattern: str) -> int:
 def work_to_match(pattern: str) -> tuple[int, int]:
     """Return the most nanoseconds that a match takes: for a key, and for each of its characters."""
     return 2 * len(pattern), 2 * len(pattern.partition("*")[2].rstrip("*"))
-
-
-def _matches_all(_: str) -> bool:
-    return True
 
 
 def literal(text: str) -> str:

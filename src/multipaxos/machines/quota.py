@@ -10,7 +10,7 @@ from weakref import ref
 
 from immutables import Map
 
-from multipaxos.machines.expiry import Entry, text_at
+from multipaxos.machines.expiry import Entries, Entry, is_held, text_at
 from multipaxos.machines.state_machine import Failure, State
 
 MIB = 2**20
@@ -22,16 +22,17 @@ ITEM_BYTES = 8
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
 
-class _Size(ref[Map[str, State]]):
-    """The size of a state, which is forgotten with the state."""
+class _Tally(ref[Entries]):
+    """A state's size, and its keys that recipes hold. It is forgotten with the state."""
 
-    __slots__ = ("bytes", "identity")
+    __slots__ = ("bytes", "held", "identity")
     bytes: int
+    held: Entries
     identity: int
 
 
-_sizes: dict[int, _Size] = {}
-"""The sizes of the states in use, by identity. To measure a large one takes a long time."""
+_tallies: dict[int, _Tally] = {}
+"""Those of the states in use, by identity. To look through a large one takes a long time."""
 
 
 def size_of(state: State) -> int:
@@ -41,38 +42,49 @@ def size_of(state: State) -> int:
     >>> size_of(Map({"key": "é"}))
     133
     """
-    known = _sizes.get(id(state))
+    known = _tallies.get(id(state))
     if known is not None:
         return known.bytes
     size = _size_of_item(state)
-    return _remember(state, size) if isinstance(state, Map) else size
+    if isinstance(state, Map):
+        _remember(state, size, held_in(state))
+    return size
+
+
+def held_in(entries: Entries) -> Entries:
+    """Return a Map whose keys are those of *entries* that look held."""
+    known = _tallies.get(id(entries))
+    if known is not None:
+        return known.held
+    return Map({key: None for key, entry in entries.items() if is_held(entry)})
 
 
 def growth_of(key: str, old: Entry, new: Entry) -> int:
     """Return by how many bytes a state grows when the entry of *key* turns from *old* to *new*."""
     if old is None or new is None:
         return _size_of_entry(key, new) if old is None else -_size_of_entry(key, old)
-    if text_at(0, old) is text_at(0, new):
+    if type(old) is tuple and type(new) is tuple and old[1:] == new[1:] and old[0] is not new[0]:
+        old, new = old[0], new[0]
+    elif text_at(0, old) is text_at(0, new):
         # Only the expiry changes, so the text need not be measured.
         old, new = (("", *one[1:]) if type(one) is tuple else "" for one in (old, new))
     return _size_of_item(new) - _size_of_item(old)
 
 
-def note_growth(before: State, after: Map[str, State], growth: int) -> None:
-    """Record that *after* is *growth* bytes larger than *before*, if the size of that is known."""
-    known = _sizes.get(id(before))
+def note_change(before: State, after: Entries, growth: int, held: Entries | None) -> None:
+    """If the size of *before* is known, record that of *after*; and what is *held*, if new."""
+    known = _tallies.get(id(before))
     if known is not None:
-        _remember(after, known.bytes + growth)
+        _remember(after, known.bytes + growth, known.held if held is None else held)
 
 
-def _remember(state: Map[str, State], size: int) -> int:
-    known = _sizes[id(state)] = _Size(state, _forget)
-    known.bytes, known.identity = size, id(state)
-    return size
+def _remember(state: Entries, size: int, held: Entries) -> None:
+    known = _tallies[id(state)] = _Tally(state, _forget)
+    known.bytes, known.held, known.identity = size, held, id(state)
 
 
-def _forget(known: _Size, sizes: dict[int, _Size] = _sizes) -> None:
-    sizes.pop(known.identity, None)
+def _forget(known: _Tally, tallies: dict[int, _Tally] = _tallies) -> None:
+    tallies.pop(known.identity, None)
 
 
 def _size_of_entry(key: str, item: State) -> int:
@@ -82,18 +94,17 @@ def _size_of_entry(key: str, item: State) -> int:
 
 
 def _size_of_item(item: State) -> int:
+    if isinstance(item, str):
+        return len(item) if item.isascii() else len(item.encode(errors="surrogatepass"))
+    if not isinstance(item, tuple):
+        return sum(starmap(_size_of_entry, item.items())) if isinstance(item, Map) else 0
     match item:
-        case str():
-            return len(item) if item.isascii() else len(item.encode(errors="surrogatepass"))
-        case (str(text), int()) | (str(text), int(), int()):
+        case (text, end) | (text, end, _) if (
+            isinstance(text, str) and isinstance(end, int) and isinstance(item[-1], int)
+        ):
             # An expiry counts for nothing, so that keys can get one when the state is full.
             return _size_of_item(text)
-        case tuple():
-            return ITEM_BYTES * len(item) + sum(map(_size_of_item, item))
-        case Map():
-            return sum(starmap(_size_of_entry, item.items()))
-        case _:
-            return 0
+    return ITEM_BYTES * len(item) + sum(map(_size_of_item, item))
 
 
 def is_over_quota(result: object) -> bool:

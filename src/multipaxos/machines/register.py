@@ -9,7 +9,6 @@ from typing_extensions import override
 from multipaxos.machines import earlier as old
 from multipaxos.machines.declarations import Commands
 from multipaxos.machines.expiry import Entries
-from multipaxos.machines.expiry import by_key as by_key  # noqa: PLC0414
 from multipaxos.machines.keyed import COMMANDS, KeyedMachine, forms_of
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,

@@ -8,7 +8,6 @@ Equal bytes give equal texts in each form, and code that stores or sends texts k
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 from multipaxos.machines import escapes
@@ -31,7 +30,9 @@ def text_of(data: bytes) -> str:
     >>> text_of(b"\xff!")
     '\U0010ffff!'
     """
-    return _pack(data) if data.startswith(_PACKED_BYTES) else escapes.text_of(data)
+    if data.startswith(_PACKED_BYTES):
+        return _pack(data)
+    return data.decode() if data.isascii() else escapes.text_of(data)
 
 
 def value_of(data: bytes) -> str:
@@ -59,10 +60,12 @@ def bytes_of(text: str) -> bytes:
     >>> bytes_of("\U0010ffff!"), bytes_of("\0mpx64:/yE=")
     (b'\xff!', b'\xff!')
     """
-    if text.startswith(PACKED):
-        with suppress(ValueError):  # An earlier release stored any text as it came.
-            return b64decode(text[len(PACKED) :], validate=True)
-    return escapes.bytes_of(text)
+    if not text.startswith(PACKED):
+        return text.encode() if text.isascii() else escapes.bytes_of(text)
+    try:
+        return b64decode(text[len(PACKED) :], validate=True)
+    except ValueError:  # An earlier release stored any text as it came.
+        return escapes.bytes_of(text)
 
 
 def length_of(text: str) -> int:
@@ -79,9 +82,8 @@ def is_packed(text: str) -> bool:
 
 def as_value(text: str) -> str:
     """Return the value for the bytes of *text*; *text* itself, if it is that."""
-    if "\0" in text:
-        return text if text.startswith(PACKED) else _pack(escapes.bytes_of(text))
-    return _pack(escapes.bytes_of(text)) if escapes.count_escaped(text) else text
+    is_binary = "\0" in text or escapes.BEGINNING in text.encode(errors="surrogatepass")
+    return _pack(escapes.bytes_of(text)) if is_binary and not text.startswith(PACKED) else text
 
 
 def as_text(text: str) -> str:

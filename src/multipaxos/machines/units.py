@@ -94,13 +94,13 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
     if command[0] not in NAMES:
         return machine.results_in(keys, (command,))[0]
     if command[0] == TRANSACTION:
-        if not all(_holds(machine, keys, condition) for condition in conditions_of(command)):
+        if not all(holds(machine, keys, condition) for condition in conditions_of(command)):
             return None
         keys.time = _time_of(command, keys.time)
     return _results(machine, command, lambda commands: machine.results_in(keys, commands))
 
 
-def _holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
+def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
     """Tell whether a transaction's *condition* holds in *keys*."""
     if condition[0] == EXPECT:
         (result,) = machine.results_in(keys, (read_of(condition),))

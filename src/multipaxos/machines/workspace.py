@@ -6,7 +6,7 @@ its commands have the results that the scripts saw, and mean what they mean anyw
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import takewhile
+from itertools import filterfalse, takewhile
 from typing import Any, NamedTuple, Protocol
 
 from immutables import Map
@@ -22,7 +22,7 @@ from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.syntax import FailedError
 from multipaxos.machines.texts import as_text
-from multipaxos.machines.units import is_bounded, run
+from multipaxos.machines.units import is_bounded
 from multipaxos.machines.values import freeze
 
 OVERHEAD_BYTES = 512
@@ -116,18 +116,18 @@ class Workspace(Keyspace):
         keys = self.machine.keys(command)
         self._load(keys)
         stores, endings, work = self._stores, self._endings, self.spent
-        expiry = self.expiry(keys[0]) if len(keys) == 1 else None
-        result = run(self.machine, self, command)
+        key = keys[0] if len(keys) == 1 else None
+        before = None if key is None else self._entries.get(key)
+        (result,) = self.machine.results_in(self, (command,))
         if self._stores == stores:
             return result
-        key, work = keys[0] if keys else "", self.spent - work
-        value = None if expiry is None or stamp_of(self.entry(key)) else self.get(key)
-        if value is None or self._endings > endings or self.expiry(key) != expiry:
+        after, work = None if key is None else self._entries.get(key), self.spent - work
+        if key is None or after is None or self._endings > endings or _rest(after) != _rest(before):
             self._replaceable.clear()
         else:
             # Only the value has changed. One write is enough for a loop, or for a hot key.
             if self._writes.pop(self._replaceable.get(key, 0), None):
-                command, work = ("SET", key, value, "KEEPTTL"), 0
+                command, work = ("SET", key, text_at(0, after) or "", "KEEPTTL"), 0
             self._replaceable[key] = self._stores
         self._writes[self._stores] = command, work
         return result
@@ -169,7 +169,8 @@ class Workspace(Keyspace):
     def entry(self, key: str) -> Entry:
         if key not in self._found:
             self._load((key,))
-        return super().entry(key)
+        entry: Entry = self._entries.get(key)
+        return entry
 
     @override
     def get(self, key: str) -> str | None:
@@ -221,7 +222,7 @@ class Workspace(Keyspace):
 
     @override
     def _store(self, key: str, entry: Entry) -> None:
-        self._stores += self.entry(key) is not None or entry is not None
+        self._stores += entry is not None or key in self._entries
         super()._store(key, entry)
 
     def _look_at_all(self) -> None:
@@ -229,7 +230,7 @@ class Workspace(Keyspace):
             raise FailedError(NOT_UPGRADED)
 
     def _load(self, keys: Iterable[str]) -> None:
-        missing = [key for key in dict.fromkeys(keys) if key not in self._found]
+        missing = [*filterfalse(self._found.__contains__, dict.fromkeys(keys))]
         for place, key in enumerate(missing):
             if key not in self._at_hand:
                 self._at_hand.update(self._source.fetch(missing[place : place + FETCHED_TOGETHER]))
@@ -238,6 +239,11 @@ class Workspace(Keyspace):
             self._source.count(_size_of(key + (text_at(0, entry) or "")))
             if entry is not None and not self._is_cleared:
                 self._entries = self._all().set(key, entry)
+
+
+def _rest(entry: Entry) -> tuple[object, ...]:
+    """Return all of *entry* but its value."""
+    return entry[1:] if type(entry) is tuple else ()
 
 
 def _size_of(text: str) -> int:

@@ -185,7 +185,10 @@ class ChangeLog:
         newest = Changes(link=0, changes=())
         while self._applied:
             applied, _, _ = self._applied.popleft()
-            found = changes_of(applied.commands, applied.before, applied.machine, applied.after)
+            # When a large state is cleared, nearly all changes would be dropped at once.
+            is_gap = not self._listeners and _count_cleared(applied) > CHANGES_MAX
+            link = applied.commands, applied.before, applied.machine, applied.after
+            found = None if is_gap else changes_of(*link)
             newest = Changes(link=applied.link, changes=found)
             self._remember(newest)
         self._applied_commands = self._applied_characters = 0
@@ -224,6 +227,11 @@ class ChangeLog:
             self._complete_after = max(self._complete_after, oldest.position)
             self._characters -= _characters(oldest)
             self._first += 1
+
+
+def _count_cleared(applied: Applied) -> int:
+    is_clearing = applied.machine.keys_of_all(applied.commands) is None
+    return len(applied.before) if is_clearing and type(applied.before) is Map else 0
 
 
 def _held_by(applied: Applied) -> tuple[int, int]:

@@ -7,6 +7,8 @@ from typing import NamedTuple, TypeAlias
 from multipaxos.chain.links import RequestID
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.syntax import VALUES
+from multipaxos.machines.units import is_bounded
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.resp import Encoding
@@ -71,21 +73,26 @@ class Rules:
 
     Each argument may take up to *value_bytes_max* bytes as JSON. If *password* is None, clients
     need not authenticate. *names* maps the common spellings of the machine's commands to their
-    canonical names, and to the number of words with which one that has a short key needs no check.
+    canonical names; to the number of words with which one that has a short key needs no check; and
+    to whether a value follows that key.
     """
 
     machine: StateMachine
     value_bytes_max: int
     password: str | None = field(default=None, repr=False)
     connections_max: int = 0
-    names: Mapping[bytes, tuple[str, int]] = field(init=False, repr=False)
+    names: Mapping[bytes, tuple[str, int, bool]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Index the machine's commands by their upper-case and lower-case names."""
         declared = COMMANDS if self.machine.is_built_in else {}
-        words = {name: one.plain_words for name, one in declared.items() if not one.syntax.supplied}
+        plain = {
+            name: (one.plain_words, one.syntax.needed[-1] in VALUES and is_bounded(self.machine))
+            for name, one in declared.items()
+            if one.plain_words and not one.syntax.supplied
+        }
         cases = {
-            written.encode(): (name, words.get(name, 0))
+            written.encode(): (name, *plain.get(name, (0, False)))
             for name in self.machine.forms.keys() - TELLING_STATUS - DRAWN
             for written in (name, name.lower())
         }

@@ -13,7 +13,7 @@ from multipaxos.machines.patterns import names_matching
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
-from multipaxos.machines.texts import text_of
+from multipaxos.machines.texts import text_of, value_of
 from multipaxos.machines.units import command_from
 from multipaxos.runtime.redis.commands import (
     own_commands,
@@ -52,7 +52,7 @@ TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_com
 YIELDING = frozenset({"TIME", "UNWATCH", "WATCH", *_LATER})
 """Commands added after the first release: a custom machine's command of the same name wins."""
 
-_UNKNOWN = "", 0
+_UNKNOWN = "", 0, False
 _OF_BROWSERS = frozenset({"POST", "HOST:"})
 
 
@@ -167,13 +167,15 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
 
 def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
     """Return the state machine's command in *request*; None if it needs a closer look."""
-    (name, words), whole = rules.names.get(request[0], _UNKNOWN), b"".join(request)
+    (name, words, has_value), whole = rules.names.get(request[0], _UNKNOWN), b"".join(request)
     # As JSON, no character takes more bytes than a control character, which takes six.
     if not name or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
         return None
     # Nearly all requests are plain ASCII, which is decoded faster.
     if whole.isascii() and 0 not in whole:
         command = (name, *map(bytes.decode, request[1:]))
+    elif has_value and len(request) == words:
+        command = name, text_of(request[1]), value_of(request[2])
     else:
         command = command_from(rules.machine, name, request[1:])
     if len(command) == words and len(command[1]) <= KEY_CHARACTERS_MAX:

@@ -13,6 +13,7 @@ from zope.interface import implementer  # type: ignore[import-untyped]
 from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.loop.reactor import DelayedCall, TcpTransport, is_drained
+from multipaxos.runtime.loop.slices import SLICE_SECONDS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -234,7 +235,7 @@ class ClientConnection(Protocol):
     def _serve(self) -> None:
         if self._recall is not None:
             return
-        self._is_serving, has_served = True, False
+        self._is_serving, has_served, until = True, False, 0.0
         try:
             while self._is_free:
                 unserved_bytes = len(self.intake) + self.intake.session.transaction_bytes
@@ -248,7 +249,14 @@ class ClientConnection(Protocol):
                 if self.port.io_worker is not None:
                     self._count_simple(action)
                 self._dispatcher.perform(action)
-                self._served_bytes = unserved_bytes - len(self.intake)
+                self._served_bytes = unserved_bytes - (left_bytes := len(self.intake))
+                if left_bytes and self._is_free:
+                    # A pipeline of requests that need no link lets other clients have their turn.
+                    now = self.port.clock.seconds()
+                    until = until or now + SLICE_SECONDS
+                    if now > until:
+                        self.port.clock.callLater(0, self._serve)
+                        break
         finally:
             self._is_serving = False
         if has_served:

@@ -1,9 +1,9 @@
 """Hands a client's scripts to :mod:`multipaxos.runtime.redis.scripting`, and replies to them."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
-from multipaxos.chain.links import Chosen, Outcome, Refused
+from multipaxos.chain.links import Chosen, Outcome, Unknown
 from multipaxos.machines.register import with_key
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
@@ -51,7 +51,7 @@ def evaluate(client: Client, scripts: Sequence[Evaluate]) -> None:
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         error = error_of(outcome)
-        if len(scripts) > 1 and error is not None and _is_undone(outcome):
+        if len(scripts) > 1 and error is not None and not isinstance(outcome, Unknown):
             # One script's excess must not fail the others.
             intake.put_back(scripts)
         elif error is not None:
@@ -61,19 +61,11 @@ def evaluate(client: Client, scripts: Sequence[Evaluate]) -> None:
             intake.become(replace(intake.session, watched=None, transaction_bytes=0))
             intake.put_back(scripts)
         elif isinstance(scripts[0].step, Compile) and not job.replies[0].startswith(b"-"):
-            (source,) = job.sources.values()
-            proposals.submit(announcement(source), _replying(job.replies[0]))
+            # Whatever becomes of the announcement, this server has the script.
+            (source,), (digest,) = job.sources.values(), job.replies
+            proposals.submit(announcement(source), lambda _: digest)
         else:
             return b"".join(job.replies)
         return b""
 
     proposals.run(job, reply_to)
-
-
-def _is_undone(outcome: Outcome) -> bool:
-    return isinstance(outcome, Chosen | Refused)
-
-
-def _replying(reply: resp.Reply) -> Callable[[Outcome], resp.Reply]:
-    """Return *reply* whatever becomes of an announcement: this server has the script."""
-    return lambda _: reply

@@ -15,6 +15,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Execute,
     Propose,
     Question,
+    Say,
 )
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
 from multipaxos.runtime.redis.port.client import Client
@@ -150,6 +151,8 @@ def _replies(
         else:
             reply = reply_at_once(cast("Question", action), port, session)
             yield from [reply] if isinstance(reply, bytes) else reply
+            if not isinstance(action, Say):
+                yield b""  # It may have taken a while.
 
 
 def _pieces_of(action: Propose | Evaluate, result: Result) -> resp.Pieces:

@@ -18,6 +18,7 @@ from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.node.node import Node
@@ -50,7 +51,7 @@ def reply_at_once(
     if isinstance(question, Say):
         return question.reply
     if isinstance(question, ReadStale):
-        return stale_reply(port.service.read_stale(question.command), is_packed=session.is_packed)
+        return _stale_pieces(question.command, port.service, is_packed=session.is_packed)
     try:
         return _answer(question, port, session)
     except RefusedError as error:
@@ -113,6 +114,19 @@ def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:
             return [each for each in sessions if each.number in numbers]
         case _:
             raise RefusedError("ERR syntax error")
+
+
+def _stale_pieces(command: Command, service: Node, *, is_packed: bool) -> resp.Pieces:
+    steps = service.stale_steps(command)
+    try:
+        while steps is not None:
+            next(steps)
+            yield b""
+        read = service.read_stale(command)
+    except StopIteration as end:
+        read = end.value
+    reply = stale_reply(read, is_packed=is_packed)
+    yield from [reply] if isinstance(reply, bytes) else reply
 
 
 def stale_reply(read: Chosen | None, *, is_packed: bool) -> resp.Reply | resp.Pieces:

@@ -12,7 +12,6 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -48,7 +47,7 @@ REASONS = {
 
 BATCH_SECONDS = 0.02
 """Once a batch has taken this long, its other tasks wait for the next."""
-QUICK_FETCHES = 100
+QUICK_QUESTIONS = 100
 """A task that asks its server more often counts as slow: waiting takes no processor time."""
 GROWTH_BYTES_MAX = 3 * MEMORY_BYTES_MAX
 """How much a child may grow: by Lua's memory, and by Python's copies of what passes in and out."""
@@ -59,14 +58,14 @@ class Child:
     Runs batches until a script ends it.
 
     State: the *index* of the current task, in memory that the parent shares, and its number of
-    *fetches*; and when the batch should end.
+    *questions*; and when the batch should end.
     """
 
     def __init__(self, stream: Connection, index: mmap.mmap, processor_seconds: float) -> None:
         """Serve the server at *stream*; a task may take *processor_seconds*, unless that is 0."""
         self._stream = stream
         self._index = index
-        self._fetches = 0
+        self._questions = 0
         self._batch_end = 0.0
         self._processor_seconds = processor_seconds
 
@@ -89,33 +88,24 @@ class Child:
             self._batch_end = time.monotonic() + BATCH_SECONDS
         elif time.monotonic() > self._batch_end:
             return False
-        self._index[0], self._fetches = index, 0
+        self._index[0], self._questions = index, 0
         _set_timers(processor_seconds=self._processor_seconds, seconds=SECONDS_MAX)
         return True
 
-    def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
-        """Return the entries of the first *keys*."""
-        self._fetches += 1
-        if self._processor_seconds and self._fetches > QUICK_FETCHES:
+    def ask(self, question: Fetch | ListKeys) -> Any:
+        """Return the server's answer to *question*."""
+        self._questions += 1
+        if self._processor_seconds and self._questions > QUICK_QUESTIONS:
             self.stop(Stop.SLOW)
-        entries: Mapping[str, Any] = self._ask(Fetch(list(keys)))
-        return entries
-
-    def list_keys(self, *, are_held: bool) -> Sequence[str] | None:
-        """Return all keys, or those that *are_held*; None if there are too many."""
-        keys: Sequence[str] | None = self._ask(ListKeys(are_held))
-        return keys
-
-    def stop(self, reason: Stop) -> NoReturn:
-        """End the process."""
-        os._exit(reason)
-
-    def _ask(self, question: Fetch | ListKeys) -> Any:
         # To end in the middle of a message would garble the stream for the next child.
         signal.pthread_sigmask(signal.SIG_BLOCK, TIMERS)
         answer = self._exchange(msgpack.encode(question))
         signal.pthread_sigmask(signal.SIG_UNBLOCK, TIMERS)
         return msgpack.decode(answer)
+
+    def stop(self, reason: Stop) -> NoReturn:
+        """End the process."""
+        os._exit(reason)
 
     def _exchange(self, report: bytes | None) -> bytes:
         """Send *report*, if any, and return the next message. A failure ends the whole worker."""

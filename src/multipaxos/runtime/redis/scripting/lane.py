@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
-from typing import Protocol, TypeAlias, TypeGuard
+from typing import TypeAlias, TypeGuard
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
@@ -32,6 +32,7 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Task,
 )
 from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, SourceCache
+from multipaxos.runtime.redis.scripting.process import WorkerProcess
 from multipaxos.runtime.redis.scripting.submitter import Submitter, note
 from multipaxos.system.clock import wall_microseconds
 
@@ -103,17 +104,7 @@ class Job:
         self.finish(Refused(reason=f"{cause}; nothing was written"))
 
 
-class Worker(Protocol):
-    """Runs batches."""
-
-    def send(self, message: object) -> None:
-        """Send a batch, or the answer to a question."""
-
-    def close(self) -> None:
-        """End the worker."""
-
-
-StartWorker: TypeAlias = Callable[[Callable[[Report | str], None]], Worker]
+StartWorker: TypeAlias = Callable[[Callable[[Report | str], None]], WorkerProcess]
 """Starts a worker that reports to the given function. Raises OSError."""
 
 
@@ -161,7 +152,7 @@ class Lane:
         self._submitter = Submitter(server)
         self._waiting: deque[Job] = deque()
         self._attempt: Attempt | None = None
-        self._worker: Worker | None = None
+        self._worker: WorkerProcess | None = None
         self._is_planned = False
 
     def add(self, job: Job) -> None:

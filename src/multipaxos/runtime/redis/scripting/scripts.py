@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
+from typing import Any
 
 from typing_extensions import override
 
@@ -20,11 +21,10 @@ from multipaxos.runtime.redis.scripting.lane import (
     Job,
     Lane,
     StartWorker,
-    Worker,
 )
 from multipaxos.runtime.redis.scripting.process import WorkerProcess
 from multipaxos.runtime.redis.scripting.submitter import note, text_of_note
-from multipaxos.runtime.redis.scripting.turns import Keys, Turns
+from multipaxos.runtime.redis.scripting.turns import Keys, Turns, keys_of
 
 QUICK_SECONDS = 0.1
 """A script that takes more processor time starts again in the slow lane, out of the way."""
@@ -56,7 +56,7 @@ class QuickLane(Lane):
 
     def _wanted(self) -> Keys:
         jobs = islice(self._waiting, JOBS_TOGETHER)
-        return self._contested | Keys.of({key for job in jobs for key in job.keys})
+        return self._contested | keys_of({key for job in jobs for key in job.keys})
 
     @override
     def _may_begin(self) -> bool:
@@ -71,12 +71,12 @@ class QuickLane(Lane):
     @override
     def _has_run(self, attempt: Attempt) -> None:
         # Writes that were on their way before the ticket may spoil this turn too: stay in line.
-        self.turns.end_turn(partial(Keys.of, attempt.touched), needs_turn=bool(self._contested))
+        self.turns.end_turn(partial(keys_of, attempt.touched), needs_turn=bool(self._contested))
         self._contested = Keys()
 
     @override
     def _on_conflict(self, attempt: Attempt) -> None:
-        self._contested = Keys.of(attempt.touched)
+        self._contested = keys_of(attempt.touched)
         super()._on_conflict(attempt)
 
     @override
@@ -90,7 +90,7 @@ class QuickLane(Lane):
 class Scripts:
     """Runs the scripts of *server*. No process is started before the first."""
 
-    def __init__(self, server: Node, worker: Callable[..., Worker] = WorkerProcess) -> None:
+    def __init__(self, server: Node, worker: Callable[..., Any] = WorkerProcess) -> None:
         """Begin with an empty *cache*; *worker* takes the arguments of :class:`WorkerProcess`."""
         self.cache = SourceCache()
         start = partial(worker, server.reactor, server.value_bytes_max)

@@ -11,7 +11,7 @@ or fail as they should.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from typing import TypeAlias
 from zlib import crc32
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID, Update
@@ -31,32 +31,19 @@ KEYS_MAX = 1024
 """A ticket for more keys than this is for all keys."""
 
 
-@dataclass(frozen=True, slots=True)
-class Keys:
-    """Some keys, by their *checksums*, or all keys."""
+Keys: TypeAlias = frozenset[str]
+"""Some keys, by their checksums. With the member ``*``, all keys."""
 
-    checksums: frozenset[str] = frozenset()
-
-    @classmethod
-    def of(cls, keys: Iterable[str] | None) -> "Keys":
-        """Return these *keys*; None stands for all."""
-        return ALL if keys is None else cls(frozenset(f"{crc32(k.encode()):x}" for k in keys))
-
-    def __bool__(self) -> bool:
-        return bool(self.checksums)
-
-    def __or__(self, other: "Keys") -> "Keys":
-        both = self.checksums | other.checksums
-        return ALL if "*" in both or len(both) > KEYS_MAX else Keys(both)
-
-    def overlap(self, other: "Keys") -> bool:
-        """Tell whether some key is in both."""
-        if ALL in (self, other):
-            return bool(self and other)
-        return not self.checksums.isdisjoint(other.checksums)
+ALL = Keys("*")
 
 
-ALL = Keys(frozenset("*"))
+def keys_of(keys: Iterable[str] | None) -> Keys:
+    """Return the checksums of *keys*; None stands for all."""
+    return ALL if keys is None else Keys(f"{crc32(key.encode()):x}" for key in keys)
+
+
+def _overlap(some: Keys, others: Keys) -> bool:
+    return bool(some and others) and ("*" in some or "*" in others or not some.isdisjoint(others))
 
 
 class Turns:
@@ -106,7 +93,7 @@ class Turns:
         """Follow an *update* of the chain: a ticket replaces its owner's earlier one."""
         text = text_of_note(TOPIC, update.command)
         if text is not None:
-            self._replace(update.request_id.client, Keys(frozenset(text.split())))
+            self._replace(update.request_id.client, Keys(text.split()))
 
     def close(self) -> None:
         """Cancel the timers."""
@@ -118,13 +105,13 @@ class Turns:
         for owner, ticket in self._line.items():
             if owner == self._own and only_ahead:
                 break
-            if owner != self._own and ticket.overlap(keys):
+            if owner != self._own and _overlap(ticket, keys):
                 return True
         return False
 
     def _announce(self, keys: Keys) -> None:
         self._is_under_way = True
-        self._submitter.submit(note(TOPIC, " ".join(sorted(keys.checksums))), self._announced)
+        self._submitter.submit(note(TOPIC, " ".join(sorted(keys))), self._announced)
 
     def _announced(self, outcome: Outcome | None = None) -> None:
         if outcome is None or isinstance(outcome, Chosen):
@@ -158,8 +145,8 @@ class Turns:
             or machine.is_read(command)
         ):
             return False
-        keys = Keys.of(machine.keys_of_all([command]))
-        if not any(map(keys.overlap, self._line.values())):
+        keys = keys_of(machine.keys_of_all([command]))
+        if not any(_overlap(keys, ticket) for ticket in self._line.values()):
             return False
         if not self._held:
             self._hold_end.set(reactor, HOLD_SECONDS_MAX, self._release)
@@ -168,9 +155,8 @@ class Turns:
         return True
 
     def _with_held(self, keys: Keys) -> Keys:
-        for held in self._held.values():
-            keys |= held
-        return keys | Keys()
+        keys = keys.union(*self._held.values())
+        return ALL if "*" in keys or len(keys) > KEYS_MAX else keys
 
     def _release(self) -> None:
         if self._held:

@@ -7,10 +7,10 @@ from typing import Any, NoReturn, Protocol
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.earlier import with_durations
 from multipaxos.machines.keyed import KeyedMachine
-from multipaxos.machines.pipelines import knows_fingerprints, pack_conditional
+from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import value_of
-from multipaxos.machines.units import run
+from multipaxos.machines.units import holds
 from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import TELLING_STATUS, RefusedError, Rules
@@ -23,6 +23,8 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Batch,
     Call,
     Done,
+    Fetch,
+    ListKeys,
     ScriptStep,
     Stop,
     Task,
@@ -44,11 +46,8 @@ READ_ONLY = Failure("ERR Write commands are not allowed from read-only scripts."
 class Server(Protocol):
     """The server, as its worker sees it. It holds the state on which the batch runs."""
 
-    def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
-        """Return the entries of the first *keys*, and of at least one."""
-
-    def list_keys(self, *, are_held: bool) -> Sequence[str] | None:
-        """Return all keys, or those that *are_held*; None if there are too many."""
+    def ask(self, question: Fetch | ListKeys) -> Any:
+        """Return the answer to *question*."""
 
     def begin(self, index: int) -> bool:
         """Start the timers for the task at *index*; return False if it should wait instead."""
@@ -67,7 +66,7 @@ class Worker:
 
     def __init__(self, server: Server, value_bytes_max: int) -> None:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
-        self._server, self.fetch = server, server.fetch
+        self._server = server
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
         # Scripts on a hot key call the same commands again and again.
         self._parse = lru_cache(partial(plain_command, rules=self._rules))
@@ -92,9 +91,13 @@ class Worker:
             self._workspace.count_writes()
         return Done(replies, self._workspace.effects())
 
+    def fetch(self, keys: Sequence[str]) -> Any:
+        """Return the entries of the first *keys*, and of at least one."""
+        return self._server.ask(Fetch(list(keys)))
+
     def list_keys(self, *, are_held: bool) -> Sequence[str]:
         """Return all keys, or those that *are_held*; stop the task if there are too many."""
-        keys = self._server.list_keys(are_held=are_held)
+        keys: Sequence[str] | None = self._server.ask(ListKeys(are_held))
         return self._server.stop(Stop.KEYS) if keys is None else keys
 
     def count(self, size: int) -> None:
@@ -104,8 +107,8 @@ class Worker:
             self._server.stop(Stop.DATA)
 
     def _run_task(self, task: Task, sources: Mapping[str, bytes]) -> list[bytes] | None:
-        keys, check = self._workspace, pack_conditional(task.conditions, ())
-        if task.conditions and run(keys.machine, keys, check) is None:
+        keys = self._workspace
+        if not all(holds(keys.machine, keys, condition) for condition in task.conditions):
             return None
         return [self._run_step(step, sources, task.resp) for step in task.steps]
 
