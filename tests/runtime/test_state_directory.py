@@ -212,13 +212,17 @@ def test_a_moved_directory_keeps_the_only_state(disk: Disk, tmp_path: Path) -> N
     assert is_newest(disk)
 
 
-def test_a_server_stops_without_its_lock_file(disk: Disk) -> None:
-    """A second process could open the same state."""
-    storage = running(disk)
-    (disk.directory / "A.lock").unlink()
+@pytest.mark.parametrize("is_saving", [False, True])
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_server_stops_without_its_lock_file(
+    disk: Disk, is_renamed: bool, is_saving: bool
+) -> None:
+    """A second process could open the same state, so not one more save is made."""
+    storage, lock = running(disk), disk.directory / "A.lock"
+    lock.rename(lock.with_name("other")) if is_renamed else lock.unlink()
 
     with pytest.raises(StorageError, match=r"A\.lock was deleted.*The state is intact"):
-        storage.check()
+        storage.save(decided(7)) if is_saving else storage.check()
 
     assert is_newest(disk)
 

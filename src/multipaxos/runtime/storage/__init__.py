@@ -4,7 +4,7 @@ Storage on disk: what a server must not forget, and the history of decided links
 Three formats give the same guarantees: a log (:class:`LogStorage`), SQLite (:class:`SqliteStorage`)
 and one JSON object (:class:`JsonStorage`). A save returns only once it would survive a power cut. A
 state that is damaged, in use or another server's is refused, with advice on what to do; only an
-absent state counts as missing. Before each save, the storage checks that its state is still in
+absent state counts as missing. Before each save, the storage checks that its files are still in
 place.
 
 An old copy, such as a restored backup or a database whose ``-wal`` file was removed or truncated,

@@ -169,15 +169,13 @@ class FileStorage(ABC):
         if self._has_failed:
             raise StorageError(f"an earlier save to {self.path} failed, so nothing more is saved")
         place = self._place or self._open()
+        self.check()
+        if self.identity.format < FORMAT:
+            self._need_format(_format_for(save.state))
+        self._has_failed = True
         try:
-            if self._state is not None and not self._is_in_place():
-                self.check()  # It finds out what happened.
-            if self.identity.format < FORMAT:
-                self._need_format(_format_for(save.state))
-            self._has_failed = True
             self._write(save, self._state, self._saves + 1)
         except (OSError, sqlite3.Error, MalformedDatagramError) as error:
-            self._has_failed = True
             raise self._cannot_save(error) from error
         self._has_failed = False
         self._state = save.state

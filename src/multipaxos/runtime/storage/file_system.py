@@ -245,7 +245,7 @@ class _RealFile:
 
     def is_at(self, path: Path) -> bool:
         try:
-            found = os.stat(str(path))  # noqa: PTH116 - this is asked for each save
+            found = os.stat(str(path))  # noqa: PTH116 - this is asked twice for each save
         except OSError:
             return False
         return (found.st_ino, found.st_dev) == (self._status.st_ino, self._status.st_dev)
