@@ -1,8 +1,7 @@
 """Fans a driver's events out to several observers; an event without listeners costs nothing."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
 
 Call = Callable[..., None]
 
@@ -14,9 +13,9 @@ class Observers:
     Each may implement any subset of the methods of :class:`~multipaxos.runtime.driver.Observer`.
     """
 
-    def __init__(self, *observers: object, idle: Collection[object] = ()) -> None:
-        """Look up each event's listeners in advance, except the methods in *idle*."""
-        listeners = partial(calls_of, observers=observers, idle=idle)
+    def __init__(self, *observers: object) -> None:
+        """Look up each event's listeners in advance."""
+        listeners = partial(calls_of, observers=observers)
         self.delivered: Call = together(listeners("delivered"))
         self.sent: Call = together(listeners("sent"))
         self.saved: Call = together(listeners("saved"))
@@ -28,20 +27,9 @@ class Observers:
         self.halted: Call = together(listeners("halted"))
 
 
-def calls_of(
-    name: str, observers: Iterable[object], *, idle: Collection[object] = ()
-) -> tuple[Call, ...]:
-    """
-    Return the methods called *name* of those *observers* that have one.
-
-    Methods in *idle*, which are known to do nothing, are skipped.
-    """
-    found: list[Call] = []
-    for observer in observers:
-        method: Any = getattr(observer, name, None)
-        if method is not None and getattr(type(observer), name, None) not in idle:
-            found.append(method)
-    return tuple(found)
+def calls_of(name: str, observers: Iterable[object]) -> list[Call]:
+    """Return the methods called *name* of those *observers* that have one."""
+    return [getattr(observer, name) for observer in observers if hasattr(observer, name)]
 
 
 def together(calls: Sequence[Call]) -> Call:
