@@ -299,3 +299,24 @@ def test_the_values_that_links_replaced_count_towards_the_limit(command: Command
         log.take(Applied(link=link, commands=(command,), before=before, machine=Dictionary()))
 
     assert log.complete_after >= Position(2, END_OF_LINK)
+
+
+@pytest.mark.parametrize("has_listener", [False, True])
+def test_clearing_a_large_state_is_a_gap_for_watchers(
+    has_listener: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its changes are computed only for a listener, and the state is handed on to be freed."""
+    monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
+    chain, freed, heard, woken = Chain(), list[State](), list[Changes](), list[int]()
+    chain.log = ChangeLog(1, freed.append)
+    chain.apply(("MSET", "a", "1", "b", "2", "c", "3"))
+    before, number = chain.state, chain.log.next_number
+    chain.log.wake("watcher", lambda first, _: woken.append(first), "a")
+    chain.log.listen("listener", heard.append if has_listener else None)
+
+    chain.apply(("FLUSHDB",))
+
+    assert (freed, woken, chain.machine.asked) == ([before], [number], 1 + has_listener)
+    assert [len(one.changes or ()) for one in heard] == [3] * has_listener
+    with pytest.raises(ChangesMissingError):
+        list(chain.log.since(number))

@@ -180,6 +180,18 @@ def test_the_port_refuses_invalid_questions() -> None:
     assert replies == [f"-ERR {error}" for error in errors.values()]
 
 
+def test_a_stale_read_of_all_keys_in_a_transaction_takes_steps() -> None:
+    """Other clients are served in between, as they are outside a transaction."""
+    cluster = Cluster(uids="A")
+    server, client = cluster.servers["A"], cluster.connect()
+    vars(server).update(stale_steps=server.requests.long_reads.steps)
+    client.ask("SET", "k", "v")
+
+    *_, ((_, keys),) = client.ask_all(["MULTI"], ["MULTIPAXOS", "STALE", "KEYS", "*"], ["EXEC"])
+
+    assert keys == '["k"]'
+
+
 @given(st.lists(st.binary(max_size=30), min_size=1, max_size=5), st.booleans(), st.booleans())
 def test_no_request_raises(request: list[bytes], is_trusted: bool, is_dictionary: bool) -> None:
     """Each becomes an action or is refused."""

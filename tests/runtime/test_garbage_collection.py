@@ -1,17 +1,22 @@
 """Garbage collection never scans a large state at once, unless garbage piles up."""
 
 import gc
+import sys
+from itertools import pairwise
 
 import pytest
+from immutables import Map
 from twisted.internet.task import Clock
 
 from multipaxos.runtime.loop.garbage_collection import (
+    FREE_AFTER_SECONDS,
     LARGE_KEYS,
     REVIEW_SECONDS,
     THRESHOLDS,
     THRESHOLDS_WHILE_LARGE,
     YOUNG_SECONDS,
     Collector,
+    free_gradually,
 )
 
 YOUNG, ALL = 1, 2
@@ -71,3 +76,18 @@ def test_a_small_state_uses_the_default_collector(process: Process) -> None:
     process.keys = LARGE_KEYS
 
     assert YOUNG in process.run()
+
+
+def test_a_dropped_state_is_freed_in_small_steps() -> None:
+    """Each turn of the reactor frees a few of its entries, until none is left."""
+    clock, value = Clock(), object()
+    free_gradually(clock, Map(dict.fromkeys(map(str, range(20_000)), value)))
+    left = [sys.getrefcount(value)]
+
+    clock.rightNow += FREE_AFTER_SECONDS
+    while clock.calls:
+        clock.calls.pop().func()
+        left.append(sys.getrefcount(value))
+
+    assert left[0] - left[-1] == 20_000
+    assert max(before - after for before, after in pairwise(left)) < 500

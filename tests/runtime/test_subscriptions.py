@@ -1,5 +1,6 @@
 """Subscribed connections answer as in Redis, and hear of a new master."""
 
+from itertools import count
 from typing import Any
 
 import hiredis
@@ -7,6 +8,8 @@ import pytest
 from tests.runtime.clients import Service, request
 
 from multipaxos.configuration.address import Address
+from multipaxos.machines.patterns import matcher
+from multipaxos.runtime.loop.slices import SLICE_SECONDS
 from multipaxos.runtime.redis.commands.subscriptions import SUBSCRIPTIONS_MAX
 from multipaxos.runtime.redis.port.connection import IDLE_SECONDS_MAX
 
@@ -109,3 +112,30 @@ def test_subscriptions_are_bounded() -> None:
 
     assert refused.startswith("REFUSED")
     assert last == ["psubscribe", "c", SUBSCRIPTIONS_MAX]
+
+
+def test_patterns_are_matched_when_they_are_subscribed_to() -> None:
+    """Otherwise a failover would compile those of all clients at once. Wide ranges still match."""
+    wide = "+[a-\uffff]w[^é-ü]*"
+    subscriber = Subscriber(f"PSUBSCRIBE {wide} é* {'?' * 15}*")
+    matcher.cache_clear()
+
+    heard = subscriber.hear_of_new_master()
+
+    assert [message[:3] for message in heard] == [["pmessage", wide, "+switch-master"]]
+    assert matcher.cache_info().misses == 0
+
+
+def test_a_pipeline_that_needs_no_link_lets_others_have_their_turn(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Once it has taken a few milliseconds, the rest waits for the reactor's next turn."""
+    client, seconds = Subscriber(), count(step=SLICE_SECONDS / 3)
+    with monkeypatch.context() as slowly:
+        slowly.setattr(client.service.clock, "seconds", lambda: next(seconds))
+        first = client.ask(*["PING"] * 20)
+
+    client.service.clock.advance(1)
+
+    assert 1 < len(first) < 10
+    assert first + client.ask() == ["PONG"] * 20

@@ -180,7 +180,7 @@ class Keyspace:
             last, size = self._measured
             size += ESCAPE_BYTES_MAX * added
             if not (last and last is self.get(key) and value.isascii() and size <= size_max):
-                self.spend(0 if texts.is_packed(value) else len(data))
+                self.spend(0 if texts.is_packed(value) else len(data) + work_to_copy(value))
                 size = self.coding.size_of(value)
             if size > size_max:
                 raise FailedError(

@@ -27,6 +27,22 @@ REVIEW_SECONDS = 5.0
 """How often memory is counted, and how often a small state is checked for growth."""
 GROWTH = 2
 """A full collection is due when memory per key has grown by this factor."""
+FREE_AFTER_SECONDS = 1.0
+"""By then, the saves and links that refer to a dropped state are gone."""
+
+
+def free_gradually(clock: Scheduler, state: object) -> None:
+    """Free the large Map *state* a few branches at a time. A million keys take half a second."""
+    branches = [state]
+    for _ in range(3):  # Its root, then 32 nodes, then 1,024.
+        branches = gc.get_referents(*branches)
+
+    def free_some() -> None:
+        del branches[-4:]
+        if branches:
+            clock.callLater(0, free_some)
+
+    clock.callLater(FREE_AFTER_SECONDS, free_some)
 
 
 class Collector:

@@ -71,8 +71,9 @@ class ChangeLog:
     missing (*complete_after*); the listeners and wake-up callbacks; whether the log is closed.
     """
 
-    def __init__(self, instance: int) -> None:
-        """Start at link *instance*; earlier changes are unknown."""
+    def __init__(self, instance: int, free: Callable[[State], None] = lambda _: None) -> None:
+        """Start at link *instance*. *free* gets each large state that a link has cleared."""
+        self._free = free
         self._complete_after = Position(instance - 1, END_OF_LINK)
         self._applied: deque[tuple[Applied, int, int]] = deque()
         self._applied_commands = self._applied_characters = 0
@@ -90,18 +91,19 @@ class ChangeLog:
         if self.on_link is not None:
             self.on_link(news)
         if isinstance(news, Applied):
-            weight, characters = _held_by(news)
-            self._applied.append((news, weight, characters))
-            self._applied_commands += weight
-            self._applied_characters += characters
-            while len(self._applied) > 1 and (
-                self._applied_commands > CHANGES_MAX or self._applied_characters > CHARACTERS_MAX
-            ):
-                self._forget_oldest()
+            keys = news.machine.keys_of_all(news.commands)
+            if keys is None and type(news.before) is Map and len(news.before) > CHANGES_MAX:
+                self._free(news.before)
+                if not self._listeners:  # Watchers would get a gap after all the work.
+                    news = Changes(link=news.link, changes=None)
+        if isinstance(news, Applied):
+            self._defer(news, keys)
             if not (self._listeners or self._wake):
                 return
             news = self._find_out()
         else:
+            if news.changes is None:
+                self._applied.clear()
             self._find_out()
             self._remember(news)
         for listener in tuple(self._listeners.values()):
@@ -174,21 +176,35 @@ class ChangeLog:
         else:
             self._listeners[who] = listener
 
-    def _forget_oldest(self) -> None:
-        forgotten, weight, characters = self._applied.popleft()
-        self._applied_commands -= weight
-        self._applied_characters -= characters
-        self._leave_gap(forgotten.link)
+    def _defer(self, applied: Applied, keys: Iterable[str] | None) -> None:
+        """Keep a link that names *keys*, and forget the oldest ones if they hold too much."""
+        commands, before = applied.commands, applied.before
+        words = carried = replaced = 0
+        for command in commands:
+            words += len(command)
+            carried += characters_in(command)
+        if type(before) is Map and applied.machine.is_keyed:
+            for old in (before,) if keys is None else map(before.get, keys):
+                replaced += len(old) if type(old) is str else size_of(old)
+        # Each change keeps about a kilobyte of the previous state alive.
+        count, characters = max(len(commands), words // WORDS_PER_CHANGE), max(carried, replaced)
+        self._applied.append((applied, count, characters))
+        self._applied_commands += count
+        self._applied_characters += characters
+        while (
+            self._applied_commands > CHANGES_MAX or self._applied_characters > CHARACTERS_MAX
+        ) and len(self._applied) > 1:
+            forgotten, count, characters = self._applied.popleft()
+            self._applied_commands -= count
+            self._applied_characters -= characters
+            self._leave_gap(forgotten.link)
 
     def _find_out(self) -> Changes:
         """Compute the changes of all deferred links; return those of the newest."""
         newest = Changes(link=0, changes=())
         while self._applied:
             applied, _, _ = self._applied.popleft()
-            # When a large state is cleared, nearly all changes would be dropped at once.
-            is_gap = not self._listeners and _count_cleared(applied) > CHANGES_MAX
-            link = applied.commands, applied.before, applied.machine, applied.after
-            found = None if is_gap else changes_of(*link)
+            found = changes_of(applied.commands, applied.before, applied.machine, applied.after)
             newest = Changes(link=applied.link, changes=found)
             self._remember(newest)
         self._applied_commands = self._applied_characters = 0
@@ -227,29 +243,6 @@ class ChangeLog:
             self._complete_after = max(self._complete_after, oldest.position)
             self._characters -= _characters(oldest)
             self._first += 1
-
-
-def _count_cleared(applied: Applied) -> int:
-    is_clearing = applied.machine.keys_of_all(applied.commands) is None
-    return len(applied.before) if is_clearing and type(applied.before) is Map else 0
-
-
-def _held_by(applied: Applied) -> tuple[int, int]:
-    """
-    Estimate a link's changes, each of which keeps about a kilobyte of the previous state alive.
-
-    Also return the size of its commands, or of the values that it replaced if that is more.
-    """
-    commands, before = applied.commands, applied.before
-    words = carried = replaced = 0
-    for command in commands:
-        words += len(command)
-        carried += characters_in(command)
-    if type(before) is Map and applied.machine.is_keyed:
-        keys = applied.machine.keys_of_all(commands)
-        for old in (before,) if keys is None else map(before.get, keys):
-            replaced += len(old) if type(old) is str else size_of(old)
-    return max(len(commands), words // WORDS_PER_CHANGE), max(carried, replaced)
 
 
 def _characters(change: PlacedChange) -> int:

@@ -4,6 +4,7 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from composable_paxos import PeerID
@@ -17,6 +18,7 @@ from multipaxos.configuration.config import Address
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.driver import Driver, Observer
+from multipaxos.runtime.loop.garbage_collection import free_gradually
 from multipaxos.runtime.loop.save_thread import SaveThread
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
@@ -125,7 +127,7 @@ class Node:
         replica.is_watched = watching is not None
         if isinstance(replica, Express):
             replica.is_only_counted = replica.is_watched and not observer.sinks
-        self.change_log = ChangeLog(self.replica.instance)
+        self.change_log = ChangeLog(self.replica.instance, partial(free_gradually, reactor))
         self.slices = Slices(reactor)
         self.requests = Requests(
             replica,
