@@ -20,9 +20,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from heapq import heappop, heappush
 from itertools import cycle
-from math import exp, log, sqrt
+from math import sqrt
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import mean, median, quantiles, stdev
 
 import click
 
@@ -37,7 +37,7 @@ from benchmarks.rivals.system import RivalError, System
 from multipaxos.instruments.bench.plan import LoadPlan
 from multipaxos.instruments.bench.requests import Entry, tape
 
-WARM_UP_SECONDS = 0.6
+WARM_UP_SECONDS = 0.5
 FIGURES = ("p50, ms", "p99, ms", "requests/s", "processor, µs")
 
 Turn = list[tuple[float, ...]]
@@ -129,7 +129,9 @@ def cluster_of(words: str, directory: Path, *, is_distant: bool) -> System:
     if not Path(source, "multipaxos").is_dir():
         raise RivalError(f"There is no package multipaxos in {source}.")
     program = ("env", f"PYTHONPATH={Path(source).absolute()}", python, "-m", "multipaxos")
-    return Ours(directory, options=options, is_distant=is_distant, program=program)
+    has_key = "--cluster-key" in options
+    options = [word for word in options if word != "--cluster-key"]
+    return Ours(directory, options=options, has_key=has_key, is_distant=is_distant, program=program)
 
 
 def take_turns(systems: Sequence[System], case: Case, turns: int, seconds: float) -> list[Turn]:
@@ -145,33 +147,27 @@ def take_turns(systems: Sequence[System], case: Case, turns: int, seconds: float
     return taken
 
 
-def rows_of(turns: Sequence[Turn]) -> list[list[str]]:
-    """Return the FIGURES of each cluster, with their ratios to the first one's."""
-    first, *_ = clusters = [list(zip(*own, strict=True)) for own in zip(*turns, strict=True)]
-    return [list(map(_beside, own, first)) for own in clusters]
+def cell(starts: Sequence[Sequence[Turn]], cluster: int, figure: int) -> str:
+    """Return a *figure* of a *cluster*, and its ratio to the first one's ± two standard errors."""
+    value = median(turn[cluster][figure] for turns in starts for turn in turns)
+    text = f"{value:,.{2 if value < 100 else 0}f}"  # noqa: PLR2004
+    ratios = [median(turn[cluster][figure] / turn[0][figure] for turn in turns) for turns in starts]
+    error = 2 * stdev(ratios) / sqrt(len(ratios))
+    return f"{text} ({mean(ratios):.2f} ± {error:.2f})" if cluster else text
 
 
 @contextmanager
 def started(clusters: Sequence[str], *, is_distant: bool) -> Iterator[list[System]]:
-    """Run the *clusters* of the command line."""
+    """Run the *clusters* of the command line. They start in a random order."""
     with ExitStack() as stack:
-        systems = []
-        for words in clusters:
+        systems = {}
+        for place, words in random.sample(list(enumerate(clusters)), len(clusters)):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            systems.append(stack.enter_context(cluster_of(words, directory, is_distant=is_distant)))
-            systems[-1].start()
-        yield systems
-
-
-def _beside(own: Sequence[float], first: Sequence[float]) -> str:
-    """Return the median of *own*, and of its ratios to *first* with a 95 % interval."""
-    figure = f"{median(own):,.{2 if median(own) < 100 else 0}f}"  # noqa: PLR2004
-    if own is first:
-        return figure
-    ratios = [log(one / other) for one, other in zip(own, first, strict=True)]
-    low, middle, high = quantiles(ratios)
-    # The notch of a box plot (McGill, Tukey and Larsen, 1978).
-    return f"{figure} ({exp(middle):.2f} ± {1.58 * (high - low) / sqrt(len(ratios)):.2f})"
+            systems[place] = stack.enter_context(
+                cluster_of(words, directory, is_distant=is_distant)
+            )
+            systems[place].start()
+        yield [systems[place] for place in sorted(systems)]
 
 
 def main() -> None:
@@ -180,22 +176,23 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("clusters", nargs="+")
     parser.add_argument("--load", action="append", choices=cases, help="default: one")
-    parser.add_argument("--starts", type=int, default=4, choices=range(1, 101), metavar="N")
-    parser.add_argument("--turns", type=int, default=100, choices=range(2, 1001), metavar="N")
+    parser.add_argument("--starts", type=int, default=8, choices=range(2, 101), metavar="N")
+    parser.add_argument("--turns", type=int, default=40, choices=range(2, 1001), metavar="N")
     parser.add_argument("--seconds", type=float, default=0.03, help="of one turn")
     parser.add_argument("--round-trip", type=float, default=0, metavar="MS")
     options = parser.parse_args()
-    turns: dict[Case, list[Turn]] = {cases[name]: [] for name in options.load or ["one"]}
+    starts: dict[Case, list[list[Turn]]] = {cases[name]: [] for name in options.load or ["one"]}
     if options.round_trip:
         isolate()
     with distance(options.round_trip / 1000) if options.round_trip else nullcontext():
         for _ in range(options.starts):
             with started(options.clusters, is_distant=options.round_trip > 0) as systems:
-                for case, taken in turns.items():
-                    taken.extend(take_turns(systems, case, options.turns, options.seconds))
+                for case, taken in starts.items():
+                    taken.append(take_turns(systems, case, options.turns, options.seconds))
     click.echo(f"| load | cluster | {' | '.join(FIGURES)} |\n|{'---|' * (2 + len(FIGURES))}")
-    for case, taken in turns.items():
-        for words, row in zip(options.clusters, rows_of(taken), strict=True):
+    for case, taken in starts.items():
+        for place, words in enumerate(options.clusters):
+            row = (cell(taken, place, figure) for figure in range(len(FIGURES)))
             click.echo(f"| {case.title} | {words} | {' | '.join(row)} |")
 
 
