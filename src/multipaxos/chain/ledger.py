@@ -18,7 +18,7 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
-from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, amend, quota_mib_of
+from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
 from multipaxos.machines.pipelines import PIPELINE, TRANSACTION
 from multipaxos.machines.sizes import TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import (
@@ -109,9 +109,8 @@ def _apply_updates(
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
     sessions = known.copy() if type(known) is dict else dict(known)
     time = snapshot.time + link.passed
-    machine = newest.of_version(1 if charter is None else charter.rules.machine_version).at(time)
-    sessions_max = sessions_max if charter is None else charter.rules.sessions_max
-    quota_mib = quota_mib_of(charter)
+    rules = Rules(sessions_max=sessions_max) if charter is None else charter.rules
+    machine, quota_mib = newest.of_version(rules.machine_version).at(time), rules.quota_mib
     outcomes: list[tuple[RequestID, Outcome]] = []
     applied: list[Command] = []
     done: list[Command] = []
@@ -140,7 +139,7 @@ def _apply_updates(
                 sessions[request_id.client] = Session(
                     sequence=request_id.sequence, link=number, result=result
                 )
-                while len(sessions) > sessions_max:
+                while len(sessions) > rules.sessions_max:
                     oldest = sessions.pop(next(iter(sessions)))
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))

@@ -56,10 +56,8 @@ class GuardedMachine(StateMachine):
         """
         self.machine = machine
         self._tell = tell and lru_cache(TRACEBACKS_REMEMBERED)(tell)
-        self.kind = machine.kind  # type: ignore[misc]
-        self.forms = machine.forms  # type: ignore[misc]
-        self.is_keyed = machine.is_keyed  # type: ignore[misc]
-        self.version = machine.version  # type: ignore[misc]
+        for name in ("kind", "forms", "is_keyed", "version"):
+            setattr(self, name, getattr(machine, name))
 
     @override
     def initial(self) -> State:

@@ -34,7 +34,12 @@ def matcher(pattern: str) -> Callable[[str], object]:
 
 
 def names_matching(pattern: str, names: Sequence[str]) -> list[str]:
-    """Return those of the short ASCII *names* that match. No *pattern* is slow to compile then."""
+    """
+    Return those of the short ASCII *names* that match. No *pattern* is slow to compile then.
+
+    >>> names_matching("[b-é]?", ["at", "by", "c"]), names_matching("???*", ["at"])
+    (['by'], [])
+    """
     narrow = _WIDE.sub("\x80", pattern)
     is_too_long = sum(sign != "*" for sign in _SIGN.findall(narrow)) > max(map(len, names))
     return [] if is_too_long else [*filter(matcher(narrow), names)]

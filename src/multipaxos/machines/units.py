@@ -46,7 +46,6 @@ from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
     Change,
     Command,
-    End,
     Failure,
     Result,
     State,
@@ -71,6 +70,18 @@ TOO_COSTLY = Failure(
 )
 NO_READS = Failure("ERR a pipeline of reads holds something else")
 
+_UNCHANGED = (
+    "kind",
+    "forms",
+    "is_keyed",
+    "version",
+    "is_built_in",
+    "keeps_time",
+    "upgraded",
+    "ends",
+    "summary",
+)
+"""What a machine with pipelines shares with the one without."""
 _TIME = re.compile("[0-9]{1,18}")
 _newest_keys: list[tuple[object, tuple[str, ...] | None]] = [(None, None)]
 """The last commands whose keys were asked for, and those: digest, expiry and watches all ask."""
@@ -199,8 +210,10 @@ def _apply_unit(
     machine: KeyedMachine, state: State, command: Command
 ) -> tuple[State, Result, Keyspace]:
     keys = machine.keyspace_of(state)
-    # A single command is bounded by the limits on values.
-    if command[0] in NAMES and is_bounded(machine):
+    if command[0] not in NAMES:  # It is bounded by the limits on values.
+        (result,) = machine.results_in(keys, (command,))
+        return machine.state_after(state, keys), result, keys
+    if is_bounded(machine):
         keys.work_max = work_allowed(command)
     try:
         result = run(machine, keys, command)
@@ -276,24 +289,15 @@ class Pipelining(StateMachine):
     def __init__(self, machine: StateMachine) -> None:
         """Execute pipelines of the commands of *machine*."""
         self.machine = machine
-        self.kind = machine.kind  # type: ignore[misc]
-        self.forms = machine.forms  # type: ignore[misc]
-        self.is_keyed = machine.is_keyed  # type: ignore[misc]
-        self.version = machine.version  # type: ignore[misc]
-        self.is_built_in = machine.is_built_in  # type: ignore[misc]
+        for name in _UNCHANGED:
+            setattr(self, name, getattr(machine, name))
         self._names = NAMES if knows_transactions(machine) else NAMES - {TRANSACTION}
         self._reads = {READS, *(name for name, form in machine.forms.items() if form.reads)}
-        self.keeps_time = machine.keeps_time  # type: ignore[misc]
 
     @override
     def initial(self) -> State:
         """Return the state before the first link."""
         return self.machine.initial()
-
-    @override
-    def upgraded(self, state: State) -> State:
-        """Convert *state* to this version."""
-        return self.machine.upgraded(state)
 
     @override
     def of_version(self, version: int) -> StateMachine:
@@ -308,11 +312,6 @@ class Pipelining(StateMachine):
         there = object.__new__(type(self))
         there.__dict__ = {**self.__dict__, "machine": self.machine.at(time)}
         return there
-
-    @override
-    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
-        """Return the expiry times of entries."""
-        return self.machine.ends(state, keys)
 
     @override
     def dated(self, command: Command, wall_milliseconds: int) -> Command:
@@ -432,8 +431,3 @@ class Pipelining(StateMachine):
         compare = machine.changes if keyed is None else keyed.differences
         merged = dict(chain.from_iterable(compare(before, after, one) for one in distinct))
         return *merged.items(), *(() if keyed is None else _announced(keyed, before, command))
-
-    @override
-    def summary(self, state: State) -> str | None:
-        """Return *state* in short."""
-        return self.machine.summary(state)
