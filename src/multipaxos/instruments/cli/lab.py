@@ -67,24 +67,17 @@ def lab(
     Paxos. It runs until Ctrl+C, and accepts connections from this machine only. With --with or
     --without, it plays the script, or a simulation, on servers with other strategies.
     """
+    only_writes = "{option} is for the lab's server, but %s: leave out one of the two."
     if site_path is not None:
         if paths or script_path is not None or save_path is not None or extra or without:
             raise BadInputError("--export writes only the story: leave out everything but DIR.")
-        refuse_options(
-            PAGE_OPTIONS,
-            "{option} is for the lab's server, but --export only writes files: leave out one of "
-            "the two.",
-        )
+        refuse_options(PAGE_OPTIONS, only_writes % "--export only writes files")
         _export(site_path)
         return
     if paths and script_path is not None:
         raise BadInputError("A trace and a script are different runs: name only one of them.")
     if save_path is not None:
-        refuse_options(
-            PAGE_OPTIONS,
-            "{option} is for the lab's server, but --save only writes a file: leave out one of "
-            "the two.",
-        )
+        refuse_options(PAGE_OPTIONS, only_writes % "--save only writes a file")
         refuse_overwriting({"--save": save_path}, paths if script_path is None else [script_path])
     stack = {"extra": extra, "without": without}
     if extra or without:

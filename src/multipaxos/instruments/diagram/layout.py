@@ -1,7 +1,7 @@
 """The geometry of a diagram in a terminal: its columns, and one row of styled characters."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
 
@@ -112,30 +112,23 @@ def shortened(text: str, width: int) -> str:
 _DOTS = "..."
 
 
-@dataclass(slots=True)
 class Row:
-    """A row of *width* columns, blank at first."""
+    """A row of characters, each with its style."""
 
-    width: int
-    _cells: list[str] = field(init=False)
-    _styles: list[str] = field(init=False)
-
-    def __post_init__(self) -> None:
-        self._cells = [" "] * self.width
-        self._styles = [""] * self.width
+    def __init__(self, width: int) -> None:
+        """Begin with *width* blanks."""
+        self._cells = [(" ", "")] * width
 
     def write(self, column: int, text: str, style: str = "") -> None:
         """Write *text* starting at *column*, clipping it to the row."""
         for place, cell in enumerate(cells_of(text), start=column):
-            if 0 <= place < self.width:
-                self._cells[place] = cell
-                self._styles[place] = style
+            if 0 <= place < len(self._cells):
+                self._cells[place] = (cell, style)
 
     def line(self) -> Text:
         """Return the styled row, without trailing spaces."""
         line = Text()
-        cells = zip(self._cells, self._styles, strict=True)
-        for style, group in groupby(cells, key=itemgetter(1)):
+        for style, group in groupby(self._cells, key=itemgetter(1)):
             line.append("".join(cell for cell, _ in group), style or None)
         line.rstrip()
         return line

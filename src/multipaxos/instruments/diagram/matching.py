@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from multipaxos.trace.events import TraceEvent
 
@@ -40,8 +40,7 @@ class Transmission:
 _Key: TypeAlias = tuple[object, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Copy:
+class _Copy(NamedTuple):
     place: int
     again: bool
 
@@ -83,8 +82,7 @@ def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
                 matched.append(_transmission(event, taken, ended=place))
             case _:
                 pass
-    left = [copy for copies in under_way.values() for copy in copies]
-    left.sort(key=lambda copy: (copy.place, copy.again))
+    left = sorted(copy for copies in under_way.values() for copy in copies)
     matched += [_transmission(shown[copy.place], copy, ended=None) for copy in left]
     return matched
 

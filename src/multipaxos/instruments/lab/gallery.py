@@ -14,7 +14,7 @@ NUMBER = re.compile(r"0*(\d+\w?)_")
 SHOWN_MAX = 60
 
 
-class UnknownScenarioError(MultipaxosError, LookupError):
+class UnknownScenarioError(MultipaxosError, ValueError):
     """There is no scenario of that name; the message says which there are."""
 
 

@@ -10,7 +10,7 @@ from multipaxos.instruments.lab.exercises import exercises_told
 from multipaxos.instruments.lab.exploring import explored
 from multipaxos.instruments.lab.export import frame
 from multipaxos.instruments.lab.forking import fork
-from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios
+from multipaxos.instruments.lab.gallery import find, scenarios
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.recording import scenario_of, source_of_test
 from multipaxos.instruments.lab.run import Run, run_of
@@ -111,10 +111,7 @@ class Service:
         return touched(_text(body, "frame"), _texts(body, "moves"), stop=stop)
 
     def _scenario(self, name: str) -> Run:
-        try:
-            story = find(name)
-        except UnknownScenarioError as error:
-            raise BadRequestError(str(error)) from error
+        story = find(name)
         return run_of(play(story.script)) | {"scenario": story.plain()}
 
     def first(self) -> Run:

@@ -1,6 +1,7 @@
 """Retransmission and backoff."""
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from itertools import product
 from random import Random
@@ -77,47 +78,27 @@ GROWTH_MIN = 1.25
 """The mean wait must grow by this factor, which the luck of the draws does not reach."""
 
 
+@dataclass(kw_only=True, eq=False)
 class Proposer:
     """
-    The solution's interface.
+    What a solution can use, as the skeleton describes it.
 
-    State: the number of rounds lost on this link, and whether the current one is lost.
+    If a server has refused the round, *repeat* begins a new one instead: that server will never
+    grant this number, and the others may be down.
     """
 
-    def __init__(
-        self,
-        *,
-        on_wait: Callable[[float], None],
-        on_begin: Callable[[], None],
-        on_repeat: Callable[[], None],
-        random: Random,
-    ) -> None:
-        """Start with no lost rounds; the arguments implement the methods."""
-        self._on_wait = on_wait
-        self._on_begin = on_begin
-        self._on_repeat = on_repeat
-        self.random = random
-        self.lost_rounds = 0
-        self.is_lost = False
+    on_wait: Callable[[float], None]
+    begin_round: Callable[[], None]
+    repeat: Callable[[], None]
+    random: Random
+    lost_rounds: int = 0
+    is_lost: bool = False
 
     def wait(self, seconds: float) -> None:
         """Call ``time_is_up`` after *seconds*, and no earlier."""
         if not is_duration(seconds):
             raise SolutionError(f"wait takes a number of seconds, not {seconds!r}")
-        self._on_wait(max(seconds, SHORTEST_SECONDS))
-
-    def begin_round(self) -> None:
-        """Begin the next round."""
-        self._on_begin()
-
-    def repeat(self) -> None:
-        """
-        Retransmit the round's request to all servers.
-
-        If a server has refused it, start a new round instead: that server will never grant this
-        number, and the others may be down.
-        """
-        self._on_repeat()
+        self.on_wait(max(seconds, SHORTEST_SECONDS))
 
 
 class Retrying(Resolving):
@@ -134,8 +115,8 @@ class Retrying(Resolving):
     def _new_proposer(self) -> Proposer:
         return Proposer(
             on_wait=self._let_wait,
-            on_begin=self._begin_round,
-            on_repeat=self._repeat_request,
+            begin_round=self._begin_round,
+            repeat=self._repeat_request,
             random=self.rng,
         )
 
@@ -197,8 +178,8 @@ class _Rehearsal:
         self.seconds = 0.0
         self._proposer = Proposer(
             on_wait=self._wait,
-            on_begin=lambda: self.did.add("begin a round"),
-            on_repeat=lambda: self.did.add("repeat"),
+            begin_round=lambda: self.did.add("begin a round"),
+            repeat=lambda: self.did.add("repeat"),
             random=Random(seed),
         )
         self.call("round_began")
