@@ -1,5 +1,6 @@
 """A hand on the run, in a real browser: forks, walls, comparisons, and what is shared."""
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -318,16 +319,27 @@ def test_a_cut_in_two_is_one_wall_and_no_message_is_delivered_through_it(page: P
     assert page.one("[data-manual=messages] [data-command^='drop #']").is_enabled()
 
 
-def test_two_settings_are_counted_beside_the_switches(page: Page) -> None:
-    """The panel says what both runs came to."""
+def test_two_settings_are_counted_below_their_diagrams(page: Page) -> None:
+    """The page says what both runs came to."""
     page.open_script(BEGUN)
     page.press_on_page("2")
     page.click("[data-run=compare]")
 
-    table = page.wait(lambda: page.one("[data-table=compare]"), "the table")
+    for diagram in ("#spacetime", "#compared"):
+        totals = page.wait(partial(page.text, f"{diagram} .branch-totals"), "the counts")
+        assert "wasted rounds" in totals
+        assert totals.split()[-2:] == ["broken", "none"]
 
-    assert "wasted rounds" in str(table.get_attribute("textContent"))
-    assert len(page.all("[data-table=compare] thead th")) == 2
+
+def test_a_menu_opens_inside_the_window(page: Page) -> None:
+    """Also while no panel is open, and its button stands at the lower edge."""
+    page.open_script(BEGUN)
+
+    page.click("[data-manual=servers] summary")
+
+    page.one("[data-command='crash C']")
+    box = page.run("return arguments[0].getBoundingClientRect()", page.one("[open] .manual-body"))
+    assert 0 <= box["top"] < box["bottom"] <= page.run("return innerHeight")
 
 
 def test_moves_at_the_end_of_a_branch_of_one_s_own_go_on_in_it(page: Page) -> None:

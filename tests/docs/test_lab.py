@@ -62,7 +62,7 @@ def test_every_field_of_the_parts_is_named(run: Run, field: str) -> None:
 def test_every_panel_s_choice_is_described() -> None:
     """What the panel offers, by the words on its buttons."""
     view = read("src/multipaxos/instruments/lab/static/share-view.js")
-    offered = set(re.findall(r'\["[\w-]+", "([^"]+)"\]', view.partition("];\n")[0]))
+    offered = set(re.findall(r'\["[\w-]+", "([^"]+)"[,\]]', view))
     listed = ", ".join(choice for choice, _ in rows(read(PAGE), ("to share", "what you get")))
 
-    assert {name for name in offered if name != "Save"} == set(listed.split(", "))
+    assert offered == set(listed.split(", "))

@@ -13,6 +13,7 @@ an index into ``events``; ``null`` stands where there is none.
 - ``manual``: whether messages wait at its end to be delivered by hand
 - ``events``: the trace, its header first
 - ``said``: one sentence for each event
+- ``values``: for each event the link, state or change of members in it, in a few words, or ``null``
 - ``why``: for each event the name of its rule and a paragraph, or ``null``
 - ``rules``: the rules that are named, each with ``title``, ``text``, ``invariant``, ``paper``,
   ``file``, ``line`` and ``source``
@@ -52,8 +53,9 @@ from multipaxos.instruments.lab.play import OFFSTAGE, Played
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
+from multipaxos.trace.words.values import decided, describe_change, state
 
-VERSION = 1
+VERSION = 2
 """The format's version. Increase it with every change that affects the page."""
 
 Run: TypeAlias = dict[str, Any]
@@ -116,6 +118,7 @@ def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, 
         "clients": list(dict.fromkeys(calls)),
         "manual": False,
         "events": [plain_event(event) for event in with_what_is_trusted(events)],
+        "values": [_value_in(event) for event in events],
         "marks": [],
         "judged": [],
         "remarks": [],
@@ -127,6 +130,26 @@ def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, 
         "scenario": None,
         **explained,
     }
+
+
+def _value_in(event: TraceEvent) -> str | None:
+    fields = event.fields
+    if event.kind == "called":
+        return describe_change([str(fields["operation"]).upper(), *fields["arguments"]])
+    if event.kind == "caught up":
+        return state(fields["value"])
+    match fields["link"] if event.kind in ("resolved", "learned") else _link_in(fields):
+        case None:
+            return None
+        case {"type": "Founding"}:
+            return "a new chain"
+        case link:
+            return decided(link)
+
+
+def _link_in(fields: Mapping[str, Any]) -> object:
+    holder = fields.get("message", fields)
+    return holder.get("value", holder.get("accepted_value"))
 
 
 def _marks(played: Played) -> list[Mapping[str, object]]:

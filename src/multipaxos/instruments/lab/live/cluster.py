@@ -13,11 +13,13 @@ from multipaxos.instruments.lab.run import Run, run_of_trace
 from multipaxos.runtime.peers.faults import NetworkFaults, faults_of
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
+from multipaxos.trace.words.events import sentence
 
 TOLD_MAX = 2_000
 """Maximum events per response; the page asks again for the rest."""
 
 VALUE_LENGTH_MAX = 1_000
+HALTS, GOES_ON = ("crashed", "halted", "stopped", "paused"), ("started", "resumed")
 
 
 class ProcessAction(NamedTuple):
@@ -87,6 +89,7 @@ class LiveCluster:
             return {
                 "first": first,
                 "events": [plain_event(event) for event in events],
+                "said": [sentence(event, self.uids) for event in events],
                 "next": first + len(events),
                 "servers": {uid: self._processes.state(uid) for uid in self.uids},
                 "faults": self.faults.plain(),
@@ -170,22 +173,11 @@ class LiveCluster:
 
 def _standing(before: Sequence[TraceEvent], members: TraceEvent | None) -> list[TraceEvent]:
     """Return the events *before* an excerpt that are still in effect at its start."""
-    ends: dict[str, TraceEvent] = {}
-    pauses: dict[str, TraceEvent] = {}
-    wires: list[TraceEvent] = []
-    for event in before:
-        if event.kind == "started":
-            ends.pop(event.server, None)
-            pauses.pop(event.server, None)
-        elif event.kind in ("crashed", "halted", "stopped"):
-            ends[event.server] = event
-        elif event.kind == "paused":
-            pauses[event.server] = event
-        elif event.kind == "resumed":
-            pauses.pop(event.server, None)
-        elif event.kind == "members":
-            members = event
-        elif event.kind == "wires":
-            wires = [event] if event.fields["blocked"] else []
-    stood_still = (event for uid, event in pauses.items() if uid not in ends)
-    return [*([members] if members else []), *ends.values(), *stood_still, *wires]
+    lives = {event.server: event for event in before if event.kind in HALTS + GOES_ON}
+    newest = {event.kind: event for event in before}
+    members, wires = newest.get("members", members), newest.get("wires")
+    return [
+        *([members] if members else []),
+        *(event for event in lives.values() if event.kind in HALTS),
+        *([wires] if wires and wires.fields["blocked"] else []),
+    ]

@@ -1,6 +1,8 @@
 // What a person can do. Views call these; each ends in one change of the store.
 
 import { captionsOf } from "./captions.js";
+import { domClamp } from "./dom.js";
+import { manualWhyNot } from "./manual-commands.js";
 import { RunModel } from "./run-model.js";
 import { runCommandsCaption } from "./run-words.js";
 import { timebarPlaces } from "./timebar-places.js";
@@ -8,20 +10,12 @@ import { timebarPlaces } from "./timebar-places.js";
 /** The commands that let a run go on by itself for a while. */
 const ACTIONS_ONWARD = { manual: ["flow", "advance 4s", "hold"], automatic: ["advance 4s"] };
 
-function actionsClamp(value, low, high) {
-  return Math.min(high, Math.max(low, value));
-}
-
-function actionsBranch(payload, name, parent, forkedAt) {
-  return { name: name || payload.title || "run", run: new RunModel(payload), parent, forkedAt };
-}
-
 /** Move through the run that is shown: the picture depends on the run and the position only. */
 function actionsOfTime(store) {
   const state = store.state;
   const goTo = (at) => {
     if (!state.run) return;
-    const place = actionsClamp(Math.round(Number(at) || 1), 1, state.run.events.length);
+    const place = domClamp(Math.round(Number(at) || 1), 1, state.run.events.length);
     if (place !== state.at) store.set({ at: place });
   };
   const toNext = (places, direction) => {
@@ -50,9 +44,6 @@ function actionsOfTime(store) {
     stepCaption(direction) {
       if (state.run) toNext(captionsOf(state.run.payload).map(({ at }) => at), direction);
     },
-    setSpeed(speed) {
-      store.set({ speed: actionsClamp(Number(speed) || 1, 0.25, 16) });
-    },
   };
 }
 
@@ -61,12 +52,16 @@ function actionsOfBranches(store) {
   const state = store.state;
   const show = (branches, index, patch = {}) => {
     const run = branches[index]?.run ?? null;
-    const at = run ? actionsClamp(patch.at ?? run.events.length, 1, run.events.length) : 0;
+    const at = run ? domClamp(patch.at ?? run.events.length, 1, run.events.length) : 0;
     const selection = patch.selection ?? null;
     store.set({ compare: null, playing: false, ...patch, branches, branch: index, run, at, selection });
   };
   return {
     show,
+    /** Put *payload* in place of the run of the branch at *index*, and show it to its end. */
+    replaceRun(index, payload) {
+      show(state.branches.with(index, { ...state.branches[index], run: new RunModel(payload) }), index);
+    },
     showBranch(index) {
       if (state.branches[index] && index !== state.branch) show(state.branches, index, { at: state.at });
     },
@@ -76,7 +71,7 @@ function actionsOfBranches(store) {
       const branches = state.branches
         .filter((_, place) => place !== index)
         .map((branch) => ({ ...branch, parent: keep(branch.parent) }));
-      const next = actionsClamp(keep(state.branch) ?? index - 1, 0, branches.length - 1);
+      const next = domClamp(keep(state.branch) ?? index - 1, 0, branches.length - 1);
       show(branches, next, {
         at: state.at,
         compare: keep(state.compare) === next ? null : keep(state.compare),
@@ -103,7 +98,7 @@ export function createActions(store, api) {
       answer(payload);
       return payload;
     } catch (error) {
-      store.set({ busy: false, notice: error instanceof Error ? error.message : String(error) });
+      store.set({ busy: false, notice: error.message });
       return null;
     }
   };
@@ -112,24 +107,19 @@ export function createActions(store, api) {
    * could give again stays open in any case.
    */
   const openRun = (payload, name, { beside = false, at, parent = null, forkedAt = null } = {}) => {
-    const branch = actionsBranch(payload, name, parent, forkedAt);
+    const branch = { name: name || payload.title || "run", run: new RunModel(payload), parent, forkedAt };
     const kept = () => state.branches.filter(({ run }) => run.payload.source !== "script").map((one) => ({ ...one, parent: null }));
     const all = [...(beside ? state.branches : kept()), branch];
     branches.show(all, all.length - 1, { at });
-  };
-  /** A move at the end of the user's own branch extends it, since no future is lost. */
-  const goOn = (payload) => {
-    const place = state.branch;
-    const branch = { ...state.branches[place], run: new RunModel(payload) };
-    branches.show(state.branches.map((one, index) => (index === place ? branch : one)), place, { at: payload.events.length });
   };
   const fork = (commands, name) => {
     const { run, at, branch } = state;
     const isAtEnd = at >= run.events.length && state.branches[branch].forkedAt !== null;
     return asked(
-      () => api.fork({ script: run.payload.script, at, commands, keep_time: !run.payload.manual }),
+      () => api.ask("fork", { script: run.payload.script, at, commands, keep_time: !run.payload.manual }),
       (payload) => {
-        if (isAtEnd) return goOn(payload);
+        // A move at the end of the user's own branch extends it, since no future is lost.
+        if (isAtEnd) return branches.replaceRun(branch, payload);
         const forkedAt = payload.forked_at ?? at;
         const shown = payload.manual ? payload.events.length : forkedAt;
         return openRun(payload, name || runCommandsCaption(run.payload, commands), { beside: true, at: shown, parent: branch, forkedAt });
@@ -150,31 +140,27 @@ export function createActions(store, api) {
     ...actionsOfTime(store),
     setPlaying: (playing) => (playing && state.run ? playOn() : store.set({ playing: false })),
     ...branches,
+    api,
     openRun,
     play(script, name, options = {}) {
       return asked(
-        () => api.play(script),
+        () => api.ask("play", { script }),
         (payload) => openRun(payload, name, options),
       );
     },
     fork(commands, name) {
-      if (!state.run) return Promise.resolve(null);
-      if (state.run.payload.source === "script" && !api.offline) return fork(commands, name);
-      store.set({
-        notice:
-          "This run is only shown: it has no script that could go on. Open a scenario to take a hand in it.",
-      });
-      return Promise.resolve(null);
+      const whyNot = manualWhyNot(state.run, api);
+      return whyNot ? store.set({ notice: whyNot }) : fork(commands, name);
     },
     explore(bug) {
       return asked(
-        () => api.explore(bug),
+        () => api.ask("explore", { bug }),
         ({ run }) => run && openRun(run, run.title, { beside: true }),
       );
     },
     openScenario(name, options = {}) {
       return asked(
-        () => api.scenario(name),
+        () => api.ask("scenario", { name }),
         (payload) => openRun(payload, payload.title, options),
       );
     },
@@ -189,6 +175,13 @@ export function createActions(store, api) {
     },
     setDiagram(patch) {
       store.set({ diagram: { ...state.diagram, ...patch } });
+    },
+    /** Zoom by *factor*, within what can be read. */
+    zoom(factor) {
+      this.setDiagram({ isZoomed: true, zoom: domClamp(state.diagram.zoom * factor, 0.12, 6) });
+    },
+    fit() {
+      this.setDiagram({ fit: state.diagram.fit + 1 });
     },
     notice(text) {
       store.set({ notice: text });

@@ -1,5 +1,7 @@
 // Asks the lab's own server, over HTTP.
 
+import { storageKeep, storageRead } from "./storage.js";
+
 const ASK_TOKEN_KEY = "multipaxos-lab-token";
 
 /** Return a function that asks the server for *name* with a *body*, and gives its answer. */
@@ -13,15 +15,10 @@ export function createAskServer() {
 function askToken() {
   const address = new URL(location.href);
   const given = address.searchParams.get("token");
-  try {
-    if (given === null) return localStorage.getItem(ASK_TOKEN_KEY) ?? "";
-    localStorage.setItem(ASK_TOKEN_KEY, given);
-    address.searchParams.delete("token");
-    history.replaceState(null, "", address);
-  } catch {
-    // Storage may be disabled; then the token stays in the address.
-  }
-  return given ?? "";
+  if (given === null) return storageRead(ASK_TOKEN_KEY) ?? "";
+  address.searchParams.delete("token");
+  if (storageKeep(ASK_TOKEN_KEY, given)) history.replaceState(null, "", address);
+  return given;
 }
 
 async function askOverHttp(name, body, token) {

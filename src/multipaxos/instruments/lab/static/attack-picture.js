@@ -3,6 +3,7 @@
 import { domFit, domNode } from "./dom.js";
 
 const ATTACK_CHARACTER_PIXELS = 9;
+const ATTACK_TONES = { log: "quiet", state: "quiet", resolved: "good", crashed: "bad", broken: "bad" };
 
 /** Return the elements that show the rows of *view* in *width* pixels; a click calls *goTo* with a row's step. */
 export function attackPicture(view, width, goTo) {
@@ -18,7 +19,7 @@ export function attackPicture(view, width, goTo) {
     return domNode(
       "div",
       { class: `row ${when}`, title: row.words, onclick: () => goTo(row.place) },
-      domNode("time", { text: time }),
+      domNode("time", { class: "dim", text: time }),
       domNode("div", { class: "lanes" }, ...lifelines, ...attackShapes(row, share, width)),
     );
   });
@@ -26,13 +27,13 @@ export function attackPicture(view, width, goTo) {
 }
 
 function attackShapes(row, share, width) {
-  const words = domNode("span", { text: row.words });
-  if (row.shape === "Banner") return [domNode("div", { class: "banner", "data-kind": row.kind }, words)];
+  const words = domNode("span", { class: "one-line", text: row.words });
+  if (row.shape === "Banner") return [domNode("div", { class: `banner is-${ATTACK_TONES[row.kind] ?? "warn"}` }, words)];
   const at = share(row.end ?? row.server);
   const saved = row.saved ? [attackSpan(domNode("i", { class: "saved", title: "saved" }), at)] : [];
   if (row.shape === "Note") {
     const goesRight = at < 0.6;
-    const note = domNode("div", { class: `note ${goesRight ? "" : "is-left"}`, "data-kind": row.kind }, words);
+    const note = domNode("div", { class: `note is-${ATTACK_TONES[row.kind] ?? "plain"} ${goesRight ? "" : "is-left"}` }, words);
     return [goesRight ? attackSpan(note, at, 1) : attackSpan(note, 0, at), ...saved];
   }
   const from = share(row.start);

@@ -2,11 +2,11 @@
 
 import { createAskServer } from "./ask-server.js";
 import { attackPicture } from "./attack-picture.js";
-import { domNode } from "./dom.js";
+import { controlButton } from "./controls.js";
+import { domClamp, domNode, domPart } from "./dom.js";
 import { createTheme } from "./theme.js";
 
 const ask = createAskServer();
-const part = (id) => document.getElementById(id);
 const beforeForks = [];
 let shown = null;
 let wanted = 0; // the step that was asked for last, which may not be shown yet
@@ -21,47 +21,47 @@ async function show(request) {
     shown = view;
     wanted = view.step;
     draw(view);
-    part("notice").hidden = true;
+    domPart("notice").hidden = true;
   } catch (error) {
-    part("notice").textContent = error.message;
-    part("notice").hidden = false;
+    domPart("notice").textContent = error.message;
+    domPart("notice").hidden = false;
   }
 }
 
 function goTo(step) {
   if (shown === null) return;
-  wanted = Math.max(0, Math.min(step, shown.steps));
+  wanted = domClamp(step, 0, shown.steps);
   show({ run: shown.run, step: wanted });
 }
 
 function draw(view) {
-  part("verdict").textContent = view.violation ?? "No rule is broken in this run.";
-  part("verdict").className = view.violation ? "is-bad" : "is-good";
-  part("undo").hidden = beforeForks.length === 0;
-  part("slider").max = view.steps;
-  part("slider").value = view.step;
-  part("position").textContent = `step ${view.step} of ${view.steps}`;
-  part("picture").replaceChildren(...attackPicture(view, part("picture").scrollWidth, goTo));
-  part("picture").querySelector(".is-now")?.scrollIntoView({ block: "nearest" });
+  domPart("verdict").textContent = view.violation ?? "No rule is broken in this run.";
+  domPart("verdict").className = view.violation ? "is-bad" : "is-good";
+  domPart("undo").hidden = beforeForks.length === 0;
+  domPart("slider").max = view.steps;
+  domPart("slider").value = view.step;
+  domPart("position").textContent = `step ${view.step} of ${view.steps}`;
+  domPart("picture").replaceChildren(...attackPicture(view, domPart("picture").scrollWidth, goTo));
+  domPart("picture").querySelector(".is-now")?.scrollIntoView({ block: "nearest" });
   const cards = [currentCard(view), ...view.nodes.map(nodeCard), inFlightCard(view), logCard(view)];
-  part("side").replaceChildren(...cards.filter(Boolean));
+  domPart("side").replaceChildren(...cards.filter(Boolean));
 }
 
 /** Return a button that takes the step *fork* after *step* steps; nothing if the run cannot fork. */
 function forkButton(text, fork, step = shown.step) {
   if (!shown.forks) return null;
-  return domNode("button", { type: "button", text, onclick: () => show({ run: shown.run, step, fork }) });
+  return controlButton(text, () => show({ run: shown.run, step, fork }));
 }
 
 function card(attributes, heading, ...children) {
-  return domNode("section", attributes, domNode("h2", {}, ...heading), ...children);
+  return domNode("section", { class: "box", ...attributes }, domNode("h2", { class: "bar" }, ...heading), ...children);
 }
 
 function currentCard({ current, step }) {
   if (!current?.message) return null;
   const { action, sender, node } = current.step;
   const lose = action === "deliver" && forkButton("Lose it instead", { ...current.step, action: "lose" }, step - 1);
-  const heading = [domNode("span", { text: `Step ${step}: ${sender} → ${node}` }), lose || null];
+  const heading = [domNode("span", { text: `Step ${step}: ${sender} → ${node}` }), lose];
   return card({ id: "current" }, heading, domNode("pre", { text: JSON.stringify(current.message.body) }));
 }
 
@@ -69,13 +69,13 @@ function nodeCard({ name: node, up, state, disk, timers }) {
   const buttons = up
     ? [forkButton("Send a request", { action: "request", node }), forkButton("Crash", { action: "crash", node })]
     : [forkButton("Restart", { action: "restart", node })];
-  const line = (name, text) => [domNode("dt", { text: name }), domNode("dd", { text })];
+  const line = (name, text) => [domNode("dt", { class: "dim", text: name }), domNode("dd", { text })];
   const facts = [
     ...Object.entries(state).flatMap(([name, value]) => line(name, value)),
     ...Object.entries(disk).flatMap(([name, value]) => line(`${name} (disk)`, value)),
   ];
   return card(
-    { "data-node": node, class: up ? null : "is-down" },
+    { "data-node": node, class: up ? "box" : "box is-down" },
     [domNode("span", { text: up ? node : `${node} is down` }), ...buttons],
     domNode("dl", {}, ...facts),
     ...timers.map((name) => forkButton(`Fire timer ${name}`, { action: "timer", node, name })),
@@ -88,7 +88,7 @@ function inFlightCard({ inFlight, nodes }) {
   const items = inFlight.map(({ step, words }) =>
     domNode(
       "li",
-      {},
+      { class: "bar" },
       domNode("span", { text: `${step.sender} → ${step.node} ${words}`, title: words }),
       isUp(step.node) ? forkButton("Deliver", step) : null,
       forkButton("Lose", { ...step, action: "lose" }),
@@ -101,11 +101,11 @@ function logCard({ log }) {
   return log.length ? card({}, ["Last lines of standard error"], domNode("pre", { text: log.join("\n") })) : null;
 }
 
-createTheme(part("theme"));
-part("back").addEventListener("click", () => goTo(wanted - 1));
-part("forward").addEventListener("click", () => goTo(wanted + 1));
-part("slider").addEventListener("input", (event) => goTo(event.target.valueAsNumber));
-part("undo").addEventListener("click", () => show(beforeForks.pop()));
+createTheme(domPart("theme"));
+domPart("back").addEventListener("click", () => goTo(wanted - 1));
+domPart("forward").addEventListener("click", () => goTo(wanted + 1));
+domPart("slider").addEventListener("input", (event) => goTo(event.target.valueAsNumber));
+domPart("undo").addEventListener("click", () => show(beforeForks.pop()));
 document.addEventListener("keydown", (event) => {
   const step = { ArrowLeft: wanted - 1, ArrowRight: wanted + 1, Home: 0, End: Infinity }[event.key];
   if (step === undefined || event.altKey || event.ctrlKey || event.metaKey) return;

@@ -5,12 +5,12 @@ import { runBareWords } from "./run-words.js";
 
 const COLOUR_NAMES = ["x", "z", "y", "w"];
 
-/** Name the colour of each proposal in *events*. The story's values keep theirs; others take turns with the rest. */
-const colourOfProposals = domOncePerObject((events) => {
+/** Name the colour of each proposal of a run. The story's values keep theirs; others take turns with the rest. */
+const colourOfProposals = domOncePerObject(({ events, values: words }) => {
   const values = new Map();
-  for (const { instance, message } of events) {
-    if (message?.value) values.set(`${instance} ${message.proposal_id}`, runBareWords(message.value));
-  }
+  events.forEach(({ instance, message }, place) => {
+    if (message?.value) values.set(`${instance} ${message.proposal_id}`, runBareWords(words[place]));
+  });
   const all = [...new Set(values.values())];
   const free = COLOUR_NAMES.filter((name) => !all.includes(name));
   const others = all.filter((value) => !COLOUR_NAMES.includes(value));
@@ -19,7 +19,7 @@ const colourOfProposals = domOncePerObject((events) => {
 });
 
 function colourName(run, link, proposal) {
-  return colourOfProposals(run.payload.events).get(`${link} ${proposal}`);
+  return colourOfProposals(run.payload).get(`${link} ${proposal}`);
 }
 
 /** Return the CSS colour for lines and print about *proposal* in *link*; plain ink if it proposes no value. */

@@ -9,11 +9,11 @@ function domFill(element, attributes, children) {
     else if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else element.setAttribute(name, value === true ? "" : String(value));
   }
-  element.append(...children.filter((child) => child !== null && child !== undefined));
+  element.append(...children.filter(Boolean));
   return element;
 }
 
-/** Make an HTML element; attribute `text` is its text, `onclick` and its like are listeners. */
+/** Make an HTML element; attribute `text` is its text, `onclick` and its like are listeners. Falsy children are left out. */
 export function domNode(tag, attributes = {}, ...children) {
   return domFill(document.createElement(tag), attributes, children);
 }
@@ -22,6 +22,11 @@ export function domNode(tag, attributes = {}, ...children) {
 export function domSvg(tag, attributes = {}, ...children) {
   return domFill(document.createElementNS(DOM_SVG, tag), attributes, children);
 }
+
+export const domPart = (id) => document.getElementById(id);
+
+/** Return the nearest number to *value* from *low* to *high*. */
+export const domClamp = (value, low, high) => Math.max(low, Math.min(high, value));
 
 /** Let *element* say *text*; if it does so already, the browser has nothing to draw. */
 export function domSay(element, text) {

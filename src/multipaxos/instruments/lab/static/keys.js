@@ -1,9 +1,7 @@
 // The keyboard: what each key does, in one table that the help shows as well.
 
-import { spacetimeZoom } from "./spacetime-toolbar.js";
+import { domPart } from "./dom.js";
 import { themeToggle } from "./theme.js";
-
-const KEYS_PANELS = ["why", "run", "scenarios", "practice", "share", "live"];
 
 /** Return the table of keys: the key as the browser names it, how it is written, what it does. */
 export function keysTable(store, actions, help) {
@@ -23,14 +21,9 @@ export function keysTable(store, actions, help) {
     ["End", "End", "end", () => actions.goTo(Infinity)],
   ];
   const picture = [
-    ["+", "+", "zoom in", () => spacetimeZoom(store, actions, 1.25)],
-    ["-", "−", "zoom out", () => spacetimeZoom(store, actions, 1 / 1.25)],
-    [
-      "f",
-      "F",
-      "fit the run into the picture",
-      () => actions.setDiagram({ fit: store.state.diagram.fit + 1 }),
-    ],
+    ["+", "+", "zoom in", () => actions.zoom(1.25)],
+    ["-", "−", "zoom out", () => actions.zoom(1 / 1.25)],
+    ["f", "F", "fit the run into the picture", () => actions.fit()],
     ["h", "H", "show or hide routine", () => actions.setFilter({ routine: !store.state.filter.routine })],
     ["g", "G", "show or hide the future", () => actions.setDiagram({ future: !store.state.diagram.future })],
     ["Escape", "Esc", "close the comparison, or select nothing", () => keysEscape(store, actions)],
@@ -42,11 +35,11 @@ export function keysTable(store, actions, help) {
     ["c", "C", "compare with another branch", () => keysCompare(store, actions)],
     ["n", "N", "next caption", () => actions.stepCaption(1)],
     ["b", "B", "previous caption", () => actions.stepCaption(-1)],
-    ...KEYS_PANELS.map((panel, index) => [
+    ...[...domPart("tabs").children].map((tab, index) => [
       String(index + 1),
       String(index + 1),
-      `panel “${panel}”`,
-      () => keysPanel(panel, actions),
+      `panel “${tab.dataset.panel}”`,
+      () => keysPanel(tab, actions),
     ]),
     ["?", "?", "this help", help],
   ];
@@ -57,10 +50,9 @@ export function keysTable(store, actions, help) {
   ];
 }
 
-function keysPanel(panel, actions) {
-  const tab = document.getElementById(`tab-${panel}`);
-  if (!tab || tab.hidden) return;
-  actions.setPanel(panel);
+function keysPanel(tab, actions) {
+  if (tab.hidden) return;
+  actions.setPanel(tab.dataset.panel);
   tab.focus();
 }
 

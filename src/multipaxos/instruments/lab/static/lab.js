@@ -4,11 +4,12 @@ import { createActions } from "./actions.js";
 import { createApi } from "./api.js";
 import { createBranchSummary, createBranchView } from "./branch-view.js";
 import { captionsOf } from "./captions.js";
-import { createManualView } from "./manual-view.js";
+import { domPart } from "./dom.js";
 import { createHelpView } from "./help-view.js";
 import { createKeys, keysTable } from "./keys.js";
 import { createLampsView } from "./lamps-view.js";
 import { createLiveView } from "./live-view.js";
+import { createManualView } from "./manual-view.js";
 import { createPageSplitters } from "./page-splitters.js";
 import { createPageView } from "./page-view.js";
 import { createPracticeView } from "./practice-view.js";
@@ -25,9 +26,8 @@ import { createWhyView } from "./why-view.js";
 
 /** Make a view; one that fails must not take the others with it. */
 function labView(create, id, store, actions, options) {
-  const element = document.getElementById(id);
   try {
-    create(element, store, actions, options);
+    create(domPart(id), store, actions, options);
   } catch (error) {
     console.error(error);
     store.set({ notice: `A part of the page does not work (${id}): ${error.message}` });
@@ -36,8 +36,8 @@ function labView(create, id, store, actions, options) {
 
 /** Ask for the run that is *asked* for, by its script or as a scenario; else for the first. */
 function labRun(api, { script, scenario }) {
-  if (script !== null) return api.play(script);
-  return scenario === null ? api.opened() : api.scenario(scenario);
+  if (script !== null) return api.ask("play", { script });
+  return scenario === null ? api.opened() : api.ask("scenario", { name: scenario });
 }
 
 /** Say what of *payload* is not as the link *asked*, or limits what the run tells. */
@@ -68,9 +68,9 @@ async function labOpen(store, actions, api, asked) {
 async function labTabs(api) {
   if (api.offline) return;
   try {
-    const { live, practises } = await api.catalogue();
-    document.getElementById("tab-live").hidden = !live;
-    document.getElementById("tab-practice").hidden = !practises;
+    const { live, practises } = await api.ask("catalogue");
+    domPart("tab-live").hidden = !live;
+    domPart("tab-practice").hidden = !practises;
   } catch {
     // The server that does not answer says so when it is asked for the run.
   }
@@ -84,9 +84,9 @@ async function labPanel(actions, api, tabs) {
   if (waiting) actions.notice(waiting);
   await tabs;
   if (waiting) actions.notice("");
-  if (document.getElementById(`tab-${panel}`)?.hidden === false) {
+  if (domPart(`tab-${panel}`)?.hidden === false) {
     actions.setPanel(panel);
-    document.getElementById("tabs").scrollIntoView();
+    domPart("tabs").scrollIntoView();
   } else {
     actions.notice(api.offline ? "That needs Python, which a page from a disk does not have. Start `multipaxos lab`." : "This lab does not have the panel that the link asks for.");
   }
@@ -97,21 +97,20 @@ function labStart() {
   const api = createApi();
   api.start();
   const actions = createActions(store, api);
-  actions.api = api;
-  const dialog = document.getElementById("help");
+  const dialog = domPart("help");
   const help = () => dialog.showModal();
   const table = keysTable(store, actions, help);
-  createTheme(document.getElementById("theme"));
+  createTheme(domPart("theme"));
   createHelpView(dialog, table);
-  document.getElementById("help-open").addEventListener("click", help);
+  domPart("help-open").addEventListener("click", help);
   createKeys(table);
   createPageView(store, actions);
   createPageSplitters();
   labView(createBranchView, "branches", store, actions);
   labView(createSpacetimeView, "spacetime", store, actions);
   labView(createSpacetimeView, "compared", store, actions, { compared: true });
-  createBranchSummary(document.getElementById("spacetime"), store, actions);
-  createBranchSummary(document.getElementById("compared"), store, actions, { compared: true });
+  createBranchSummary(domPart("spacetime"), store, actions);
+  createBranchSummary(domPart("compared"), store, actions, { compared: true });
   labView(createTimebarView, "timebar", store, actions);
   labView(createLampsView, "lamps", store, actions);
   labView(createRingView, "ring", store, actions);

@@ -12,23 +12,19 @@ const LAMPS_STATES = {
 
 /** Make the row of lamps in *element*. */
 export function createLampsView(element, store, actions) {
-  const list = domNode("ul", { class: "lamps" });
+  const list = domNode("ul", { class: "lamps bar" });
   const all = domNode("button", { type: "button", class: "lamps-all", "aria-expanded": "false", "data-lamps": "all" });
   all.addEventListener("click", () => {
     const isOpen = element.classList.toggle("is-open");
     all.setAttribute("aria-expanded", String(isOpen));
   });
   element.append(all, list);
-  let known = null;
-  const draw = (state) => {
-    const { run, at } = state;
-    if (run === null) return list.replaceChildren();
-    if (run !== known) {
-      known = run;
-      list.replaceChildren(
-        ...run.payload.invariants.map((invariant) => lampsOne(invariant, store, actions)),
-        domNode("li", { class: "lamps-evidence", text: runEvidenceWords(run.payload) }));
-    }
+  store.watch(({ run }) => run && list.replaceChildren(
+    ...run.payload.invariants.map((invariant) => lampsOne(invariant, store, actions)),
+    domNode("li", { class: "lamps-evidence dim", text: runEvidenceWords(run.payload) }),
+  ), "run");
+  const draw = ({ run, at }) => {
+    if (run === null) return;
     const { broken } = run.state(at);
     lampsSum(all, Object.keys(broken).length);
     run.payload.invariants.forEach((invariant, place) => {
@@ -36,8 +32,7 @@ export function createLampsView(element, store, actions) {
       lampsShow(list.children[place].firstChild, invariant, judged, lampsEvidence(run.payload));
     });
   };
-  store.subscribe(draw);
-  draw(store.state);
+  store.watch(draw);
 }
 
 /** Say in one line how things stand: what an invariant is, matters once one breaks. */
@@ -56,7 +51,7 @@ function lampsOne(invariant, store, actions) {
     actions.select({ kind: "violation", index });
   };
   return domNode("li", {},
-    domNode("button", { type: "button", class: "lamp", "data-lamp": number, onclick: choose },
+    domNode("button", { type: "button", class: "lamp bar is-spread", "data-lamp": number, onclick: choose },
       domNode("span", { class: "lamp-sign", "aria-hidden": "true" }),
       domNode("b", { text: number }),
       domNode("span", { class: "lamp-name", text: name }),

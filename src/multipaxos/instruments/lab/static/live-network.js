@@ -1,12 +1,13 @@
 // What is wrong with a running cluster's network on purpose: shown as it is, changed by hand.
 
+import { controlButton } from "./controls.js";
 import { domCut, domNode, domSay } from "./dom.js";
 
-/** Make the controls; *send* asks for a change. `show(servers, faults)` draws how it is. */
-export function createLiveNetwork(send) {
+/** Make the controls for *servers*; *send* asks for a change. `show(faults)` draws how it is. */
+export function createLiveNetwork(servers, send) {
   const loss = liveSlider("loss", { max: "0.9", step: "0.05", "aria-label": "Share of messages lost" }, (value) => `${Math.round(100 * value)} %`);
   const delay = liveSlider("delay", { max: "1", step: "0.01", "aria-label": "Seconds that each message takes more" }, (value) => `${Math.round(1000 * value)} ms`);
-  const cuts = domNode("div", { class: "live-cuts", "data-live": "cuts" });
+  const cuts = liveCuts(servers, () => tell());
   const boxes = () => [...cuts.querySelectorAll("input")];
   let asked = 0;
   const tell = async () => {
@@ -21,15 +22,14 @@ export function createLiveNetwork(send) {
     tell();
   };
   for (const { input } of [loss, delay]) input.addEventListener("change", tell);
-  const form = domNode("fieldset", { class: "live-network" },
+  const form = domNode("fieldset", {},
     domNode("legend", { text: "The network, on purpose" }),
-    domNode("label", { class: "live-row" }, domNode("span", { text: "lost" }), loss.input, loss.said),
-    domNode("label", { class: "live-row" }, domNode("span", { text: "late" }), delay.input, delay.said),
-    domNode("p", { class: "live-hint", text: "A cell that is ticked lets nothing pass from the row's server to the column's." }),
+    domNode("label", { class: "live-row bar" }, domNode("span", { text: "lost" }), loss.input, loss.said),
+    domNode("label", { class: "live-row bar" }, domNode("span", { text: "late" }), delay.input, delay.said),
+    domNode("p", { class: "dim", text: "A cell that is ticked lets nothing pass from the row's server to the column's." }),
     cuts,
-    domNode("button", { type: "button", class: "tool", text: "heal all", "data-live": "heal", onclick: heal }));
-  const show = (servers, faults) => {
-    liveDrawCuts(cuts, servers, tell);
+    controlButton("heal all", heal, { "data-live": "heal" }));
+  const show = (faults) => {
     // What this page has asked for is not known to the cluster yet.
     if (asked > 0) return;
     const blocked = new Set(faults.blocked.map((pair) => JSON.stringify(pair)));
@@ -56,14 +56,14 @@ function liveSlider(name, attributes, words) {
   return { input, said, set, show: (value) => { if (!dragged) set(value); } };
 }
 
-function liveDrawCuts(cuts, names, tell) {
-  if (cuts.dataset.names === names.join()) return;
-  cuts.dataset.names = names.join();
+function liveCuts(names, tell) {
+  const cuts = domNode("div", { class: "live-cuts" });
   cuts.style.gridTemplateColumns = `repeat(${names.length + 1}, minmax(2.2rem, max-content))`;
   const head = [domNode("span", { text: "" }), ...names.map((name) => domNode("b", { text: domCut(name, 6) }))];
   cuts.replaceChildren(...head, ...names.flatMap((sender) => [
     domNode("b", { text: `${domCut(sender, 6)} →` }), ...names.map((receiver) => liveCut(sender, receiver, tell)),
   ]));
+  return cuts;
 }
 
 function liveCut(sender, receiver, tell) {

@@ -1,9 +1,8 @@
 // A running cluster of real processes: what it does, a moment later, and what can be done to it.
 
+import { controlButton, controlSelect, controlSwitch } from "./controls.js";
 import { domCut, domNode, domSay, domSeconds } from "./dom.js";
-import { liveLine } from "./live-lines.js";
 import { createLiveNetwork } from "./live-network.js";
-import { RunModel } from "./run-model.js";
 
 const LIVE_LOOK_MILLISECONDS = 250;
 const LIVE_LINES_MAX = 200; // shown; the server keeps many more
@@ -14,178 +13,144 @@ const LIVE_FREEZE_SECONDS = [1, 5, 30];
 const LIVE_STORY = "The picture shows another run, not this cluster, until “follow” is ticked.";
 const LIVE_ACTIONS = [["kill", "kill -9"], ["restart", "start"], ["pause", "pause"], ["resume", "go on"]];
 const LIVE_POSSIBLE = { up: ["kill", "pause"], paused: ["kill", "resume"], down: ["restart"] };
-const LIVE_DEPTH = { trace: 1, "timer set": 1, "timer fired": 1, "timer cancelled": 1, saved: 1, answered: 1, started: 0 };
+const LIVE_UNLISTED = new Set(["trace", "timer set", "timer fired", "timer cancelled", "saved", "answered"]);
+const LIVE_TONES = {
+  refused: "bad", dropped: "bad", crashed: "bad", halted: "bad", "round lost": "bad", paused: "warn", resumed: "warn", wires: "warn",
+  resolved: "good", learned: "good", chosen: "good", "caught up": "good", "lease began": "lease", "lease ended": "lease", "foreign lease": "lease",
+};
 
 /** Make the panel in *element*; its tab shows only if the page belongs to a running cluster. */
 export function createLiveView(element, store, actions) {
-  if (actions.api.offline) return;
-  actions.api.catalogue().then((catalogue) => {
-    if (!catalogue.live) return;
-    liveStart(element, store, actions);
+  const { api } = actions;
+  const start = async () => {
+    if (!(await api.ask("catalogue")).live) return;
+    const live = new LivePanel(element, store, actions, await api.ask("live", { since: 0 }));
     actions.setPanel("live");
-  }, (error) => actions.notice(error.message));
-}
-
-function liveStart(element, store, actions) {
-  const live = { next: 0, events: [], servers: {}, faults: null, follows: false, followed: null, looks: 0 };
-  const parts = liveParts(actions, live, (request) => liveDo(request, actions, parts, look));
-  element.append(...parts.all);
-  let asking = false;
-  const look = async () => {
-    if (asking || element.hidden || document.hidden) return;
-    asking = true;
-    try {
-      liveTake(live, await actions.api.live(live.next));
-      liveDraw(live, parts);
-      parts.story.hidden = store.state.run?.payload.source === "live";
-      if (live.follows && (live.looks += 1) % LIVE_FOLLOW_LOOKS === 0) await liveFollow(live, store, actions);
-    } catch (error) {
-      parts.said.textContent = error.message;
-    } finally {
-      asking = false;
-    }
+    setInterval(() => live.look(), LIVE_LOOK_MILLISECONDS);
   };
-  setInterval(look, LIVE_LOOK_MILLISECONDS);
-  look();
+  if (!api.offline) start().catch((error) => actions.notice(error.message));
 }
 
-function liveTake(live, told) {
-  live.next = told.next;
-  live.servers = told.servers;
-  live.faults = told.faults;
-  told.events.forEach((event, place) => live.events.push({ number: told.first + place, event }));
-  live.events.splice(0, live.events.length - 20 * LIVE_LINES_MAX);
-}
-
-async function liveDo(request, actions, parts, look) {
-  parts.said.textContent = "...";
-  try {
-    parts.said.textContent = (await actions.api.liveFault(request)).text;
-  } catch (error) {
-    parts.said.textContent = error.message;
+/** State: the newest `events`, the number of the `next` one, and up to which the viewer has `followed` them. */
+class LivePanel {
+  /** Fill *element* with what the cluster has *told* first. */
+  constructor(element, store, actions, told) {
+    Object.assign(this, { element, store, actions, events: [], follows: false, followed: null, looks: 0, isAsking: false });
+    const names = Object.keys(told.servers);
+    const send = (request) => this.send(request);
+    const follow = (isOn) => (this.follows = isOn);
+    const freeze = (seconds) => controlButton(domSeconds(seconds), () => this.freeze(seconds), { "data-freeze": seconds });
+    this.cards = names.map((name) => liveCard(name, send));
+    this.network = createLiveNetwork(names, send);
+    this.said = domNode("p", { class: "live-said", role: "status", "data-live": "said" });
+    this.story = domNode("p", { class: "dim", "data-live": "story", text: LIVE_STORY });
+    this.lines = domNode("ol", { class: "live-lines", "aria-label": "What happens, the newest first", "data-live": "lines" });
+    element.append(
+      domNode("div", { class: "bar is-spread" },
+        domNode("h2", { text: "A running cluster" }),
+        controlSwitch("follow", "Show the newest seconds in the viewer, as they come", follow, { "data-live": "follow" })),
+      this.story,
+      domNode("div", { class: "live-servers", "data-live": "servers" }, ...this.cards),
+      livePropose(names, send),
+      this.said,
+      this.network.form,
+      domNode("div", { class: "live-row bar" }, "Freeze the last", ...LIVE_FREEZE_SECONDS.map(freeze)),
+      this.lines,
+    );
+    this.take(told);
   }
-  look();
+
+  /** Do *work*, and say what it returns, if anything, or why it failed. */
+  async report(work) {
+    const words = await work().catch((error) => error.message);
+    if (words) this.said.textContent = words;
+  }
+
+  async look() {
+    if (this.isAsking || this.element.hidden || document.hidden) return;
+    this.isAsking = true;
+    await this.report(async () => {
+      this.take(await this.actions.api.ask("live", { since: this.next }));
+      if (this.follows && (this.looks += 1) % LIVE_FOLLOW_LOOKS === 0) await this.follow();
+    });
+    this.isAsking = false;
+  }
+
+  async send(request) {
+    this.said.textContent = "...";
+    await this.report(async () => (await this.actions.api.ask("live/fault", request)).text);
+    this.look();
+  }
+
+  /** Draw what the cluster has told. */
+  take({ first, next, events, said, servers, faults }) {
+    const news = events.map((event, place) => ({ number: first + place, event, said: said[place] }));
+    this.next = next;
+    this.events = [...this.events, ...news].slice(-20 * LIVE_LINES_MAX);
+    const known = liveKnown(this.events);
+    Object.entries(servers).forEach(([name, state], place) => liveShowCard(this.cards[place], state, known.get(name)));
+    this.network.show(faults);
+    this.story.hidden = this.store.state.run?.payload.source === "live";
+    const listed = news.filter(({ event }) => !LIVE_UNLISTED.has(event.kind));
+    this.lines.prepend(...listed.slice(-LIVE_LINES_MAX).reverse().map(liveLine));
+    while (this.lines.childElementCount > LIVE_LINES_MAX) this.lines.lastElementChild.remove();
+  }
+
+  /** Ask for the newest *seconds* as a run. */
+  stretch(seconds) {
+    const first = this.events.find(({ event }) => event.time >= this.events.at(-1).event.time - seconds);
+    return this.actions.api.ask("live/freeze", { since: first?.number ?? 0, until: this.next });
+  }
+
+  freeze(seconds) {
+    return this.report(async () => {
+      const run = await this.stretch(seconds);
+      this.actions.openRun(run, run.title, { beside: true });
+      return "It is in the viewer now, as a branch of its own.";
+    });
+  }
+
+  /** Put the newest stretch in place of the one before: in one branch, which is shown to its end. */
+  async follow() {
+    const { next } = this;
+    if (next === this.followed) return;
+    const run = await this.stretch(LIVE_FOLLOW_SECONDS);
+    this.followed = next;
+    const known = this.store.state.branches.findIndex((branch) => branch.name === LIVE_BRANCH);
+    if (known < 0) this.actions.openRun(run, LIVE_BRANCH, { beside: true });
+    else this.actions.replaceRun(known, run);
+  }
 }
 
-// ---------------------------------------------------------------------------------------- its parts
-
-function liveParts(actions, live, send) {
-  const servers = domNode("div", { class: "live-servers", "data-live": "servers" });
-  const said = domNode("p", { class: "live-said", role: "status", "data-live": "said" });
-  const lines = domNode("ol", { class: "live-lines", "aria-label": "What happens, the newest first", "data-live": "lines" });
-  const story = domNode("p", { class: "live-hint", "data-live": "story", text: LIVE_STORY });
-  const network = createLiveNetwork(send);
-  const all = [
-    domNode("div", { class: "live-head" }, domNode("h2", { text: "A running cluster" }), liveFollowSwitch(live)),
-    story, servers, livePropose(live, send), said, network.form,
-    domNode("div", { class: "live-freeze" },
-      domNode("span", { text: "Freeze the last" }),
-      ...LIVE_FREEZE_SECONDS.map((seconds) => liveFreezeButton(seconds, live, actions, said))),
-    lines,
-  ];
-  return { all, story, servers, said, lines, network, send };
-}
-
-function livePropose(live, send) {
-  const server = domNode("select", { "aria-label": "Server to be asked", "data-live": "ask" });
+function livePropose(names, send) {
+  const server = controlSelect(names, null, { "aria-label": "Server to be asked", "data-live": "ask" });
   const value = domNode("input", { type: "text", maxlength: "1000", placeholder: "value", "aria-label": "Value to set", "data-live": "value" });
-  const form = domNode("form", { class: "live-row" },
-    domNode("span", { text: "Ask" }), server, domNode("span", { text: "to set" }), value,
-    domNode("button", { type: "submit", class: "tool", text: "set" }));
-  form.addEventListener("submit", (event) => {
+  const onsubmit = (event) => {
     event.preventDefault();
     send({ action: "propose", server: server.value, value: value.value });
-  });
-  form.fill = () => liveOptions(server, Object.keys(live.servers));
-  return form;
-}
-
-function liveFreezeButton(seconds, live, actions, said) {
-  const freeze = async () => {
-    const newest = live.events.at(-1);
-    if (!newest) return;
-    const first = live.events.find(({ event }) => event.time >= newest.event.time - seconds);
-    try {
-      const run = await actions.api.liveFreeze(first.number, newest.number + 1);
-      actions.openRun(run, run.title, { beside: true, at: run.events.length });
-      said.textContent = "It is in the viewer now, as a branch of its own.";
-    } catch (error) {
-      said.textContent = error.message;
-    }
   };
-  return domNode("button", { type: "button", class: "tool", text: domSeconds(seconds), "data-freeze": seconds, onclick: freeze });
+  return domNode("form", { class: "live-row bar", onsubmit }, "Ask", server, "to set", value, controlButton("set", null, { type: "submit" }));
 }
 
-/** Make the switch that shows the newest stretch in the viewer, again and again. */
-function liveFollowSwitch(live) {
-  const box = domNode("input", { type: "checkbox", "data-live": "follow" });
-  box.addEventListener("change", () => { live.follows = box.checked; });
-  return domNode("label", { class: "switch", title: "Show the newest seconds in the viewer, as they come" },
-    box, domNode("span", { text: "follow" }));
-}
-
-/** Put the newest stretch in place of the one before: in one branch, which is shown to its end. */
-async function liveFollow(live, store, actions) {
-  const newest = live.events.at(-1);
-  if (!newest || newest.number === live.followed) return;
-  const first = live.events.find(({ event }) => event.time >= newest.event.time - LIVE_FOLLOW_SECONDS);
-  const payload = await actions.api.liveFreeze(first.number, newest.number + 1);
-  live.followed = newest.number;
-  const { branches } = store.state;
-  const known = branches.findIndex((branch) => branch.name === LIVE_BRANCH);
-  if (known < 0) {
-    actions.openRun(payload, LIVE_BRANCH, { beside: true, at: payload.events.length });
-    return;
-  }
-  const branch = { ...branches[known], run: new RunModel(payload) };
-  actions.show(branches.map((one, place) => (place === known ? branch : one)), known, { at: payload.events.length });
-}
-
-function liveOptions(select, names) {
-  if ([...select.options].map((option) => option.value).join() === names.join()) return;
-  const chosen = select.value;
-  select.replaceChildren(...names.map((name) => domNode("option", { value: name, text: domCut(name, 24) })));
-  if (names.includes(chosen)) select.value = chosen;
-}
-
-// ------------------------------------------------------------------------------------------ drawing
-
-function liveDraw(live, parts) {
-  liveDrawServers(live, parts);
-  parts.network.show(Object.keys(live.servers), live.faults);
-  for (const form of parts.all) form.fill?.();
-  const { lines } = parts;
-  const last = Number(lines.firstElementChild?.dataset.number ?? -1);
-  const isNew = ({ number, event }) => number > last && !LIVE_DEPTH[event.kind];
-  const newest = live.events.filter(isNew).slice(-LIVE_LINES_MAX);
-  lines.prepend(...newest.reverse().map(({ number, event }) => liveLine(number, event)));
-  while (lines.childElementCount > LIVE_LINES_MAX) lines.lastElementChild.remove();
-}
-
-function liveDrawServers(live, parts) {
-  const known = liveKnown(live.events);
-  const names = Object.keys(live.servers);
-  if (parts.servers.childElementCount !== names.length) {
-    parts.servers.replaceChildren(...names.map((name) => liveCard(name, parts.send)));
-  }
-  names.forEach((name, place) => {
-    const card = parts.servers.children[place];
-    const state = live.servers[name];
-    card.dataset.state = state;
-    domSay(card.querySelector("[data-live=state]"), state);
-    domSay(card.querySelector("[data-live=about]"), liveAbout(known.get(name), state));
-    for (const button of card.querySelectorAll("button")) {
-      button.disabled = !LIVE_POSSIBLE[state].includes(button.dataset.action);
-    }
-  });
+function liveLine({ event, said }) {
+  return domNode("li", { class: `live-line is-${LIVE_TONES[event.kind] ?? "plain"}`, "data-kind": event.kind },
+    domNode("time", { class: "dim", text: event.time.toFixed(3) }),
+    domNode("span", { text: said }));
 }
 
 function liveCard(name, send) {
-  return domNode("section", { class: "live-card", "data-server": name, "aria-label": `Server ${name}` },
-    domNode("h3", {}, domNode("span", { text: domCut(name, 24) }), domNode("span", { class: "live-state", "data-live": "state" })),
-    domNode("p", { "data-live": "about" }),
-    domNode("div", { class: "live-actions" }, ...LIVE_ACTIONS.map(([action, words]) =>
-      domNode("button", { type: "button", class: "tool", text: words, "data-action": action, onclick: () => send({ action: action, server: name }) }))));
+  const button = ([action, words]) => controlButton(words, () => send({ action, server: name }), { "data-action": action });
+  return domNode("section", { class: "live-card box", "data-server": name, "aria-label": `Server ${name}` },
+    domNode("div", { class: "bar is-spread" }, domNode("h3", { text: domCut(name, 24) }), domNode("span", { "data-live": "state" })),
+    domNode("p", { class: "dim", "data-live": "about" }),
+    domNode("div", { class: "bar" }, ...LIVE_ACTIONS.map(button)));
+}
+
+function liveShowCard(card, state, about) {
+  card.dataset.state = state;
+  domSay(card.querySelector("[data-live=state]"), state);
+  domSay(card.querySelector("[data-live=about]"), liveAbout(about, state));
+  for (const button of card.querySelectorAll("button")) button.disabled = !LIVE_POSSIBLE[state].includes(button.dataset.action);
 }
 
 /** Each server's link, and whether it thinks it is master, according to the latest events. */

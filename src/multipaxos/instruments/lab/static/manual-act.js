@@ -1,5 +1,6 @@
 // An intervention is made: its menu closes, and the person goes on by pointer or by keys.
 
+import { controlButton } from "./controls.js";
 import { domNode } from "./dom.js";
 
 /** Perform *commands*, asked for by *element*: a menu around it closes. */
@@ -22,9 +23,12 @@ export function manualFocusPicture() {
 
 /** Make a button for *commands*; *whyNot* says why they make no sense now, and is empty if they do. */
 export function manualButton(words, commands, whyNot, actions) {
-  const button = domNode("button", {
-    type: "button", class: "tool", text: words, title: whyNot || commands.join("; "), disabled: whyNot !== "",
-    "data-command": commands.join("; "), onclick: () => manualAct(button, commands, actions),
-  });
-  return button;
+  const command = commands.join("; ");
+  const act = ({ target }) => manualAct(target, commands, actions);
+  return controlButton(words, act, { title: whyNot || command, disabled: whyNot !== "", "data-command": command });
+}
+
+/** Make a row of a menu. */
+export function manualRow(...children) {
+  return domNode("div", { class: "manual-row bar" }, ...children);
 }

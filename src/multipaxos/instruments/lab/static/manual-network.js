@@ -1,7 +1,8 @@
 // Manual control of the network: held or flowing; cut into groups, or one way, or whole.
 
+import { controlButton, controlSelect } from "./controls.js";
 import { domNode } from "./dom.js";
-import { manualAct, manualButton } from "./manual-act.js";
+import { manualAct, manualButton, manualRow } from "./manual-act.js";
 import { manualIsHeld } from "./manual-commands.js";
 
 /** Return what fills the network's menu: it keeps which server is in which group while it is open. */
@@ -12,40 +13,36 @@ export function createManualNetwork(actions) {
     const servers = run.payload.servers;
     const isManual = manualIsHeld(run, at);
     body.replaceChildren(
-      domNode("div", { class: "manual-row" },
+      manualRow(
         manualButton("hold all messages", ["hold"], isManual ? "they are held already" : "", actions),
         manualButton("let them flow", ["flow"], isManual ? "" : "they flow already", actions),
         manualButton("heal", ["heal"], blocked.length ? "" : "the network is whole", actions)),
       manualGroups(servers, groups, actions),
       manualOneWay(servers, actions),
-      domNode("p", { class: "manual-hint", text: "Or draw a wall in the ring: press between the servers and drag. With Shift, it stops one way only." }));
+      domNode("p", { class: "dim", text: "Or draw a wall in the ring: press between the servers and drag. With Shift, it stops one way only." }));
   };
 }
 
 function manualGroups(servers, groups, actions) {
   const choices = servers.map((uid) => {
-    const select = domNode("select", { "aria-label": `Group of ${uid}`, "data-group": uid },
-      ...["1", "2", "3"].map((group) => domNode("option", { value: group, text: group, selected: groups.get(uid) === group })));
-    select.addEventListener("change", () => groups.set(uid, select.value));
-    return domNode("label", { class: "manual-group" }, domNode("span", { text: uid.slice(0, 12) }), select);
+    const onchange = ({ target }) => groups.set(uid, target.value);
+    const select = controlSelect(["1", "2", "3"], groups.get(uid), { "aria-label": `Group of ${uid}`, onchange });
+    return domNode("label", { class: "bar" }, uid.slice(0, 12), select);
   });
   const cut = ({ target }) => {
     const sides = ["1", "2", "3"].map((group) => servers.filter((uid) => (groups.get(uid) ?? "1") === group)).filter((side) => side.length);
     if (sides.length < 2) actions.notice("Put the servers into two groups at least.");
     else manualAct(target, [`partition ${sides.map((side) => side.join(" ")).join(" | ")}`], actions);
   };
-  return domNode("div", { class: "manual-row" }, domNode("span", { text: "groups" }), ...choices,
-    domNode("button", { type: "button", class: "tool", text: "cut them apart", "data-command": "partition", onclick: cut }));
+  return manualRow("groups", ...choices, controlButton("cut them apart", cut, { "data-command": "partition" }));
 }
 
 function manualOneWay(servers, actions) {
-  const choose = (words, chosen) => domNode("select", { "aria-label": words },
-    ...servers.map((uid, place) => domNode("option", { value: uid, text: uid.slice(0, 24), selected: place === chosen })));
-  const [from, to] = [choose("Nothing from", 0), choose("Nothing to", Math.min(1, servers.length - 1))];
+  const from = controlSelect(servers, servers[0], { "aria-label": "Nothing from" });
+  const to = controlSelect(servers, servers[1], { "aria-label": "Nothing to" });
   const block = ({ target }) => {
     if (from.value === to.value) actions.notice("A server's messages to itself never travel.");
     else manualAct(target, [`block ${from.value}->${to.value}`], actions);
   };
-  return domNode("div", { class: "manual-row" }, domNode("span", { text: "nothing from" }), from, domNode("span", { text: "to" }), to,
-    domNode("button", { type: "button", class: "tool", text: "block this way", "data-command": "block", onclick: block }));
+  return manualRow("nothing from", from, "to", to, controlButton("block this way", block, { "data-command": "block" }));
 }

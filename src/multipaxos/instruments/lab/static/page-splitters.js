@@ -1,5 +1,7 @@
 // The lines between the parts of the page, which can be moved with the pointer and the arrow keys.
 
+import { domClamp, domPart } from "./dom.js";
+
 const PAGE_SPLIT_STEP = 3; // percent a key
 
 /** Let *splitter* set the property *name*, in percent of its parent, between *low* and *high*. */
@@ -7,7 +9,7 @@ function pageSplitter(splitter, { name, low, high, start }) {
   const isUpright = splitter.classList.contains("is-upright");
   let share = start;
   const set = (wanted) => {
-    share = Math.min(high, Math.max(low, wanted));
+    share = domClamp(wanted, low, high);
     document.documentElement.style.setProperty(name, share.toFixed(1));
     splitter.setAttribute("aria-valuenow", Math.round(share));
   };
@@ -39,8 +41,8 @@ function pageSplitter(splitter, { name, low, high, start }) {
 
 /** Let the person divide the page between the diagram, the ring and the panel. */
 export function createPageSplitters() {
-  pageSplitter(document.getElementById("split-side"), { name: "--split-side", low: 25, high: 80, start: 59 });
-  pageSplitter(document.getElementById("split-panel"), {
+  pageSplitter(domPart("split-side"), { name: "--split-side", low: 25, high: 80, start: 59 });
+  pageSplitter(domPart("split-panel"), {
     name: "--split-panel",
     low: 12,
     high: 80,

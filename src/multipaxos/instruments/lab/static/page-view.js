@@ -1,18 +1,10 @@
 // The frame of the page: title, the teacher's line, notices, and the tabs of the panel.
 
 import { captionsAt, captionsOf } from "./captions.js";
-import { domCut, domNode } from "./dom.js";
+import { controlSign } from "./controls.js";
+import { domCut, domNode, domPart } from "./dom.js";
 import { pagesLinks } from "./pages.js";
 import { whyDecider } from "./why-decider.js";
-
-const PAGE_PANELS = [
-  ["why", "Why"],
-  ["run", "Run"],
-  ["scenarios", "Scenarios"],
-  ["practice", "Exercises"],
-  ["share", "Share"],
-  ["live", "Live"],
-];
 
 const PAGE_CAPTION_MAX = 220;
 
@@ -31,20 +23,14 @@ function pageTitle({ run, branches, branch }) {
   return bug && !run.payload.scenario && !title.includes(bug) ? `${title}, with the bug ${bug}` : title;
 }
 
+/** Let the tabs open their panels, and return them. */
 function pageTabs(store, actions) {
-  const tabs = PAGE_PANELS.map(([panel, words]) =>
-    domNode("button", {
-      type: "button",
-      role: "tab",
-      id: `tab-${panel}`,
-      "aria-controls": `panel-${panel}`,
-      "data-panel": panel,
-      text: words,
-      hidden: panel === "live" || panel === "practice",
-      onclick: () => actions.setPanel(store.state.panel === panel ? null : panel),
-    }),
-  );
-  const list = domNode("div", { class: "tabs", role: "tablist", "aria-label": "Panel" }, ...tabs);
+  const list = domPart("tabs");
+  const tabs = [...list.children];
+  for (const tab of tabs) {
+    const { panel } = tab.dataset;
+    tab.addEventListener("click", () => actions.setPanel(store.state.panel === panel ? null : panel));
+  }
   list.addEventListener("keydown", (event) => {
     const open = tabs.filter((tab) => !tab.hidden);
     const here = open.indexOf(document.activeElement);
@@ -55,7 +41,7 @@ function pageTabs(store, actions) {
     actions.setPanel(next.dataset.panel);
     next.focus();
   });
-  return { list, tabs };
+  return tabs;
 }
 
 /** Show *panel*, or none if it is null. */
@@ -65,7 +51,7 @@ function pageShowPanel(tabs, panel) {
     const isShown = tab.dataset.panel === panel;
     tab.setAttribute("aria-selected", String(isShown));
     tab.tabIndex = isShown || panel === null ? 0 : -1;
-    document.getElementById(`panel-${tab.dataset.panel}`).hidden = !isShown;
+    domPart(`panel-${tab.dataset.panel}`).hidden = !isShown;
   }
 }
 
@@ -90,32 +76,21 @@ function pageCaption(element) {
     const captions = hasCaptions ? captionsOf(run.payload).map(({ caption }) => caption) : [];
     const most = captions.reduce((most, caption) => (caption.length > most.length ? caption : most), "");
     longest.textContent = domCut(most, PAGE_CAPTION_MAX);
-    element.classList.toggle("is-none", most === "");
+    element.hidden = most === "";
   };
 }
 
 /** Draw the frame around the views. */
 export function createPageView(store, actions) {
-  const title = document.getElementById("title");
-  const drawCaption = pageCaption(document.getElementById("caption"));
-  const notice = document.getElementById("notice");
-  const { list, tabs } = pageTabs(store, actions);
-  document.getElementById("tabs").append(list);
+  const title = domPart("title");
+  const drawCaption = pageCaption(domPart("caption"));
+  const notice = domPart("notice");
+  const tabs = pageTabs(store, actions);
   // A run that was saved as one file has no pages around it.
   const isAlone = actions.api.offline && document.querySelector("meta[name=site]") === null;
-  document.getElementById("pages").append(...(isAlone ? [] : pagesLinks("Lab")));
+  domPart("pages").append(...(isAlone ? [] : pagesLinks("Lab")));
   const noticeWords = domNode("span", {});
-  notice.append(
-    noticeWords,
-    domNode("button", {
-      type: "button",
-      class: "tool",
-      text: "×",
-      "aria-label": "Dismiss",
-      onclick: () => actions.notice(""),
-    }),
-  );
-  let panel;
+  notice.append(noticeWords, controlSign("×", "Dismiss", () => actions.notice("")));
   const draw = (state) => {
     const name = pageTitle(state);
     title.textContent = domCut(name, 160);
@@ -126,8 +101,7 @@ export function createPageView(store, actions) {
     noticeWords.textContent = domCut(state.notice, 600);
     document.body.classList.toggle("is-busy", state.busy);
     document.body.classList.toggle("is-comparing", state.compare !== null);
-    if (panel !== state.panel) pageShowPanel(tabs, (panel = state.panel));
   };
-  store.subscribe(draw);
-  draw(store.state);
+  store.watch(draw);
+  store.watch(({ panel }) => pageShowPanel(tabs, panel), "panel");
 }

@@ -5,18 +5,18 @@ import { domNode, domSvg } from "./dom.js";
 import { pictureSvg } from "./picture-svg.js";
 import { SPACETIME_DRAWN_MAX, spacetimeLayout, spacetimePlace } from "./spacetime-items.js";
 import { SpacetimeScene } from "./spacetime-scene.js";
+import { SPACETIME_ROW, spacetimeEm } from "./spacetime-view.js";
 
-const PICTURE_ROW = 1.75; // height of a row, in em of the page
 const PICTURE_WIDTH_MIN = 48; // in em of the page
 const PICTURE_BELOW = 2;
 
 /** Return the whole *run*, under *filter*, as the text of an SVG file. */
 export function pictureOfRun(run, filter) {
-  const em = parseFloat(getComputedStyle(document.documentElement).fontSize) || 16;
+  const em = spacetimeEm();
   const shown = document.querySelector("#spacetime .st-scroll")?.clientWidth ?? 0;
   const width = Math.max(shown, em * PICTURE_WIDTH_MIN);
   const layout = spacetimeLayout(run.payload, filter);
-  const place = spacetimePlace(layout, { width, row: em * PICTURE_ROW, em });
+  const place = spacetimePlace(layout, { width, row: em * SPACETIME_ROW, em });
   if (place.items.length > SPACETIME_DRAWN_MAX) {
     throw new Error(
       "The whole run is too much for one picture. Choose one link in the diagram, or hide kinds of " +

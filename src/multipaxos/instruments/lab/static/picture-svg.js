@@ -3,7 +3,8 @@
 // As attributes, which every program that reads SVG understands, and only where they change
 // something.
 
-const PICTURE_SVG = "http://www.w3.org/2000/svg";
+import { domNode, domSvg } from "./dom.js";
+
 const PICTURE_SCALE = 2; // pixels of a PNG for each of the screen's
 const PICTURE_PIXELS_MAX = 16000; // along a side of a PNG; browsers make none that are much larger
 const PICTURE_INHERITED = [
@@ -32,9 +33,7 @@ export function pictureSvg(svg, title) {
   if (!copy.hasAttribute("viewBox")) {
     copy.setAttribute("viewBox", `0 0 ${Math.ceil(width)} ${Math.ceil(height)}`);
   }
-  const name = document.createElementNS(PICTURE_SVG, "title");
-  name.textContent = title;
-  copy.prepend(name, picturePaper(svg, width, height));
+  copy.prepend(domSvg("title", { text: title }), picturePaper(svg, width, height));
   return pictureWritable(new XMLSerializer().serializeToString(copy));
 }
 
@@ -87,19 +86,12 @@ function pictureSet(copy, name, value) {
 
 /** Return a sheet in the colour that is behind *svg*: a picture in the dark needs it. */
 function picturePaper(svg, width, height) {
-  const paper = document.createElementNS(PICTURE_SVG, "rect");
   const own = svg.hasAttribute("viewBox") ? svg.viewBox.baseVal : null;
   const box = own ?? { x: 0, y: 0, width, height };
+  const fill = getComputedStyle(document.documentElement).getPropertyValue("--paper").trim() || "#ffffff";
   // Where the picture's proportions are not the box's, the sheet is seen beyond it.
-  const [across, down] = [box.width, box.height];
-  paper.setAttribute("x", String(box.x - across));
-  paper.setAttribute("y", String(box.y - down));
-  paper.setAttribute("width", String(across * 3));
-  paper.setAttribute("height", String(down * 3));
-  const colours = getComputedStyle(document.documentElement);
-  paper.setAttribute("fill", colours.getPropertyValue("--paper").trim() || "#ffffff");
-  paper.setAttribute("stroke", "none");
-  return paper;
+  const sheet = { x: box.x - box.width, y: box.y - box.height, width: 3 * box.width, height: 3 * box.height };
+  return domSvg("rect", { ...sheet, fill, stroke: "none" });
 }
 
 /** Return the SVG *text* as a PNG, as a blob. */
@@ -109,9 +101,7 @@ export async function picturePng(text) {
   try {
     await image.decode();
     const scale = Math.min(PICTURE_SCALE, PICTURE_PIXELS_MAX / Math.max(image.width, image.height));
-    const canvas = document.createElement("canvas");
-    canvas.width = Math.round(image.width * scale);
-    canvas.height = Math.round(image.height * scale);
+    const canvas = domNode("canvas", { width: Math.round(image.width * scale), height: Math.round(image.height * scale) });
     canvas.getContext("2d").drawImage(image, 0, 0, canvas.width, canvas.height);
     return await new Promise((resolve, reject) => {
       canvas.toBlob((blob) => {

@@ -2,7 +2,7 @@
 // Its text is transparent, and lies exactly over a highlighted copy, which also gives it its height.
 
 import { domNode } from "./dom.js";
-import { highlightPython } from "./practice-highlight.js";
+import { highlightPython } from "./highlight.js";
 
 const EDITOR_INDENT = "    ";
 

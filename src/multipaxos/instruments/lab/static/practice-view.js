@@ -1,25 +1,20 @@
 // Exercises: the reader writes a part of the protocol, and sees the run that shows a mistake.
 
+import { controlButton, controlOptions } from "./controls.js";
 import { domNode } from "./dom.js";
 import { createPracticeEditor } from "./practice-editor.js";
+import { storageKeep, storageRead } from "./storage.js";
 
 const PRACTICE_KEY = "multipaxos-practice"; // in the browser: what was written, and what is right
 
 const PRACTICE_LINES_MAX = 6; // shown of what a solution prints
+const PRACTICE_SECONDS_MAX = 120; // a solution that does not end is stopped then
 
 function practiceRead() {
   try {
-    return JSON.parse(localStorage.getItem(PRACTICE_KEY)) ?? {};
+    return JSON.parse(storageRead(PRACTICE_KEY)) ?? {};
   } catch {
-    return {};
-  }
-}
-
-function practiceKeep(progress) {
-  try {
-    localStorage.setItem(PRACTICE_KEY, JSON.stringify(progress));
-  } catch {
-    // Storage may be disabled.
+    return {}; // It is damaged.
   }
 }
 
@@ -39,18 +34,18 @@ function practiceVerdict(verdict, following, { showRun, goTo }) {
     return [printed, domNode("h3", { class: "is-good", text: "Right." }), domNode("p", { text: `It passed ${verdict.said}. ${next ?? ""}` })];
   }
   const code = practiceCode(verdict).map(({ number, text }) =>
-    domNode("button", { type: "button", class: "practice-line is-code", onclick: () => goTo(number) }, domNode("b", { text: `line ${number}` }), domNode("code", { text: text.trim() })),
+    domNode("button", { type: "button", class: "practice-line is-code", onclick: () => goTo(number) }, domNode("b", { text: `line ${number}` }), domNode("code", { class: "one-line", text: text.trim() })),
   );
   return [
     printed,
     domNode("h3", { class: "is-bad", text: verdict.headline }),
-    verdict.story && domNode("p", { class: "practice-story", text: verdict.story.replaceAll("\n", " ") }),
+    verdict.story && domNode("p", { class: "dim", text: verdict.story.replaceAll("\n", " ") }),
     verdict.situation && domNode("p", { text: verdict.situation }),
     line("right", verdict.right),
     line("yours", verdict.yours),
     ...code,
     line("hint", verdict.hint),
-    verdict.run && domNode("button", { type: "button", class: "tool practice-run", text: "Show the diagram", onclick: showRun }),
+    verdict.run && controlButton("Show the diagram", showRun, { class: "tool practice-run" }),
   ];
 }
 
@@ -87,7 +82,7 @@ export function createPracticeView(element, store, actions) {
   const showRun = practiceRuns(store, actions);
   const keep = (patch) => {
     view.progress[view.name] = { ...view.progress[view.name], ...patch };
-    practiceKeep(view.progress);
+    storageKeep(PRACTICE_KEY, JSON.stringify(view.progress));
   };
   const check = async () => {
     if (button.disabled) return;
@@ -98,7 +93,7 @@ export function createPracticeView(element, store, actions) {
     said.classList.remove("is-outdated");
     said.replaceChildren(domNode("p", { text: "Checking. This may take half a minute." }));
     try {
-      const verdict = await actions.api.check(name, source);
+      const verdict = await actions.api.ask("check", { name, source }, PRACTICE_SECONDS_MAX);
       const following = view.exercises[view.exercises.findIndex((one) => one.name === name) + 1];
       said.replaceChildren(...practiceVerdict(verdict, following, { showRun: () => actions.setPanel("why"), goTo: editor.goTo }).filter(Boolean));
       if (editor.value === source) {
@@ -121,13 +116,12 @@ export function createPracticeView(element, store, actions) {
     list();
   };
   const editor = createPracticeEditor(edited, check);
-  const button = domNode("button", { type: "button", class: "tool is-main", text: "Check", title: "Ctrl+Enter", "data-practice": "check", onclick: check });
+  const button = controlButton("Check", check, { class: "tool is-main", title: "Ctrl+Enter", "data-practice": "check" });
   const skeleton = () => view.exercises.find((one) => one.name === view.name).skeleton;
-  const again = domNode("button", { type: "button", class: "tool", text: "Start over", onclick: () => editor.write(skeleton()) });
+  const again = controlButton("Start over", () => editor.write(skeleton()));
   const list = () => {
     const mark = ({ name }) => (view.progress[name]?.isRight ? "✓ " : "");
-    choice.replaceChildren(...view.exercises.map((one, place) => domNode("option", { value: one.name, text: `${mark(one)}${place + 1}. ${one.title}` })));
-    choice.value = view.name;
+    choice.replaceChildren(...controlOptions(view.exercises.map((one, place) => [one.name, `${mark(one)}${place + 1}. ${one.title}`]), view.name));
   };
   const open = (name) => {
     view.name = name;
@@ -140,10 +134,10 @@ export function createPracticeView(element, store, actions) {
   const see = async ({ panel }) => {
     document.body.classList.toggle("is-practising", panel === "practice");
     if (panel !== "practice" || view.exercises) return;
-    view.exercises = await actions.api.exercises();
+    view.exercises = await actions.api.ask("exercises");
     const next = view.exercises.find(({ name }) => !view.progress[name]?.isRight) ?? view.exercises[0];
     open(next.name);
-    element.append(domNode("div", { class: "practice-head" }, choice, button, again), said, editor.element);
+    element.append(domNode("div", { class: "practice-head bar" }, choice, button, again), said, editor.element);
   };
-  store.subscribe(see);
+  store.watch(see, "panel");
 }

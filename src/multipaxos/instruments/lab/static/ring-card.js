@@ -4,9 +4,8 @@ import { proposalColour } from "./colour.js";
 import { domCut, domFit, domSvg } from "./dom.js";
 import { ringArc } from "./ring-places.js";
 import { runStanding } from "./run-members.js";
-import { RUN_STATUS_WORDS } from "./run-words.js";
+import { RUN_NO_NUMBER, RUN_STATUS_WORDS, runBareWords } from "./run-words.js";
 
-const RING_NOTHING = "0.";
 const RING_TIMERS_MAX = 3;
 const RING_COLUMNS = [90, 166]; // where a card says what is promised, and what is accepted
 const RING_VOTE_MAX = 9; // characters of a value with its number
@@ -36,7 +35,7 @@ export function ringCard(run, picture, uid, place, isLit) {
 
 function ringWhole(colourOf, server, width) {
   return [
-    domSvg("text", { class: "ring-status", x: width - 12, y: 32, "text-anchor": "end", text: ringStatus(server) }),
+    domSvg("text", { class: `ring-status is-${ringTone(server)}`, x: width - 12, y: 32, "text-anchor": "end", text: ringStatus(server) }),
     domSvg("text", { class: "ring-value", x: 78, y: 54, text: ringResolved(server) }),
     ...ringVotes(colourOf, server),
   ];
@@ -44,18 +43,24 @@ function ringWhole(colourOf, server, width) {
 
 /** One row of votes: of the memory, or what the disk keeps of them where that is gone. */
 function ringSmall(colourOf, server) {
-  const { status, memory, disk } = server;
-  const isGone = status === "down" || status === "halted";
-  const words = domSvg("text", { class: "ring-status", x: 78, y: 54, text: domCut(ringStatus(server), 13) });
-  if (status === "unknown") return [words];
-  if (isGone && disk.file === false) return [words, domSvg("text", { class: "ring-none", x: 14, y: 94, text: "no file" })];
-  const votes = isGone ? disk : memory;
-  const differs = !isGone && server.link === disk.link;
+  const words = domSvg("text", { class: `ring-status is-${ringTone(server)}`, x: 78, y: 54, text: domCut(ringStatus(server), 13) });
+  if (server.status === "unknown") return [words];
+  const votes = ringIsGone(server) ? server.disk : server.memory;
+  if (votes.file === false) return [words, domSvg("text", { class: "ring-none", x: 14, y: 94, text: "no file" })];
+  return [words, ...ringHeads(14, 90, 78), ...ringRow(colourOf, server, votes, [14, 90], 98)];
+}
+
+function ringIsGone({ status }) {
+  return status === "down" || status === "halted";
+}
+
+/** Write *votes* in two columns. What differs between memory and disk is lit, for a crash would lose it. */
+function ringRow(colourOf, server, votes, [first, second], y) {
+  const { memory, disk } = server;
+  const differs = (part) => !ringIsGone(server) && server.link === disk.link && memory[part] !== disk[part];
   return [
-    words,
-    ...ringHeads(14, 90, 78),
-    ringVote(colourOf, 14, 98, votes.promised, "", differs && votes.promised !== disk.promised),
-    ringVote(colourOf, 90, 98, votes.accepted, votes.value, differs && votes.accepted !== disk.accepted),
+    ringVote(colourOf, first, y, votes.promised, "", differs("promised")),
+    ringVote(colourOf, second, y, votes.accepted, votes.value, differs("accepted")),
   ];
 }
 
@@ -69,7 +74,7 @@ function ringEarly(server, width) {
   const votes = ringEarlyVotes(server);
   if (!votes.length) return [];
   const [first, last] = [votes[0], votes.at(-1)];
-  const each = votes.map(({ link, value }) => `${link}: ${ringBare(value)}`).join(", ");
+  const each = votes.map(({ link, value }) => `${link}: ${runBareWords(value)}`).join(", ");
   const links = first === last ? `link ${first.link}` : `links ${first.link}–${last.link}`;
   const words = domFit([`early ${each}`, `early ${links}`, `${votes.length} early`], Math.floor((width - 90) / RING_EARLY_LETTER));
   const wide = words.length * RING_EARLY_LETTER + 16;
@@ -80,13 +85,14 @@ function ringEarly(server, width) {
   ];
 }
 
-function ringBare(value) {
-  return String(value ?? "").replace(/^"([^"]*)"$/, "$1");
-}
-
 /** The newest link that this server knows, as far as the trace tells. */
 function ringResolved({ resolved }) {
   return resolved === null ? "" : domCut(`${resolved.link}: ${resolved.value}`, 23);
+}
+
+function ringTone({ status, standing }) {
+  if (status === "up" && standing !== "member") return "quiet";
+  return { paused: "warn", unknown: "quiet", silent: "quiet" }[status] ?? "bad";
 }
 
 function ringStatus(server) {
@@ -97,24 +103,20 @@ function ringStatus(server) {
   return domCut(words.join(", "), 22);
 }
 
-/** Memory above, disk below: what differs between them is lit, for a crash would lose it. */
+/** Memory above, disk below. */
 function ringVotes(colourOf, server) {
   const { memory, disk } = server;
   const label = (text, y) => domSvg("text", { class: "ring-label", x: 12, y, text });
   const none = (text, y) => domSvg("text", { class: "ring-none", x: 94, y, text });
   if (server.status === "unknown") return [label("memory", 94), none("unknown", 94), label("disk", 119), none("unknown", 119)];
-  const isGone = server.status === "down" || server.status === "halted";
-  const rows = [["memory", isGone ? null : memory, 94], ["disk", disk.file === false ? undefined : disk, 119]];
-  return [...ringHeads(...RING_COLUMNS, 76), ...rows.flatMap(([name, votes, y]) => {
-    if (!votes) return [label(name, y), none(votes === null ? "gone" : "no file", y)];
-    const differs = !isGone && (memory.promised !== disk.promised || memory.accepted !== disk.accepted) && (server.link === disk.link);
-    const [first, second] = RING_COLUMNS;
-    return [
-      label(name, y),
-      ringVote(colourOf, first, y, votes.promised, "", differs && memory.promised !== disk.promised),
-      ringVote(colourOf, second, y, votes.accepted, votes.value, differs && memory.accepted !== disk.accepted),
-    ];
-  })];
+  const row = (votes, y) => ringRow(colourOf, server, votes, RING_COLUMNS, y);
+  return [
+    ...ringHeads(...RING_COLUMNS, 76),
+    label("memory", 94),
+    ...(ringIsGone(server) ? [none("gone", 94)] : row(memory, 94)),
+    label("disk", 119),
+    ...(disk.file === false ? [none("no file", 119)] : row(disk, 119)),
+  ];
 }
 
 function ringHeads(promised, accepted, y) {
@@ -123,9 +125,9 @@ function ringHeads(promised, accepted, y) {
 
 /** Write a vote: its *number*, and the *value* that was accepted under it. */
 function ringVote(colourOf, x, y, number, value, isAhead) {
-  const isNothing = number === RING_NOTHING;
+  const isNothing = number === RUN_NO_NUMBER;
   const name = ["ring-vote", isAhead ? "is-ahead" : "", isNothing ? "is-nothing" : ""].filter(Boolean).join(" ");
-  const bare = ringBare(value);
+  const bare = runBareWords(value);
   const words = isNothing ? "–" : bare ? domFit([`${bare} (${number})`, bare], RING_VOTE_MAX) : domCut(number ?? "?", 9);
   const text = domSvg("text", { class: name, x, y }, domSvg("tspan", { text: words }));
   if (!isNothing && number) text.lastChild.style.fill = colourOf(number);

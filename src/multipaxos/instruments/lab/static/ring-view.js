@@ -20,9 +20,7 @@ export function createRingView(element, store, actions) {
     room = contentRect;
     draw();
   }).observe(element);
-  store.subscribe((state, patch) => {
-    if (["run", "at", "selection", "branch"].some((name) => name in patch)) draw();
-  });
+  store.watch(draw, "run", "at", "selection");
   const choose = (event) => {
     const chosen = event.target.closest("[data-message], [data-server]");
     if (!chosen) return false;
@@ -35,15 +33,10 @@ export function createRingView(element, store, actions) {
     if ((event.key === "Enter" || event.key === " ") && choose(event)) event.preventDefault();
   });
   createRingWall(svg, over, store, actions);
-  draw();
 }
 
 function ringDraw({ run, at, selection }, room, svg, wires, cards) {
-  if (run === null) {
-    wires.replaceChildren();
-    cards.replaceChildren();
-    return;
-  }
+  if (run === null) return;
   const picture = run.state(at);
   const servers = run.payload.servers.filter((uid) => Object.hasOwn(picture.servers, uid));
   const size = ringSize(servers.length, room.width, room.height);

@@ -46,6 +46,4 @@ export function runEvidenceWords(payload) {
 }
 
 /** Name the servers of *uids* as a sentence does: "A, B and C". */
-export function runNames(uids) {
-  return uids.length < 2 ? uids.join("") : `${uids.slice(0, -1).join(", ")} and ${uids.at(-1)}`;
-}
+export const runNames = (uids) => new Intl.ListFormat("en-GB").format(uids);

@@ -1,5 +1,6 @@
 // Try every order of events, and open the shortest run that breaks an invariant.
 
+import { controlButton } from "./controls.js";
 import { domNode } from "./dom.js";
 
 const EXPLORE_ABOUT = "Searches a small cluster, with the bug chosen above, for the shortest run that breaks an invariant. The other settings do not apply.";
@@ -16,6 +17,6 @@ export function createRunExplore(store, actions, chosenBug) {
     result.textContent = found ? `With ${bug || "no bug"}: ${found.said} Bounds: ${bounds.join(", ")}.` : "";
     result.scrollIntoView({ block: "nearest" });
   };
-  const button = domNode("button", { type: "button", class: "tool", text: "Try every order of events", "data-run": "explore", onclick: explore });
-  return domNode("div", {}, domNode("h3", { text: "Explore" }), domNode("p", { class: "run-about", text: EXPLORE_ABOUT }), button, result);
+  const button = controlButton("Try every order of events", explore, { "data-run": "explore" });
+  return domNode("div", {}, domNode("h3", { text: "Explore" }), domNode("p", { class: "dim", text: EXPLORE_ABOUT }), button, result);
 }

@@ -2,9 +2,7 @@
 // which shares with the one before all that the event left alone.
 
 import { runIsUnnamed, runMembersOf } from "./run-members.js";
-import { runLinkWords, runStateWords } from "./run-words.js";
-
-const RUN_NONE = "0.";
+import { RUN_NO_NUMBER } from "./run-words.js";
 
 /** Kinds that only a running process tells: a trace may begin in the middle of its life. */
 const RUN_SIGNS_OF_LIFE = new Set([
@@ -13,13 +11,13 @@ const RUN_SIGNS_OF_LIFE = new Set([
 ]);
 
 const RUN_UNKNOWN = Object.freeze({ promised: null, accepted: null, value: null });
-const RUN_BLANK = Object.freeze({ promised: RUN_NONE, accepted: RUN_NONE, value: null });
+const RUN_BLANK = Object.freeze({ promised: RUN_NO_NUMBER, accepted: RUN_NO_NUMBER, value: null });
 const RUN_NO_FILE = Object.freeze({ ...RUN_BLANK, link: null, file: false });
 const RUN_PROCESS_GONE = Object.freeze({ memory: RUN_UNKNOWN, link: null, timers: Object.freeze({}), own: null, foreign: null });
 
 /** Order two proposal numbers as the protocol does: `2.A` before `2.B` before `10.A`. */
 function runCompareNumbers(one, other) {
-  const [first, second] = [one ?? RUN_NONE, other ?? RUN_NONE].map(String);
+  const [first, second] = [one ?? RUN_NO_NUMBER, other ?? RUN_NO_NUMBER].map(String);
   const difference = parseInt(first, 10) - parseInt(second, 10);
   if (difference) return difference;
   const [a, b] = [first.slice(first.indexOf(".")), second.slice(second.indexOf("."))];
@@ -50,7 +48,7 @@ function runStarted(server, event, isSimulated) {
 /** Whatever is on disk was in memory first; a save may show a change before the event that explains it. */
 function runSaved(server, event) {
   const disk = {
-    link: event.instance, promised: event.promised, accepted: event.accepted, value: runLinkWords(event.value), file: true,
+    link: event.instance, promised: event.promised, accepted: event.accepted, value: event.words, file: true,
   };
   const { promised, accepted, value } = disk;
   if (server.link === null || disk.link > server.link) return { disk, link: disk.link, memory: { promised, accepted, value } };
@@ -67,26 +65,26 @@ function runVoted(server, event, patch) {
 }
 
 function runAccepted(server, event) {
-  const known = event.instance === server.link ? server.memory.promised : RUN_NONE;
+  const known = event.instance === server.link ? server.memory.promised : RUN_NO_NUMBER;
   const promised = runCompareNumbers(event.proposal_id, known) > 0 ? event.proposal_id : known;
-  return runVoted(server, event, { promised, accepted: event.proposal_id, value: runLinkWords(event.value) });
+  return runVoted(server, event, { promised, accepted: event.proposal_id, value: event.words });
 }
 
 /** An early vote is saved before its event is told, and stays on the disk until a save reaches its link. */
 function runAcceptedEarly(server, event) {
   const kept = server.early.filter(({ link }) => link > server.disk.link);
-  const vote = { link: event.instance, number: event.proposal_id, value: runLinkWords(event.value) };
+  const vote = { link: event.instance, number: event.proposal_id, value: event.words };
   return { early: [...kept, vote].sort((one, other) => one.link - other.link) };
 }
 
 function runClosed(server, event) {
-  const closed = { resolved: { link: event.instance, value: runLinkWords(event.link) } };
+  const closed = { resolved: { link: event.instance, value: event.words } };
   const next = event.instance + 1;
   return server.link !== null && server.link >= next ? closed : { ...closed, link: next, memory: RUN_BLANK };
 }
 
 function runCaughtUp(server, event) {
-  const closed = { resolved: { link: event.instance - 1, value: runStateWords(event.value) } };
+  const closed = { resolved: { link: event.instance - 1, value: event.words } };
   return server.link !== null && server.link >= event.instance ? closed : { ...closed, link: event.instance, memory: RUN_BLANK };
 }
 
@@ -175,7 +173,7 @@ export function runSilenced(picture, uid) {
   return { ...picture, servers: { ...picture.servers, [uid]: { ...picture.servers[uid], status: "silent" } } };
 }
 
-/** Return the picture after *event*: *isSimulated* where the engine knew what was on each disk. */
+/** Return the picture after *event*, which has its value in `words`: *isSimulated* where the engine knew what was on each disk. */
 export function runFold(picture, event, isSimulated) {
   const next = { ...picture, time: typeof event.time === "number" ? event.time : picture.time };
   const server = Object.hasOwn(picture.servers, event.server) ? picture.servers[event.server] : null;

@@ -15,19 +15,16 @@ export class RunModel {
     this.engine = String(this.events[0]?.engine ?? "");
     this.evidence = runEvidence(payload);
     this.checkpoints = [runBlankPicture(payload.servers, this.evidence.unseen)];
-    this.known = { at: 0, picture: this.checkpoints[0] };
   }
 
   /** The picture after the first *at* events. */
   state(at) {
-    const wanted = Math.max(0, Math.min(this.events.length, Math.floor(at) || 0));
-    if (this.known.at === wanted) return this.known.picture;
-    this.#reach(wanted);
-    let place = Math.floor(wanted / RUN_CHECKPOINT_EVENTS) * RUN_CHECKPOINT_EVENTS;
-    let picture = this.checkpoints[place / RUN_CHECKPOINT_EVENTS];
-    if (this.known.at > place && this.known.at < wanted) ({ at: place, picture } = this.known);
-    for (; place < wanted; place += 1) picture = this.#after(picture, place);
-    this.known = { at: wanted, picture };
+    const nearest = Math.min(Math.floor(at / RUN_CHECKPOINT_EVENTS), this.checkpoints.length - 1);
+    let picture = this.checkpoints[nearest];
+    for (let count = nearest * RUN_CHECKPOINT_EVENTS + 1; count <= at; count += 1) {
+      picture = this.#after(picture, count - 1);
+      if (count % RUN_CHECKPOINT_EVENTS === 0) this.checkpoints.push(picture);
+    }
     return picture;
   }
 
@@ -42,19 +39,9 @@ export class RunModel {
     return found;
   }
 
-  #reach(at) {
-    while (this.checkpoints.length <= at / RUN_CHECKPOINT_EVENTS) {
-      let place = (this.checkpoints.length - 1) * RUN_CHECKPOINT_EVENTS;
-      const end = place + RUN_CHECKPOINT_EVENTS;
-      let picture = this.checkpoints.at(-1);
-      for (; place < end; place += 1) picture = this.#after(picture, place);
-      this.checkpoints.push(picture);
-    }
-  }
-
   #after(picture, place) {
     const isSimulated = this.engine !== "server";
-    const event = this.events[place];
+    const event = { ...this.events[place], words: this.payload.values[place] };
     const folded = runFold(picture, event, isSimulated);
     const next = this.evidence.ends.has(place) ? runSilenced(folded, event.server) : folded;
     this.payload.violations.forEach(({ name, event }, index) => {

@@ -1,7 +1,7 @@
 // What the run is made of: its script, and the switches that write the settings at its top.
 
+import { controlButton } from "./controls.js";
 import { domNode } from "./dom.js";
-import { runCompareTable } from "./run-compare.js";
 import { createRunExplore } from "./run-explore.js";
 import { runScriptParts, runScriptChoices, runScriptWith } from "./run-script.js";
 import { createRunSwitches } from "./run-switches.js";
@@ -11,13 +11,12 @@ const RUN_SANDBOX = "# A cluster of your own\nmaster\nseed 1\nfaults calm 5s\ncl
 /** Make the panel in *element*. */
 export function createRunPanelView(element, store, actions) {
   const { api } = actions;
-  const text = domNode("textarea", { class: "run-script", rows: "14", spellcheck: "false", "aria-label": "The script of this run", "data-run": "script" });
-  const about = domNode("p", { class: "run-about", text: "A run is its script: settings first, then commands. The same script gives the same run. A switch leaves out what a story tells and expects." });
+  const text = domNode("textarea", { rows: "14", spellcheck: "false", "aria-label": "The script of this run", "data-run": "script" });
+  const about = domNode("p", { class: "dim", text: "A run is its script: settings first, then commands. The same script gives the same run. A switch leaves out what a story tells and expects." });
   const switches = domNode("div", { class: "run-switches" });
   const buttons = runButtons(text, store, actions);
-  const table = domNode("div", {});
-  const remarks = domNode("ul", { class: "run-remarks", "data-run": "remarks" });
-  element.append(about, domNode("div", { class: "run-buttons" }, ...buttons), remarks, table, switches, domNode("h3", { text: "Script" }), text);
+  const remarks = domNode("ul", { class: "listed", "data-run": "remarks" });
+  element.append(about, domNode("div", { class: "bar" }, ...buttons), remarks, switches, domNode("h3", { text: "Script" }), text);
   let catalogue = null;
   let names = new Set();
   const rewrite = (choices) => {
@@ -32,10 +31,7 @@ export function createRunPanelView(element, store, actions) {
     switches.replaceChildren(...createRunSwitches(catalogue, runScriptChoices(settings), rewrite));
     controls()[focused]?.focus({ preventScroll: true });
   };
-  let known = null;
   const follow = ({ run }) => {
-    if (run === known) return;
-    known = run;
     const isScript = run?.payload.source === "script";
     // An exploration has no script: the settings that led to it stay.
     if (run?.events[0].engine !== "exploration") text.value = isScript ? run.payload.script.split("\n----\n", 1)[0] : "";
@@ -44,17 +40,13 @@ export function createRunPanelView(element, store, actions) {
     redraw();
   };
   text.addEventListener("change", redraw);
-  store.subscribe(follow);
-  store.subscribe((state, patch) => {
-    if ("compare" in patch || "branch" in patch) table.replaceChildren(...[runCompareTable(state)].filter(Boolean));
-  });
-  follow(store.state);
+  store.watch(follow, "run");
   if (api.offline) {
     for (const button of buttons) button.disabled = true;
     about.textContent = "This page was saved as a file: its run can be looked at. To change it, copy the script into a lab.";
     return;
   }
-  api.catalogue().then((told) => {
+  api.ask("catalogue").then((told) => {
     catalogue = told;
     names = new Set(told.settings);
     switches.after(createRunExplore(store, actions, () => runScriptChoices(runScriptParts(text.value, names).settings).bug));
@@ -80,7 +72,7 @@ function runButtons(text, store, actions) {
     text.dispatchEvent(new Event("change"));
     play();
   };
-  const button = (name, words, title, onclick, more = "") => domNode("button", { type: "button", class: `tool ${more}`, text: words, title, "data-run": name, onclick });
+  const button = (name, words, title, onclick, more = "") => controlButton(words, onclick, { class: `tool ${more}`, title, "data-run": name });
   return [
     button("play", "Play", "Play this script, in place of what is shown; a trace stays open beside it", play, "is-main"),
     button("compare", "Compare", "Play this script beside the run that is shown: same seed, two settings", () => beside(true)),

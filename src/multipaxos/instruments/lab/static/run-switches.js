@@ -1,6 +1,7 @@
 // The switches of the run panel: servers, seed, network, strategies, and one bug.
 
-import { domNode } from "./dom.js";
+import { controlSelect, controlSwitch } from "./controls.js";
+import { domClamp, domNode } from "./dom.js";
 
 const RUN_NETWORKS = [["held", "held: a person delivers each message"], ["automatic", "delivers by itself"]];
 
@@ -10,22 +11,23 @@ export function createRunSwitches(catalogue, choices, rewrite) {
   return [runBasics(catalogue, choices, change), runStrategies(catalogue, choices, change), runBugs(catalogue, choices, change)];
 }
 
-function runField(words, input) {
-  return domNode("label", { class: "run-field" }, domNode("span", { text: words }), input);
+/** Make a field with its label; *take* gets it after each change. */
+function runField(words, input, take) {
+  input.addEventListener("change", () => take(input));
+  return domNode("label", { class: "bar" }, words, input);
 }
 
 function runBasics(catalogue, choices, change) {
-  const servers = domNode("input", { type: "number", min: "1", max: "9", value: String(choices.servers), "data-run": "servers" });
-  servers.addEventListener("change", () => change({ servers: Math.max(1, Math.min(9, Math.round(Number(servers.value)) || 3)) }));
-  const seed = domNode("input", { type: "number", min: "0", step: "1", value: String(choices.seed), "data-run": "seed" });
-  seed.addEventListener("change", () => change({ seed: Math.max(0, Math.round(Number(seed.value)) || 0) }));
-  const levels = catalogue.levels.map((level) => [level, `faults: ${level}`]);
-  const network = domNode("select", { "data-run": "network" }, ...[...RUN_NETWORKS, ...levels].map(([value, words]) =>
-    domNode("option", { value, text: words, selected: value === choices.network })));
-  network.addEventListener("change", () => change({ network: network.value }));
-  const master = domNode("input", { type: "checkbox", checked: choices.master, "data-run": "master" });
-  master.addEventListener("change", () => change({ master: master.checked }));
-  return domNode("div", { class: "run-basics" }, runField("servers", servers), runField("seed", seed), runField("network", network), runField("master leases", master));
+  const number = (name, limits) => domNode("input", { type: "number", value: choices[name], "data-run": name, ...limits });
+  const networks = [...RUN_NETWORKS, ...catalogue.levels.map((level) => [level, `faults: ${level}`])];
+  return domNode(
+    "div",
+    { class: "bar" },
+    runField("servers", number("servers", { min: 1, max: 9 }), ({ value }) => change({ servers: domClamp(Math.round(value) || 3, 1, 9) })),
+    runField("seed", number("seed", { min: 0 }), ({ value }) => change({ seed: Math.max(0, Math.round(value) || 0) })),
+    runField("network", controlSelect(networks, choices.network, {}), ({ value }) => change({ network: value })),
+    controlSwitch("master leases", null, (master) => change({ master }), { checked: choices.master }),
+  );
 }
 
 function runStrategies(catalogue, choices, change) {
@@ -37,22 +39,22 @@ function runStrategies(catalogue, choices, change) {
       : strategy.master_only && !choices.master ? "It comes with master leases only." : "";
     const isOn = choices.with.has(strategy.name)
       || (!strategy.on_request && !choices.without.has(strategy.name) && !(strategy.master_only && !choices.master));
-    const box = domNode("input", { type: "checkbox", checked: isOn, disabled: whyNot !== "", "data-strategy": strategy.name });
-    box.addEventListener("change", () => {
+    const turn = (isTicked) => {
       const [added, without] = [new Set(choices.with), new Set(choices.without)];
-      const [list, isListed] = strategy.on_request || added.has(strategy.name) ? [added, box.checked] : [without, !box.checked];
+      const [list, isListed] = strategy.on_request || added.has(strategy.name) ? [added, isTicked] : [without, !isTicked];
       if (isListed) list.add(strategy.name);
       else list.delete(strategy.name);
       change({ with: added, without });
-    });
-    return domNode("label", { class: "switch", title: `${strategy.says}${whyNot ? ` ${whyNot}` : ""}` }, box, domNode("span", { text: strategy.name }));
+    };
+    const attributes = { checked: isOn, disabled: whyNot !== "", "data-strategy": strategy.name };
+    return controlSwitch(strategy.name, `${strategy.says} ${whyNot}`.trim(), turn, attributes);
   });
-  return domNode("fieldset", { class: "run-strategies" }, domNode("legend", { text: "Strategies" }), ...boxes);
+  return domNode("fieldset", { class: "bar" }, domNode("legend", { text: "Strategies" }), ...boxes);
 }
 
 function runBugs(catalogue, choices, change) {
-  const select = domNode("select", { "aria-label": "A bug to be switched on", "data-run": "bug" }, domNode("option", { value: "", text: "none: the servers keep all rules" }),
-    ...catalogue.bugs.map((bug) => domNode("option", { value: bug.name, text: `${bug.name}  (${bug.breaks.join(", ")})`, selected: bug.name === choices.bug })));
+  const bugs = [["", "none: the servers keep all rules"], ...catalogue.bugs.map(({ name, breaks }) => [name, `${name}  (${breaks.join(", ")})`])];
+  const select = controlSelect(bugs, choices.bug, { "aria-label": "A bug to be switched on", "data-run": "bug" });
   const bug = catalogue.bugs.find((one) => one.name === choices.bug);
   select.addEventListener("change", () => {
     const chosen = catalogue.bugs.find((one) => one.name === select.value);
@@ -60,5 +62,5 @@ function runBugs(catalogue, choices, change) {
   });
   const story = bug ? [["It", bug.summary], ["Mistake", bug.mistake], ["Rule", bug.rule], ["Met", bug.met]].map(([name, words]) =>
     domNode("p", {}, domNode("b", { text: `${name}: ` }), domNode("span", { text: words }))) : [];
-  return domNode("fieldset", { class: "run-bugs" }, domNode("legend", { text: "A bug on purpose" }), select, ...story);
+  return domNode("fieldset", {}, domNode("legend", { text: "A bug on purpose" }), select, ...story);
 }

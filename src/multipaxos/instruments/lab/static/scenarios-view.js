@@ -1,6 +1,7 @@
 // The gallery of scenarios, and the question of the one that is open.
 
 import { captionsOf } from "./captions.js";
+import { controlButton } from "./controls.js";
 import { domCut, domNode } from "./dom.js";
 
 const SCENARIOS_TEXT_MAX = 1600;
@@ -15,18 +16,18 @@ const scenariosNumber = ({ number }) => parseInt(number, 10);
 
 /** Return the number, and the title up to its colon: what follows often gives the answer away. */
 function scenariosTitle({ number, title }) {
-  return [domNode("span", { class: "scenario-number", text: number }), domCut(title.split(":")[0], 140)];
+  return [domNode("span", { class: "scenario-number dim", text: number }), domCut(title.split(":")[0], 140)];
 }
 
 function scenariosGallery(scenarios, open) {
   const groupOf = (scenario) => SCENARIOS_GROUPS.find(([last]) => scenariosNumber(scenario) <= last);
   const card = (scenario) => domNode(
-    "button", { type: "button", class: "scenario-card", "data-scenario": scenario.name, onclick: () => open(scenario.name) },
+    "button", { type: "button", class: "scenario-card box", "data-scenario": scenario.name, onclick: () => open(scenario.name) },
     domNode("b", {}, ...scenariosTitle(scenario)),
-    domNode("span", { text: domCut(scenario.question, 240) }),
+    domNode("span", { class: "dim", text: domCut(scenario.question, 240) }),
   );
   return SCENARIOS_GROUPS.flatMap((group) => [
-    domNode("h3", { text: group[1] }),
+    domNode("h3", { class: "dim", text: group[1] }),
     domNode("div", { class: "scenario-cards" }, ...scenarios.filter((one) => groupOf(one) === group).map(card)),
   ]);
 }
@@ -36,7 +37,7 @@ function scenariosQuestion(scenario, scenarios, compare) {
   const part = (name, text) => (text ? domNode("p", {}, domNode("b", { text: name }), domCut(text, SCENARIOS_TEXT_MAX)) : null);
   const variants = scenarios
     .filter((other) => other.name !== scenario.name && scenariosNumber(other) === scenariosNumber(scenario))
-    .map((other) => domNode("button", { type: "button", class: "link", "data-beside": other.name, text: other.number, onclick: () => compare(other.name) }));
+    .map((other) => controlButton(other.number, () => compare(other.name), { class: "link" }));
   return domNode(
     "section", { class: "scenario-question", tabindex: "-1", "aria-label": "Question" },
     domNode("h2", {}, ...scenariosTitle(scenario)),
@@ -45,13 +46,13 @@ function scenariosQuestion(scenario, scenarios, compare) {
       "details", {}, domNode("summary", { text: "The answer" }),
       part("", scenario.answer), part("Why: ", scenario.why), part("Look at: ", scenario.look),
     ),
-    variants.length ? domNode("p", { class: "scenario-variants" }, "Compare with", ...variants) : null,
+    variants.length ? domNode("p", { class: "bar" }, "Compare with", ...variants) : null,
   );
 }
 
 /** Make the panel in *element*. */
 export function createScenariosView(element, store, actions) {
-  const [question, gallery] = [domNode("div", {}), domNode("div", { class: "gallery" })];
+  const [question, gallery] = [domNode("div", {}), domNode("div", {})];
   element.append(question, gallery);
   let scenarios = null;
   const open = async (name) => {
@@ -71,7 +72,7 @@ export function createScenariosView(element, store, actions) {
   const load = async () => {
     scenarios = [];
     try {
-      scenarios = await actions.api.scenarios();
+      scenarios = await actions.api.ask("scenarios");
       gallery.replaceChildren(...scenariosGallery(scenarios, open));
       ask();
     } catch (error) {
@@ -79,8 +80,6 @@ export function createScenariosView(element, store, actions) {
       gallery.replaceChildren(domNode("p", { text: domCut(error.message, 300) }));
     }
   };
-  store.subscribe((_, patch) => {
-    if ("run" in patch) ask();
-    if (patch.panel === "scenarios" && scenarios === null) load();
-  });
+  store.watch(ask, "run");
+  store.watch(({ panel }) => panel === "scenarios" && scenarios === null && load(), "panel");
 }

@@ -1,177 +1,132 @@
 // Share a run: as a link, a file, a test, a scenario, a picture.
 
+import { controlButton } from "./controls.js";
 import { domNode } from "./dom.js";
 import { pictureOfRun } from "./picture-run.js";
 import { picturePng, pictureSvg } from "./picture-svg.js";
 import { SHARE_LINK_MAX, shareLink } from "./share-link.js";
 
-// The title of a group, where one begins; the buttons; what they give.
-const SHARE_ROWS = [
-  [
-    "The run",
-    [["link", "Copy the link"]],
-    "Holds the script and this instant: whoever has the lab running sees the same, event by event.",
-  ],
-  [
-    "",
-    [["file", "Save as one HTML file"]],
-    "The whole viewer with this run in it. It opens from a disk, without a server or a network.",
-  ],
-  [
-    "",
-    [["scenario", "Copy as scenario"], ["scenario-file", "Save"]],
-    "The script, and the trace that it must give. `multipaxos lab --script FILE` plays it.",
-  ],
-  [
-    "",
-    [["test", "Copy as test"], ["test-file", "Save"]],
-    "A pytest that asserts what was chosen, refused and broken here. It passes as it stands.",
-  ],
-  [
-    "The picture",
-    [["view-svg", "SVG"], ["view-png", "PNG"]],
-    "The space-time diagram, what is in view, at this instant.",
-  ],
-  ["", [["run-svg", "SVG"], ["run-png", "PNG"]], "The space-time diagram, the whole run."],
-  ["", [["ring-svg", "SVG"], ["ring-png", "PNG"]], "The ring, at this instant."],
-];
-const SHARE_OF_SCRIPT = /^(link|test|scenario)/;
-const SHARE_OF_SERVER = /^(file|test|scenario)/;
 const SHARE_KEPT_MS = 60000; // how long a file that is saved stays in memory
+const SHARE_FORMATS = [["svg", "SVG"], ["png", "PNG"]];
+const SHARE_NO_SERVER = "A page from a file has no server to make it. Open the link in the lab.";
+
+/**
+ * Return the rows of the panel by group. Each `says` what it gives, and has `buttons` as [name, words, share]. It may
+ * need a run that `hasScript`, or have a sentence for a page that is `offline`.
+ */
+function shareGroups(api, tell) {
+  const text = (request, [name, words], fileName) => {
+    const ask = async ({ script }) => (await api.ask(request, { script })).text;
+    return [
+      [name, words, async ({ run }) => shareCopy(await ask(run.payload), `The ${name} is copied.`, tell)],
+      [`${name}-file`, "Save", async ({ run }) => shareSave(new Blob([await ask(run.payload)]), fileName(shareFileName(run, "_")), tell)],
+    ];
+  };
+  const picture = (name, draw) => SHARE_FORMATS.map(([ending, words]) => [`${name}-${ending}`, words, async (state) => {
+    const blob = ending === "png" ? await picturePng(draw(state)) : new Blob([draw(state)], { type: "image/svg+xml" });
+    shareSave(blob, `${shareFileName(state.run, "-")}${name === "run" ? "" : `-${name}`}.${ending}`, tell);
+  }]);
+  const link = (state) => shareCopy(shareLinkTo(state), "The link is copied. It works on a machine where the lab runs.", tell);
+  const file = async ({ run }) => shareSave(sharePage(await api.ask("export"), run.payload), `${shareFileName(run, "-")}.html`, tell);
+  return {
+    "The run": [
+      {
+        says: "Holds the script and this instant: whoever has the lab running sees the same, event by event.",
+        buttons: [["link", "Copy the link", link]],
+        hasScript: true,
+      },
+      {
+        says: "The whole viewer with this run in it. It opens from a disk, without a server or a network.",
+        buttons: [["file", "Save as one HTML file", file]],
+        offline: "This page is that file already.",
+      },
+      {
+        says: "The script, and the trace that it must give. `multipaxos lab --script FILE` plays it.",
+        buttons: text("as_scenario", ["scenario", "Copy as scenario"], (name) => `${name}.txt`),
+        hasScript: true,
+        offline: SHARE_NO_SERVER,
+      },
+      {
+        says: "A pytest that asserts what was chosen, refused and broken here. It passes as it stands.",
+        buttons: text("test", ["test", "Copy as test"], (name) => `test_${name}.py`),
+        hasScript: true,
+        offline: SHARE_NO_SERVER,
+      },
+    ],
+    "The picture": [
+      { says: "The space-time diagram, what is in view, at this instant.", buttons: picture("view", shareInView("#spacetime .st-svg")) },
+      { says: "The space-time diagram, the whole run.", buttons: picture("run", ({ run, filter }) => pictureOfRun(run, filter)) },
+      { says: "The ring, at this instant.", buttons: picture("ring", shareInView("#ring svg")) },
+    ],
+  };
+}
 
 /** Make the panel in *element*. */
 export function createShareView(element, store, actions) {
-  const { nodes, tell } = shareResult();
-  const choose = async (name) => {
-    if (!store.state.run) return;
-    tell("");
-    try {
-      await shareDo(name, store.state, actions.api, tell);
-    } catch (error) {
-      tell(error instanceof Error ? error.message : String(error));
-    }
-  };
-  const rows = SHARE_ROWS.map(([title, choices, says]) => shareRow(title, choices, says, choose));
-  element.append(...rows.flatMap((row) => row.nodes), ...nodes);
-
-  let known; // no run yet is something to draw, too
-  const draw = (state) => {
-    if (state.run === known) return;
-    known = state.run;
-    tell("");
-    for (const { buttons, words, says } of rows) {
-      const why = shareWhyNot(buttons[0].dataset.share, state.run, actions.api.offline);
-      for (const button of buttons) button.disabled = why !== "";
-      words.textContent = why || says;
-    }
-  };
-  store.subscribe(draw);
-  draw(store.state);
-}
-
-/** Make the area that shows the outcome and the copied text. */
-function shareResult() {
-  const done = domNode("p", { class: "share-done", role: "status", "data-share-done": "" });
-  const text = domNode("textarea", {
-    class: "share-text",
-    readonly: true,
-    hidden: true,
-    rows: "12",
-    "aria-label": "What was copied",
-    "data-share-text": "",
-  });
+  const rows = domNode("div", {});
+  const done = domNode("p", { class: "share-done", role: "status" });
+  const text = domNode("textarea", { readonly: true, rows: "12", "aria-label": "What was copied", "data-share-text": "" });
+  element.append(rows, done, text);
   const tell = (words, shown = "") => {
     done.textContent = words;
     text.hidden = !shown;
     text.value = shown;
     if (words) done.scrollIntoView({ block: "nearest" });
   };
-  return { nodes: [done, text], tell };
+  const choose = async (share) => {
+    tell("");
+    try {
+      await share(store.state);
+    } catch (error) {
+      tell(error.message);
+    }
+  };
+  const groups = Object.entries(shareGroups(actions.api, tell));
+  const draw = ({ run }) => {
+    const row = (one) => shareRow(one, shareWhyNot(one, run, actions.api), choose);
+    rows.replaceChildren(...groups.flatMap(([title, some]) => [domNode("h3", { text: title }), ...some.map(row)]));
+    tell("");
+  };
+  store.watch(draw, "run");
 }
 
-function shareRow(title, choices, says, choose) {
-  const buttons = choices.map(([name, words]) =>
-    domNode("button", {
-      type: "button",
-      class: "tool share-button",
-      "data-share": name,
-      text: words,
-      "aria-label": `${words}. ${says}`,
-      onclick: () => choose(name),
-    }),
-  );
-  const words = domNode("p", { text: says });
-  const row = domNode(
+function shareRow({ says, buttons }, whyNot, choose) {
+  const button = ([name, words, share]) =>
+    controlButton(words, () => choose(share), { disabled: Boolean(whyNot), "aria-label": `${words}. ${says}`, "data-share": name });
+  return domNode(
     "div",
     { class: "share-row" },
-    domNode("div", { class: "share-buttons" }, ...buttons),
-    words,
+    domNode("div", { class: "bar" }, ...buttons.map(button)),
+    domNode("span", { class: "dim", text: whyNot || says }),
   );
-  const nodes = title ? [domNode("h2", { class: "share-title", text: title }), row] : [row];
-  return { nodes, buttons, words, says };
 }
 
-function shareWhyNot(name, run, offline) {
+function shareWhyNot({ hasScript, offline }, run, api) {
   if (!run) return "There is no run yet.";
-  if (SHARE_OF_SCRIPT.test(name) && run.payload.source !== "script") {
-    return "This run comes from a trace: no script gives it.";
-  }
-  if (offline && name === "file") return "This page is that file already.";
-  if (offline && SHARE_OF_SERVER.test(name)) {
-    return "A page from a file has no server to make it. Open the link in the lab.";
-  }
-  return "";
+  if (hasScript && run.payload.source !== "script") return "This run comes from a trace: no script gives it.";
+  return api.offline && offline;
 }
 
-async function shareDo(name, state, api, tell) {
-  const { payload } = state.run;
-  const [what, how] = name.split("-");
-  if (what === "link") {
-    const words = "The link is copied. It works on a machine where the lab runs.";
-    await shareCopy(shareLinkTo(payload.script, state.at), words, tell);
-  } else if (what === "file") {
-    shareSave(await api.exported(payload), `${shareFileName(payload.title, "-")}.html`, tell);
-  } else if (what === "scenario") {
-    const text = await api.asScenario(payload.script);
-    const file = `${shareFileName(payload.title, "_")}.txt`;
-    await shareText(text, how, "The scenario is copied.", file, tell);
-  } else if (what === "test") {
-    const text = await api.asTest(payload.script);
-    const file = `test_${shareFileName(payload.title, "_")}.py`;
-    await shareText(text, how, "The test is copied.", file, tell);
-  } else {
-    await sharePicture(what, how, state, tell);
-  }
-}
-
-function shareLinkTo(script, at) {
-  const link = shareLink(script, at);
+function shareLinkTo({ run, at }) {
+  const link = shareLink(run.payload.script, at);
   if (link.length <= SHARE_LINK_MAX) return link;
   throw new Error("The script is too long for a link. Copy it as a scenario, or save a file.");
 }
 
-async function shareText(text, how, words, file, tell) {
-  if (how === "file") shareSave(new Blob([text], { type: "text/plain" }), file, tell);
-  else await shareCopy(text, words, tell);
+/** Return the page with *run* in it as a file, between the two parts that the server knows. */
+function sharePage({ before, after }, run) {
+  // No "<" is left in it that could end the element which holds it.
+  const json = JSON.stringify(run).replaceAll("<", "\\u003c");
+  return new Blob([before, json, after], { type: "text/html" });
 }
 
-async function sharePicture(what, ending, { run, filter }, tell) {
-  const { title } = run.payload;
-  const picture = what === "run" ? pictureOfRun(run, filter) : sharePictureInView(what, title);
-  const isPng = ending === "png";
-  const blob = isPng
-    ? await picturePng(picture)
-    : new Blob([picture], { type: "image/svg+xml" });
-  const file = shareFileName(title, "-");
-  shareSave(blob, `${file}${what === "run" ? "" : `-${what}`}.${ending}`, tell);
-}
-
-function sharePictureInView(what, title) {
-  const svg = document.querySelector(what === "ring" ? "#ring svg" : "#spacetime .st-svg");
-  if (svg === null || svg.getBoundingClientRect().width === 0) {
-    throw new Error("There is no such picture on the page now.");
-  }
-  return pictureSvg(svg, title);
+/** Return a function that draws the picture which *selector* finds on the page. */
+function shareInView(selector) {
+  return ({ run }) => {
+    const svg = document.querySelector(selector);
+    if (!svg?.getBoundingClientRect().width) throw new Error("There is no such picture on the page now.");
+    return pictureSvg(svg, run.payload.title);
+  };
 }
 
 /** Copy *text*; where the browser does not allow that, show it, so that a person can. */
@@ -186,15 +141,12 @@ async function shareCopy(text, words, tell) {
 
 function shareSave(blob, name, tell) {
   const address = URL.createObjectURL(blob);
-  const link = domNode("a", { href: address, download: name });
-  document.body.append(link);
-  link.click();
-  link.remove();
+  domNode("a", { href: address, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(address), SHARE_KEPT_MS);
   tell(`Saved as ${name}.`);
 }
 
-function shareFileName(title, separator) {
+function shareFileName({ payload: { title } }, separator) {
   const words = title.toLowerCase().match(/[a-z0-9]+/g) ?? [];
   return words.join(separator).slice(0, 60) || "run";
 }

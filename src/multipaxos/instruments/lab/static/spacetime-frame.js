@@ -4,26 +4,12 @@ import { domCut, domFit, domSvg } from "./dom.js";
 
 /** Draw how each server fares, as the line of its column. */
 export function spacetimeColumnNodes(layout, place) {
-  const nodes = [];
-  for (const column of place.columns) {
-    if (!column.client) continue;
-    nodes.push(
-      domSvg("line", {
-        class: "st-column is-client",
-        x1: column.x,
-        x2: column.x,
-        y1: place.head,
-        y2: place.height,
-      }),
-    );
-  }
-  for (const life of layout.lives) {
-    const x = place.x.get(life.server);
-    if (x === undefined) continue;
-    const [y1, y2] = [place.head + life.from * place.row, place.head + life.to * place.row];
-    nodes.push(domSvg("line", { class: `st-column is-${life.status}`, x1: x, x2: x, y1, y2 }));
-  }
-  return nodes;
+  const line = (status, x, y1, y2) => domSvg("line", { class: `st-column is-${status}`, x1: x, x2: x, y1, y2 });
+  const y = (rows) => place.head + rows * place.row;
+  return [
+    ...place.columns.filter(({ client }) => client).map(({ x }) => line("client", x, place.head, place.height)),
+    ...layout.lives.map(({ server, status, from, to }) => line(status, place.x.get(server), y(from), y(to))),
+  ];
 }
 
 /** Draw what stays in place while the run scrolls: the names, and the axis along which one scrubs. */
@@ -39,7 +25,7 @@ export function spacetimeHeadNodes(place) {
       Math.max(3, Math.floor((place.gap * (client ? 0.6 : 0.95)) / em / (client ? 0.62 : 0.8))),
     );
     const text = domSvg("text", {
-      class: client ? "st-name is-client" : "st-name",
+      class: client ? "st-name is-quiet" : "st-name",
       x,
       y: em * 1.45,
       "text-anchor": "middle",

@@ -4,7 +4,7 @@ import { domInstant } from "./dom.js";
 import { runEvidence } from "./run-evidence.js";
 import { runMemberChanges, runMembersWords } from "./run-members.js";
 import { SPACETIME_END_ROWS, spacetimeColumns, spacetimeLeases, spacetimeLives } from "./spacetime-columns.js";
-import { spacetimeCallWords, spacetimeMark, spacetimeWires } from "./spacetime-marks.js";
+import { spacetimeCallWords, spacetimeMark } from "./spacetime-marks.js";
 import { spacetimeRows } from "./spacetime-rows.js";
 import { spacetimeMessagesAt, spacetimeSteps, spacetimeVisible } from "./spacetime-visible.js";
 
@@ -47,25 +47,17 @@ function spacetimeSide(payload, steps, index, place) {
   const cause = payload.events[steps[index]];
   const here = place.x.get(payload.events[index].server);
   const from = cause.kind === "called" ? place.x.get(cause.client) : place.x.get(cause.sender);
-  if (cause.kind !== "delivered" && cause.kind !== "called")
-    return here === place.lastX ? 1 : place.firstSide(here);
+  if (cause.kind !== "delivered" && cause.kind !== "called") return place.freeSide(here);
   return from === undefined || from < here ? 1 : -1;
 }
 
 function spacetimeEventItem(payload, index, place, known) {
-  const event = payload.events[index];
+  const event = { ...payload.events[index], words: payload.values[index] };
   const y = place.top(index);
   const base = { key: `e${index}`, index, event: index, y, top: y - place.row, bottom: y + 1.4 * place.row };
-  const decision = known.decisions.get(index);
   if (event.kind === "chosen") {
     const acceptors = (event.acceptors ?? []).filter((name) => place.x.has(name));
-    return {
-      ...base,
-      type: "chosen",
-      decision: decision ?? null,
-      acceptors,
-      value: payload.decisions[decision]?.value ?? "",
-    };
+    return { ...base, type: "chosen", decision: known.decisions.get(index), acceptors, value: event.words };
   }
   if (event.kind === "violated") {
     const harm = payload.invariants.find(({ name }) => name === event.name)?.harm;
@@ -73,7 +65,9 @@ function spacetimeEventItem(payload, index, place, known) {
     return { ...base, type: "violated", forms: forms.map((words) => `✗ ${words}`) };
   }
   if (event.kind === "members") return { ...base, type: "members", forms: [runMembersWords(known.members.get(index))] };
-  if (event.kind === "wires") return { ...base, type: "wires", forms: [spacetimeWires(event)] };
+  if (event.kind === "wires") {
+    return { ...base, type: "wires", forms: [event.blocked.length ? payload.said[index].slice(0, -1) : "the network is whole"] };
+  }
   const x = place.x.get(event.server);
   if (x === undefined) return null;
   if (event.kind === "called" || event.kind === "returned") {
@@ -88,7 +82,7 @@ function spacetimeEventItem(payload, index, place, known) {
       back: event.kind === "returned",
     };
   }
-  const mark = spacetimeMark(event, known.values, known.broken.get(event.instance) <= index);
+  const mark = spacetimeMark(event, known.broken.get(event.instance) <= index);
   return mark && { ...base, type: "mark", x, mark, side: spacetimeSide(payload, known.steps, index, place) };
 }
 
@@ -131,7 +125,7 @@ function spacetimeTraceEnd(payload, index, place) {
   const y = place.top(index) + SPACETIME_END_ROWS * place.row;
   const said = `The trace of ${server} ends here, without a word: it may have been killed. Others went on.`;
   const mark = { sign: "end", words: ["trace ends here"], tone: "warn" };
-  const side = x === place.lastX ? 1 : place.firstSide(x);
+  const side = place.freeSide(x);
   return { key: `end${index}`, type: "end", index, event: index, x, y, top: y - place.row, bottom: y + place.row, mark, side, said };
 }
 
@@ -146,16 +140,6 @@ function spacetimeOpenEnds(payload, visible) {
     if (visible.messages[index] && message.ended === null && message.sent !== null) open.add(message.sent);
   });
   return open;
-}
-
-/** Return the values that were chosen, by link and number, and by link alone. */
-function spacetimeValues(payload) {
-  const values = new Map();
-  for (const { link, proposal, value } of payload.decisions) {
-    values.set(`${link} ${proposal}`, value);
-    if (!values.has(`${link}`)) values.set(`${link}`, value);
-  }
-  return values;
 }
 
 /** Return the event from which on two values are chosen for a link, by link. */
@@ -181,7 +165,6 @@ export function spacetimeLayout(payload, filter) {
     known: {
       steps,
       members: runMemberChanges(payload.events),
-      values: spacetimeValues(payload),
       broken: spacetimeBroken(payload),
       decisions: new Map(payload.decisions.map((decision, index) => [decision.event, index])),
     },
@@ -192,8 +175,6 @@ export function spacetimeLayout(payload, filter) {
 export function spacetimePlace(layout, { width, row, em }) {
   const { payload, rows, visible } = layout;
   const columns = spacetimeColumns(payload, width, em);
-  const middle = columns.columns.length / 2;
-  const order = new Map(columns.columns.map((column, index) => [column.x, index]));
   const head = em * 2.6;
   const place = {
     ...columns,
@@ -202,7 +183,7 @@ export function spacetimePlace(layout, { width, row, em }) {
     head,
     top: (index) => head + rows.y[index] * row,
     lastX: columns.columns.at(-1)?.x,
-    firstSide: (x) => (payload.clients.length === 0 && order.get(x) === 0 && middle > 1 ? -1 : 1),
+    freeSide: (x) => (payload.clients.length === 0 && payload.servers.length > 2 && x === columns.columns[0].x ? -1 : 1),
   };
   const items = spacetimeTimes(payload, rows, place);
   payload.messages.forEach((message, index) => {

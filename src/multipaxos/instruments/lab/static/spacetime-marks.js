@@ -1,6 +1,6 @@
 // What an event looks like on its server's column: a sign, a few words, and a tone.
 
-import { runAcceptanceForms, runChangeWords } from "./run-words.js";
+import { runAcceptanceForms } from "./run-words.js";
 
 const SPACETIME_WORDS = {
   started: (event) => ["play", event.memory === false ? "starts without memory" : "starts", ""],
@@ -8,14 +8,14 @@ const SPACETIME_WORDS = {
   "timer fired": (event) => ["clock", String(event.timer), "quiet"],
   promised: (event) => ["ring", [`promised ${event.proposal_id}`, event.proposal_id], ""],
   accepted: (event) => {
-    const [whole, value] = runAcceptanceForms(event.proposal_id, event.value);
+    const [whole, value] = runAcceptanceForms(event.proposal_id, event.words);
     return ["full", [`accepted ${whole}`, `accepted ${value}`, value], ""];
   },
   refused: (event) => ["cross", spacetimeRefusal(event), "quiet"],
-  resolved: (event, values) => ["check", spacetimeLearnt(event, values), "good"],
-  learned: (event, values) => [
+  resolved: (event) => ["check", spacetimeLearnt(event), "good"],
+  learned: (event) => [
     "check",
-    [`${spacetimeLearnt(event, values)[0]}, told by ${event.told_by}`, ...spacetimeLearnt(event, values)],
+    [`${spacetimeLearnt(event)[0]}, told by ${event.told_by}`, ...spacetimeLearnt(event)],
     "good",
   ],
   "caught up": (event) => ["check", `caught up to link ${event.instance}`, "good"],
@@ -56,41 +56,25 @@ function spacetimeRefusal(event) {
   return `refused: ${event.reason}`;
 }
 
-function spacetimeLearnt(event, values) {
-  const value = values.get(`${event.instance} ${event.proposal_id}`) ?? values.get(`${event.instance}`);
-  return value === undefined ? [`link ${event.instance}`] : [`link ${event.instance} = ${value}`, value];
+function spacetimeLearnt({ instance, words }) {
+  return [`link ${instance} = ${words}`, words];
 }
 
 /**
  * Describe the mark of *event*: {sign, words, tone, proposal}; null for what is no mark on a column. The
  * words are a list: the longest form first. Of a link that *isBroken* nobody has learned the right value.
  */
-export function spacetimeMark(event, values, isBroken = false) {
+export function spacetimeMark(event, isBroken) {
   if (SPACETIME_UNMARKED.has(event.kind)) return null;
   const describe = SPACETIME_WORDS[event.kind];
-  let [sign, words, tone] = describe ? describe(event, values) : ["dot", event.kind, "quiet"];
+  let [sign, words, tone] = describe ? describe(event) : ["dot", event.kind, "quiet"];
   if (isBroken && sign === "check") [sign, tone] = ["cross", "bad"];
   return { sign, words: [words].flat(), tone, proposal: event.proposal_id ?? null };
 }
 
-/** Say in a few words what the wires do from now on. */
-export function spacetimeWires(event) {
-  const blocked = Array.isArray(event.blocked) ? event.blocked : [];
-  if (!blocked.length) return "the network is whole";
-  const cut = new Set(blocked.map(([from, to]) => `${from} ${to}`));
-  const words = [];
-  for (const [from, to] of blocked) {
-    const both = cut.has(`${to} ${from}`);
-    if (!both) words.push(`${from} → ${to}`);
-    else if (String(from) < String(to)) words.push(`${from} – ${to}`);
-  }
-  return `cut: ${words.join(", ")}`;
-}
-
 /** Say what a client asked for, or was told, in the few letters that fit on its arrow. */
 export function spacetimeCallWords(event) {
-  const command = [event.operation, ...(event.arguments ?? [])];
-  if (event.kind === "called") return runChangeWords(command) ?? command.join(" ");
+  if (event.kind === "called") return event.words ?? [event.operation, ...event.arguments].join(" ");
   return event.status === "ok" ? "ok" : `${event.status}${event.reason ? `: ${event.reason}` : ""}`;
 }
 

@@ -52,14 +52,14 @@ function spacetimeMarkNode(item, place, run) {
 }
 
 /** Draw a pill with the longest of *forms* that fits, around *middle*, kept inside the picture. */
-function spacetimePill(forms, middle, y, place, name) {
+function spacetimePill(forms, middle, y, place) {
   const { em } = place;
   const text = domFit(forms, Math.floor((place.width - 3 * em) / (em * SPACETIME_BOLD)));
   const wide = text.length * em * SPACETIME_BOLD + em * 1.2;
   const x = Math.max(em * 0.5, Math.min(middle - wide / 2, place.width - wide - em * 0.5));
   return [
     domSvg("rect", {
-      class: `st-pill ${name}`,
+      class: "st-pill",
       x,
       y: y - em * 0.78,
       width: wide,
@@ -67,7 +67,7 @@ function spacetimePill(forms, middle, y, place, name) {
       rx: em * 0.5,
     }),
     domSvg("text", {
-      class: `st-pill-words ${name}`,
+      class: "st-pill-words",
       x: x + wide / 2,
       y: y + em * 0.3,
       "text-anchor": "middle",
@@ -94,7 +94,7 @@ function spacetimeChosenNode(item, place, run) {
   }
   const short = `★ link ${event.instance} is chosen${item.value ? `: ${item.value}` : ""}`;
   const forms = [`${short}  ·  ${event.proposal_id} by ${item.acceptors.join(", ")}`, short];
-  node.append(...spacetimePill(forms, (xs[0] + xs.at(-1)) / 2, item.y + em * 1.65, place, "is-chosen"));
+  node.append(...spacetimePill(forms, (xs[0] + xs.at(-1)) / 2, item.y + em * 1.65, place));
   colourChoice(node, run, event.instance, event.proposal_id);
   return node;
 }
@@ -108,7 +108,7 @@ function spacetimeBandNode(item, place) {
     "g",
     { class: `st-item st-${item.type}` },
     domSvg("line", line),
-    ...spacetimePill(item.forms, (from + to) / 2, item.y, place, `is-${item.type}`),
+    ...spacetimePill(item.forms, (from + to) / 2, item.y, place),
   );
 }
 
@@ -119,7 +119,7 @@ function spacetimeLeaseNode(item, place) {
   const x = item.x - em * 0.45 - wide;
   const node = domSvg(
     "g",
-    { class: lease.own ? "st-item st-lease is-own" : "st-item st-lease", "data-lease": lease.server },
+    { class: lease.own ? "st-item st-lease is-own" : "st-item st-lease" },
     domSvg("rect", {
       x,
       y: item.top,
@@ -143,7 +143,7 @@ function spacetimeLeaseNode(item, place) {
 
 function spacetimeTimeNode(item, place) {
   const { em } = place;
-  const node = domSvg("g", { class: "st-time" });
+  const node = domSvg("g", {});
   if (item.leap !== null)
     node.append(
       domSvg("line", {
@@ -156,7 +156,7 @@ function spacetimeTimeNode(item, place) {
     );
   const text = domCut(item.words, 10);
   node.append(
-    domSvg("text", { class: "st-axis", x: em * 3.9, y: item.y + em * 0.28, "text-anchor": "end", text }),
+    domSvg("text", { class: "is-quiet", x: em * 3.9, y: item.y + em * 0.28, "text-anchor": "end", text }),
   );
   return node;
 }
@@ -174,15 +174,18 @@ const SPACETIME_PAINTERS = {
   time: spacetimeTimeNode,
 };
 
+/** Say *item* in one sentence. */
+export function spacetimeSaid(item, payload) {
+  return item.said ?? (item.type === "arrow" ? spacetimeArrowSaid(item.message) : payload.said[item.index]);
+}
+
 /** Make the node of *item*: focusable, and named by what it says, where it can be selected. */
 export function spacetimePaint(item, place, run) {
   const node = SPACETIME_PAINTERS[item.type](item, place, run);
   if (item.type === "time") return node;
-  const said =
-    item.said ?? (item.type === "arrow" ? spacetimeArrowSaid(item.message) : (run.payload.said[item.index] ?? ""));
   node.setAttribute("tabindex", "-1");
   node.setAttribute("role", "img");
-  node.setAttribute("aria-label", domCut(said, 400));
+  node.setAttribute("aria-label", domCut(spacetimeSaid(item, run.payload), 400));
   if (item.type === "end") node.setAttribute("data-trace-end", run.payload.events[item.index].server);
   else if (item.type !== "arrow" && item.type !== "lease") {
     node.setAttribute("data-event", item.index);

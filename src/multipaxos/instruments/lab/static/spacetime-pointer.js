@@ -1,30 +1,17 @@
 // Pointer and keyboard on the space-time diagram: select, walk from item to item, zoom, ask what it is.
 
 import { domCut, domInstant, domNode } from "./dom.js";
-import { spacetimeArrowSaid } from "./spacetime-arrow.js";
+import { spacetimeSaid } from "./spacetime-paint.js";
 import { spacetimeSearch } from "./spacetime-rows.js";
-import { spacetimeZoom } from "./spacetime-toolbar.js";
 
 function spacetimeSelectionOf(item) {
   if (item.type === "arrow") return { kind: "message", index: item.index };
-  if (item.type === "chosen" && item.decision !== null) return { kind: "decision", index: item.decision };
+  if (item.type === "chosen") return { kind: "decision", index: item.decision };
   return { kind: "event", index: item.index };
 }
 
-function spacetimeHint(item, run) {
-  const event = run.payload.events[item.index];
-  const said = item.said ?? (item.type === "arrow" ? spacetimeArrowSaid(item.message) : run.payload.said[item.index]);
-  const when = item.type === "arrow" ? run.payload.events[item.event] : event;
-  return `${domCut(said ?? "", 300)}\n${domInstant(run.payload.events, when.time)}`;
-}
-
-function spacetimeHintBox() {
-  let box = document.querySelector(".st-hint");
-  if (!box) {
-    box = domNode("div", { class: "st-hint", role: "tooltip", hidden: true });
-    document.body.append(box);
-  }
-  return box;
+function spacetimeHint(item, { payload }) {
+  return `${domCut(spacetimeSaid(item, payload), 300)}\n${domInstant(payload.events, payload.events[item.event].time)}`;
 }
 
 function spacetimeItemAt(target) {
@@ -48,7 +35,6 @@ function spacetimeNeighbour(scene, event, direction) {
 
 /** Let a drag along the time axis move the position; return whether the last press was on it. */
 function spacetimeScrub(scroller, scene, actions) {
-  let isOn = false;
   let isAxis = false;
   const move = (event) => {
     const inside = event.clientY - scroller.getBoundingClientRect().top;
@@ -56,26 +42,21 @@ function spacetimeScrub(scroller, scene, actions) {
   };
   scroller.addEventListener("pointerdown", (event) => {
     isAxis = event.target instanceof Element && event.target.matches(".st-scrub");
-    isOn = isAxis;
-    scene.isHeld = isOn;
-    if (!isOn) return;
+    scene.isHeld = isAxis;
+    if (!isAxis) return;
     event.preventDefault();
     scroller.setPointerCapture(event.pointerId);
     move(event);
   });
-  scroller.addEventListener("pointermove", (event) => isOn && move(event));
-  for (const end of ["pointerup", "pointercancel"]) {
-    scroller.addEventListener(end, () => {
-      isOn = false;
-      scene.isHeld = false;
-    });
-  }
+  scroller.addEventListener("pointermove", (event) => scene.isHeld && move(event));
+  scroller.addEventListener("lostpointercapture", () => (scene.isHeld = false));
   return () => isAxis;
 }
 
 /** Let pointer and keyboard act on *scene*, which scrolls in *scroller*. */
 export function createSpacetimePointer(scroller, scene, store, actions, shown) {
-  const box = spacetimeHintBox();
+  const box = domNode("div", { class: "st-hint", role: "tooltip", hidden: true });
+  document.body.append(box);
   let walked = null; // the event on which the keyboard stands
 
   const hint = (item, x, y) => {
@@ -148,7 +129,7 @@ export function createSpacetimePointer(scroller, scene, store, actions, shown) {
     (event) => {
       if (!event.ctrlKey) return;
       event.preventDefault();
-      spacetimeZoom(store, actions, Math.exp(-event.deltaY * 0.002));
+      actions.zoom(Math.exp(-event.deltaY * 0.002));
     },
     { passive: false },
   );

@@ -1,37 +1,25 @@
 // What a selection has to do with: its causes and its ends, as keys of items in the diagram.
 
-function spacetimeMessagesOfStep(layout, step) {
-  const keys = [];
-  for (let index = step; index < layout.payload.events.length && index < step + 400; index += 1) {
-    if (layout.steps[index] !== step) continue;
-    for (const message of layout.messagesAt.get(index) ?? []) keys.push(`m${message}`);
-  }
-  return keys;
+/** Return the keys of the messages that the events at these *places* send, deliver or drop. */
+function spacetimeMessagesOf(layout, places) {
+  return places.flatMap((place) => layout.messagesAt.get(place) ?? []).map((message) => `m${message}`);
+}
+
+/** Return the places of the events of the *step* that begins there, as far as they are near. */
+function spacetimeEventsOf({ steps }, step) {
+  return [...steps.subarray(step, step + 400)].flatMap((first, offset) => (first === step ? [step + offset] : []));
 }
 
 function spacetimeOfEvent(layout, index) {
   const step = layout.steps[index];
-  const keys = [`e${index}`, `e${step}`];
-  for (const message of layout.messagesAt.get(step) ?? []) keys.push(`m${message}`);
-  for (const message of layout.messagesAt.get(index) ?? []) keys.push(`m${message}`);
-  return index === step ? [...keys, ...spacetimeMessagesOfStep(layout, step)] : keys;
+  return [`e${index}`, `e${step}`, ...spacetimeMessagesOf(layout, index === step ? spacetimeEventsOf(layout, step) : [step, index])];
 }
 
 function spacetimeOfMessage(layout, index) {
-  const message = layout.payload.messages[index];
+  const { sent, ended } = layout.payload.messages[index];
   const keys = [`m${index}`];
-  if (message.sent !== null) {
-    const step = layout.steps[message.sent];
-    keys.push(`e${step}`);
-    for (const cause of layout.messagesAt.get(step) ?? []) {
-      if (layout.payload.messages[cause].ended === step) keys.push(`m${cause}`);
-    }
-  }
-  if (message.ended === null) return keys;
-  for (let next = message.ended + 1; next < layout.steps.length && next < message.ended + 40; next += 1) {
-    if (layout.steps[next] === message.ended && layout.payload.events[next].kind !== "sent")
-      keys.push(`e${next}`);
-  }
+  if (sent !== null) keys.push(`e${layout.steps[sent]}`, ...spacetimeMessagesOf(layout, [layout.steps[sent]]));
+  if (ended !== null) keys.push(...spacetimeEventsOf(layout, ended).map((place) => `e${place}`));
   return keys;
 }
 

@@ -1,18 +1,18 @@
 // The space-time diagram: a column for each server and client, time downwards, messages as arrows.
 
 import { branchDifference, branchSameMoment } from "./branch-difference.js";
-import { domNode, domOncePerFrame, domSvg } from "./dom.js";
+import { domClamp, domNode, domOncePerFrame, domSvg } from "./dom.js";
 import { spacetimeLayout, spacetimePlace } from "./spacetime-items.js";
 import { createSpacetimePointer } from "./spacetime-pointer.js";
 import { spacetimeRelated } from "./spacetime-related.js";
 import { SpacetimeScene } from "./spacetime-scene.js";
 import { createSpacetimeToolbar } from "./spacetime-toolbar.js";
 
-const SPACETIME_ROW = 1.75; // height of a row, in em of the page, at zoom 1
+export const SPACETIME_ROW = 1.75; // height of a row, in em of the page, at zoom 1
 const SPACETIME_LOWEST = 0.94; // how far down the window the present line may stand
 const SPACETIME_FORK = 0.3; // where two runs part in the window onto them, from its top
 
-function spacetimeEm() {
+export function spacetimeEm() {
   return parseFloat(getComputedStyle(document.documentElement).fontSize) || 16;
 }
 
@@ -26,7 +26,7 @@ function spacetimeShown(state, compared) {
 /** Find the height of rows at which all of *layout* fits into *height* pixels, within reason. */
 function spacetimeFitZoom(layout, height, em) {
   const zoom = (height - em * 3) / (layout.rows.height * em * SPACETIME_ROW);
-  return Math.min(2, Math.max(0.12, zoom));
+  return domClamp(zoom, 0.12, 2);
 }
 
 /**
@@ -55,9 +55,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     svg,
     spacer,
   );
-  element.classList.add("spacetime");
-  element.append(createSpacetimeToolbar(store, actions));
-  element.append(scroller);
+  element.append(createSpacetimeToolbar(store, actions), scroller);
   const scene = new SpacetimeScene(svg);
   let known = { fit: 0 }; // what the picture was made of, to see what has changed
   let layout = null;
@@ -107,7 +105,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     if (compared) return diagram.zoom;
     if (known.fit !== diagram.fit) return fitting;
     const isNew = known.run !== run && branches.length === 1 && !diagram.isZoomed;
-    return isNew ? Math.min(1, Math.max(0.8, fitting)) : diagram.zoom;
+    return isNew ? domClamp(fitting, 0.8, 1) : diagram.zoom;
   };
 
   const place = (run, state, width, height, em) => {
@@ -169,9 +167,8 @@ export function createSpacetimeView(element, store, actions, { compared = false 
   };
 
   const redraw = domOncePerFrame(draw);
-  store.subscribe(redraw);
+  store.watch(redraw);
   scroller.addEventListener("scroll", redraw, { passive: true });
   new ResizeObserver(redraw).observe(scroller);
   createSpacetimePointer(scroller, scene, store, actions, () => spacetimeShown(store.state, compared));
-  redraw();
 }

@@ -1,5 +1,6 @@
 // Which events and messages of a run are drawn under a filter, and which events belong together.
 
+import { domOncePerObject } from "./dom.js";
 import { runMemberChanges } from "./run-members.js";
 
 const SPACETIME_QUIET_KINDS = new Set(["trace", "timer set", "timer cancelled", "answered"]);
@@ -23,7 +24,7 @@ const SPACETIME_TRIGGERS = new Set([
 const SPACETIME_CARRIERS = new Set(["sent", "delivered", "dropped"]);
 
 /** Return for each event the first event of its step: what made its server act. */
-export function spacetimeSteps(events) {
+export const spacetimeSteps = domOncePerObject((events) => {
   const steps = new Int32Array(events.length);
   const current = new Map();
   events.forEach((event, index) => {
@@ -33,7 +34,7 @@ export function spacetimeSteps(events) {
     steps[index] = current.get(event.server) ?? index;
   });
   return steps;
-}
+});
 
 /** Return for each event the messages that it sends, delivers or drops. */
 export function spacetimeMessagesAt(payload) {

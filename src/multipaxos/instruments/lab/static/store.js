@@ -1,4 +1,4 @@
-// What is on show, in one place. Views subscribe to it, and nothing else is shared between them.
+// What is on show, in one place. Views watch it, and nothing else is shared between them.
 
 function storeBeginning() {
   return {
@@ -18,30 +18,33 @@ function storeBeginning() {
   };
 }
 
-/** Tell one view; what goes wrong in it must not keep the others from drawing. */
-function storeTell(listener, state, patch) {
-  try {
-    listener(state, patch);
-  } catch (error) {
-    console.error(error);
-  }
-}
-
 /**
  * Make the store. `filter.kinds` are the kinds of messages that are hidden; `diagram.fit` counts the
  * requests to fit the run into the picture, `diagram.isZoomed` says that the person has chosen the zoom.
  */
 export function createStore() {
-  const listeners = new Set();
-  const store = {
-    state: storeBeginning(),
+  const state = storeBeginning();
+  const watchers = [];
+  return {
+    state,
     set(patch) {
-      Object.assign(store.state, patch);
-      for (const listener of [...listeners]) storeTell(listener, store.state, patch);
+      Object.assign(state, patch);
+      for (const tell of watchers) tell();
     },
-    subscribe(listener) {
-      listeners.add(listener);
+    /** Call *draw* with the state now, and after each change of the parts *names*, or else of any. */
+    watch(draw, ...names) {
+      let known = null;
+      const tell = () => {
+        if (known && names.length && names.every((name) => known[name] === state[name])) return;
+        known = { ...state };
+        try {
+          draw(state);
+        } catch (error) {
+          console.error(error); // It must not keep the other views from drawing.
+        }
+      };
+      watchers.push(tell);
+      tell();
     },
   };
-  return store;
 }

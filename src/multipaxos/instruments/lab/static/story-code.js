@@ -1,15 +1,9 @@
 // The lines of the example that do what a frame shows.
 
+import { controlClose } from "./controls.js";
 import { domNode } from "./dom.js";
+import { highlightPython } from "./highlight.js";
 import { pagesAddresses } from "./pages.js";
-
-const STORY_SYNTAX = /("""[\s\S]*?"""|#.*)|\b(def|if|elif|else|for|in|is|not|and|or|return|while)\b/g;
-
-/** Return *source* as nodes, with its comments dimmed and its keywords in bold. */
-function storyHighlighted(source) {
-  return source.split(STORY_SYNTAX).map((text, place) =>
-    text && place % 3 ? domNode(place % 3 === 1 ? "i" : "b", { text }) : (text ?? ""));
-}
 
 /** Return a link to the example's guide, if the manual is there. */
 export function storyGuideLink() {
@@ -20,12 +14,11 @@ export function storyGuideLink() {
 /** Show *excerpts* in *dialog*. */
 export function storyShowCode(dialog, excerpts) {
   dialog.replaceChildren(
-    domNode("p", {}, storyGuideLink(), domNode("button", { type: "button", text: "Close", onclick: () => dialog.close() })),
+    domNode("p", { class: "bar" }, storyGuideLink(), controlClose(dialog)),
     ...excerpts.flatMap(({ file, line, source }) => [
-      domNode("h2", { text: `${file}, line ${line}` }),
-      domNode("pre", { tabindex: 0 }, ...storyHighlighted(source)),
+      domNode("h2", { class: "dim", text: `${file}, line ${line}` }),
+      domNode("pre", { tabindex: 0 }, ...highlightPython(source)),
     ]),
   );
-  dialog.onclick = (event) => event.target === dialog && dialog.close();
   dialog.showModal();
 }

@@ -1,6 +1,7 @@
 // What the reader can drag: sliders over runs that were played in advance, and two majorities.
 
-import { domNode, domSvg } from "./dom.js";
+import { controlButton } from "./controls.js";
+import { domClamp, domNode, domSay, domSvg } from "./dom.js";
 import { storyText } from "./story-shapes.js";
 import { storyMarked } from "./story-text.js";
 
@@ -89,7 +90,7 @@ class StoryMajorities {
   }
 
   move(index, start) {
-    this.starts[index] = Math.max(0, Math.min(this.count - this.size, start));
+    this.starts[index] = domClamp(start, 0, this.count - this.size);
     this.update();
   }
 
@@ -104,7 +105,7 @@ class StoryMajorities {
     const words = shared.length > 1
       ? `${new Intl.ListFormat("en").format(shared)} are in both.`
       : `${shared[0]} is still in both: ${this.size} + ${this.size} is more than ${this.count}.`;
-    if (this.result.textContent !== words) this.result.textContent = words;
+    domSay(this.result, words);
   }
 }
 
@@ -116,8 +117,7 @@ export function storyMajorities(screen) {
     majorities.begin(count);
     buttons.forEach((button, place) => (button.ariaPressed = String(STORY_COUNTS[place] === count)));
   };
-  const buttons = STORY_COUNTS.map((count) =>
-    domNode("button", { type: "button", "data-count": count, text: `${count} servers`, onclick: () => choose(count) }));
+  const buttons = STORY_COUNTS.map((count) => controlButton(`${count} servers`, () => choose(count), { "data-count": count }));
   choose(5);
   return [result, ...buttons];
 }

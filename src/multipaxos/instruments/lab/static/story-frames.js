@@ -1,5 +1,6 @@
 // Where the chapters come from: the lab's server, or the page itself, if they were written into it.
 
+import { domPart } from "./dom.js";
 import { pagesAddresses } from "./pages.js";
 
 /**
@@ -8,7 +9,7 @@ import { pagesAddresses } from "./pages.js";
  */
 export function createStoryFrames(api) {
   const ofScript = (script) => `${pagesAddresses().Lab}#script=${encodeURIComponent(script)}`;
-  const written = document.getElementById("story");
+  const written = domPart("story");
   if (written !== null) {
     const chapters = JSON.parse(written.textContent);
     return {
@@ -21,7 +22,7 @@ export function createStoryFrames(api) {
     lab: ({ runs }, { run, at }, script) => (script ? ofScript(script) : `${ofScript(runs[run])}&at=${at}`),
     chapter(number) {
       if (!known.has(number)) {
-        const asked = api.chapter(number);
+        const asked = api.ask("chapter", { number });
         known.set(number, asked);
         asked.catch(() => known.delete(number));
       }

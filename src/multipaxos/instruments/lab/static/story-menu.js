@@ -1,7 +1,7 @@
 // Tap a server or a message, and a menu beside it offers what can be done to it.
 
-import { domNode } from "./dom.js";
-import { storyMarked, storyPart } from "./story-text.js";
+import { domNode, domPart } from "./dom.js";
+import { storyMarked } from "./story-text.js";
 
 const STORY_MENU_GAP = 8; // pixels between the menu and its target, or the edge of the window
 
@@ -16,7 +16,7 @@ function storyMenuPlace(menu, box) {
 
 /** Let the targets in the picture on *screen* open their menus; *make* is called with the move that is chosen. */
 export function createStoryMenu(screen, make) {
-  const menu = storyPart("menu");
+  const menu = domPart("menu");
   const open = (event) => {
     const name = event.target.closest("[data-target]")?.dataset.target;
     if (!screen.offers[name]) return;

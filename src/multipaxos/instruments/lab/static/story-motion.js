@@ -1,5 +1,6 @@
 // Motion that explains: a message travels into its receiver, and then something changes there.
 
+import { domSvg } from "./dom.js";
 import { storyDraw, storyEnvelope } from "./story-picture.js";
 
 const STORY_TRAVEL_MS = 1000;
@@ -44,7 +45,7 @@ function storyTravel(player, svg, beat, before, look) {
     const to = lost.includes(message) ? Math.max(from, STORY_LOST_AT) : 1;
     return { message, from, to, isLost: lost.includes(message) };
   });
-  const layer = document.createElementNS(svg.namespaceURI, "g");
+  const layer = domSvg("g");
   svg.append(layer);
   return storyRun(player, player.pace * STORY_TRAVEL_MS, (share) => {
     layer.replaceChildren(

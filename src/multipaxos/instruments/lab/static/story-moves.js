@@ -1,6 +1,6 @@
 // The reader's moves in a picture. Python plays them from the frame on; the page only keeps their names.
 
-import { domNode } from "./dom.js";
+import { controlButton } from "./controls.js";
 import { storyIsStill } from "./story-motion.js";
 import { storyControls, storySay } from "./story-text.js";
 
@@ -12,7 +12,7 @@ const STORY_GOALS = {
   duel: "number 5, and nothing chosen",
 };
 
-const storyHand = (name, text, onclick) => domNode("button", { type: "button", "data-hand": name, text, onclick });
+const storyHand = (name, text, onclick) => controlButton(text, onclick, { "data-hand": name });
 
 /** State: the `moves` so far, the `stop` of the frame's slider, and whether the protocol waits after each move. */
 export class StoryMoves {
@@ -43,7 +43,7 @@ export class StoryMoves {
   /** Show where *moves* lead. If the reader moves on meanwhile, the answer is dropped. */
   async play(moves, inMotion) {
     const { api, frame, screen } = this.story;
-    const asking = api.touch({ frame: frame.name, stop: this.stop, moves });
+    const asking = api.ask("touch", { frame: frame.name, stop: this.stop, moves });
     Object.assign(this, { asking, moves, hasMoved: true });
     const wait = () => this.asking === asking && storySay({ said: "Your move is waiting.", words: api.whyWaiting() || "One moment." });
     const timer = setTimeout(wait, api.whyWaiting() ? 0 : STORY_WAIT_MS);

@@ -1,10 +1,9 @@
 // The picture on the page: what it shows now, and in which layout.
 
-import { domNode } from "./dom.js";
+import { domNode, domPart } from "./dom.js";
 import { storyRowsMax } from "./story-card.js";
 import { storyPlay } from "./story-motion.js";
 import { storyLanes } from "./story-parking.js";
-import { storyPart } from "./story-text.js";
 import { storyDescription } from "./story-words.js";
 
 const STORY_TALL = 1.5; // below this ratio of width to height, the servers are stacked
@@ -15,7 +14,7 @@ const storyScenes = (views) => views.flatMap(({ beats }) => beats.map(({ scene }
 /** State: the `offers` for what is drawn, and how to `paint` it again. */
 export class StoryScreen {
   constructor() {
-    this.svg = storyPart("picture");
+    this.svg = domPart("picture");
     this.offers = {};
     this.paint = () => {};
     this.stop = () => {};
@@ -37,9 +36,9 @@ export class StoryScreen {
   use(paint, { offers = {}, numbers = [], moves = false } = {}) {
     this.stop();
     Object.assign(this, { paint, offers });
-    storyPart("menu").hidePopover();
-    storyPart("numbers").hidden = numbers.length === 0;
-    storyPart("numbers").replaceChildren(...numbers.map((number, place) => {
+    domPart("menu").hidePopover();
+    domPart("numbers").hidden = numbers.length === 0;
+    domPart("numbers").replaceChildren(...numbers.map((number, place) => {
       const step = domNode("li", { text: number });
       step.style.setProperty("--step", place / Math.max(3, numbers.length - 1));
       return step;

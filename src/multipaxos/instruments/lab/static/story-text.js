@@ -1,11 +1,9 @@
 // The text below a picture: the words, a question with its answers, and an optional note.
 
-import { domNode } from "./dom.js";
+import { domNode, domPart } from "./dom.js";
 import { storyGuideLink, storyShowCode } from "./story-code.js";
 
 const STORY_MARKS = /`([^`]+)`|\*([^*]+)\*|\[([^\]]+)\]\((https:[^)\s]+)\)|(“?)(?<![\p{L}\d.])([w-z])(?![\p{L}\d])([\p{P}]*)/gu;
-
-export const storyPart = (id) => document.getElementById(id);
 
 /** Return *text* as nodes: `*so*` is emphasized, a value has its colour, a link leads out. */
 export function storyMarked(text) {
@@ -27,7 +25,7 @@ export function storyMarked(text) {
 function storyMore({ trips, note, code, next }) {
   return [
     ...trips.map(({ title, to }) => domNode("a", { href: `#${to}`, text: `Side trip: ${title}` })),
-    code && domNode("button", { type: "button", id: "show-code", text: "Show the code", onclick: () => storyShowCode(storyPart("code"), code) }),
+    code && domNode("button", { type: "button", id: "show-code", text: "Show the code", onclick: () => storyShowCode(domPart("code"), code) }),
     code && !next ? storyGuideLink() : null,
     note && domNode("details", {}, domNode("summary", { text: "More" }), domNode("p", {}, ...storyMarked(note))),
   ].filter(Boolean);
@@ -35,7 +33,7 @@ function storyMore({ trips, note, code, next }) {
 
 /** Say *words*, below what the reader has just *said* or done, and above any *bite* or *question*. */
 export function storySay({ said, verdict = "", words, bite, question, more = [] }) {
-  storyPart("words").replaceChildren(
+  domPart("words").replaceChildren(
     ...[
       said && domNode("p", { class: `said ${verdict}`.trim() }, ...storyMarked(said)),
       domNode("p", { class: "words" }, ...storyMarked(words)),
@@ -43,8 +41,8 @@ export function storySay({ said, verdict = "", words, bite, question, more = [] 
       question && domNode("p", { class: "question", id: "question" }, ...storyMarked(question.words)),
     ].filter(Boolean),
   );
-  storyPart("more").hidden = more.length === 0;
-  storyPart("more").replaceChildren(...more);
+  domPart("more").hidden = more.length === 0;
+  domPart("more").replaceChildren(...more);
 }
 
 /** Say what *frame* says; *answered* is what the reader answered just before. */
@@ -57,15 +55,15 @@ export function storySayFrame(frame, answered) {
 /** Return the answers to the question of *frame*, as buttons that call *answer*. */
 export function storyAnswers({ question }, answer) {
   return (question?.answers ?? []).map((one) =>
-    domNode("button", { type: "button", "data-answer": one.words, onclick: () => answer(one) }, ...storyMarked(one.words)));
+    domNode("button", { type: "button", class: "tool", "data-answer": one.words, onclick: () => answer(one) }, ...storyMarked(one.words)));
 }
 
 /** Put *controls* below the words, and keep the focus there. */
 export function storyControls(controls) {
-  const element = storyPart("answers");
+  const element = domPart("answers");
   const hadFocus = element.contains(document.activeElement);
   element.hidden = controls.length === 0;
-  element.ariaLabelledByElements = [storyPart("question") ?? storyPart("words")];
+  element.ariaLabelledByElements = [domPart("question") ?? domPart("words")];
   element.replaceChildren(...controls);
   if (hadFocus) element.focus();
 }

@@ -1,17 +1,17 @@
 // The story: one sentence, one picture, one button.
 
 import { createApi } from "./api.js";
-import { domSay } from "./dom.js";
+import { domPart, domSay } from "./dom.js";
 import { pagesAddresses, pagesLinks } from "./pages.js";
 import { shareLinkRead } from "./share-link.js";
 import { createStoryChapters } from "./story-chapters.js";
 import { storyMajorities, storySlider } from "./story-drag.js";
 import { createStoryFrames } from "./story-frames.js";
-import { StoryMoves } from "./story-moves.js";
 import { createStoryKeys } from "./story-keys.js";
 import { createStoryMenu } from "./story-menu.js";
+import { StoryMoves } from "./story-moves.js";
 import { StoryScreen } from "./story-screen.js";
-import { storyAnswers, storyControls, storyPart, storySay, storySayFrame } from "./story-text.js";
+import { storyAnswers, storyControls, storySay, storySayFrame } from "./story-text.js";
 
 const STORY_MAIN = /^\d+\.\d+$/; // the name of a frame that does not play out a wrong answer
 
@@ -19,8 +19,8 @@ const STORY_MAIN = /^\d+\.\d+$/; // the name of a frame that does not play out a
 function storyKeepFocus(focused) {
   const isUsable = (element) => element.isConnected && !element.hidden && !element.disabled;
   // The group of answers, not the first of them: one Enter too many must not answer the question.
-  const order = storyPart("next").hidden ? ["answers", "to-lab"] : ["next"];
-  if (!isUsable(focused)) order.map(storyPart).find(isUsable).focus({ preventScroll: true });
+  const order = domPart("next").hidden ? ["answers", "to-lab"] : ["next"];
+  if (!isUsable(focused)) order.map(domPart).find(isUsable).focus({ preventScroll: true });
 }
 
 class Story {
@@ -54,7 +54,7 @@ class Story {
     Object.assign(this, { chapter, frame, answered: null });
     this.moves.reset();
     document.title = `${chapter.title} · The secret life of Paxos`;
-    domSay(storyPart("title"), `${chapter.number} · ${chapter.title}${frame.is_trip ? " · side trip" : ""}`);
+    domSay(domPart("title"), `${chapter.number} · ${chapter.title}${frame.is_trip ? " · side trip" : ""}`);
     storySayFrame(frame, answered);
     this.showParts(isOn);
     this.lead();
@@ -86,7 +86,7 @@ class Story {
 
   /** Let the link to the lab open this picture: the frame, or the end of *script*. */
   linkLab(script) {
-    storyPart("to-lab").href = this.frames.lab(this.chapter, this.frame, script);
+    domPart("to-lab").href = this.frames.lab(this.chapter, this.frame, script);
   }
 
   /** Set the buttons, and how far the story is. */
@@ -95,18 +95,18 @@ class Story {
     const isAway = moves.isPlaying && !frame.dare;
     const isWrong = !STORY_MAIN.test(frame.name) && STORY_MAIN.test(frame.next);
     const isTripOver = frame.is_trip && frame.place[0] === frame.place[1];
-    const [back, next] = [storyPart("back"), storyPart("next")];
+    const [back, next] = [domPart("back"), domPart("next")];
     back.disabled = !moves.isPlaying && !frame.back;
     domSay(back, moves.isPlaying ? "Undo" : "←");
     back.ariaLabel = moves.isPlaying ? null : "Back";
     next.hidden = !isAway && (frame.question !== undefined || !frame.next);
     domSay(next, isAway ? "Back to the story" : isWrong ? "Take it back" : isTripOver ? "To the main road" : "Next");
     document.body.classList.toggle("is-away", isAway);
-    domSay(storyPart("hint"), moves.hint());
+    domSay(domPart("hint"), moves.hint());
     if (!frame.slider && !moves.isPlaying) this.linkLab();
     const [here, all] = frame.place;
-    storyPart("progress").style.setProperty("--done", `${100 * here / all}%`);
-    storyPart("progress").ariaLabel = `${frame.is_trip ? "Side trip" : "Main road"}, picture ${here} of ${all}`;
+    domPart("progress").style.setProperty("--done", `${100 * here / all}%`);
+    domPart("progress").ariaLabel = `${frame.is_trip ? "Side trip" : "Main road"}, picture ${here} of ${all}`;
   }
 
   forward() {
@@ -127,7 +127,7 @@ class Story {
 function storyStart() {
   // Links to runs once led here, and still do.
   if (shareLinkRead() !== null) return location.replace(`${pagesAddresses().Lab}${location.search}${location.hash}`);
-  storyPart("pages").append(...pagesLinks("Story"));
+  domPart("pages").append(...pagesLinks("Story"));
   document.querySelector("[data-page=Lab]").id = "to-lab";
   const story = new Story();
   const ways = {
@@ -135,10 +135,10 @@ function storyStart() {
     back: () => story.frame && story.back(),
     leave: () => story.moves.isPlaying && story.show(),
   };
-  storyPart("next").addEventListener("click", ways.forward);
-  storyPart("back").addEventListener("click", ways.back);
+  domPart("next").addEventListener("click", ways.forward);
+  domPart("back").addEventListener("click", ways.back);
   createStoryKeys(ways);
-  createStoryChapters(storyPart("chapter"), storyPart("chapters"), story);
+  createStoryChapters(domPart("chapter"), domPart("chapters"), story);
   createStoryMenu(story.screen, (move) => story.moves.make(move));
   addEventListener("hashchange", () => story.open());
   // The first picture does not wait for Python, which loads while the reader reads.

@@ -1,14 +1,8 @@
 // Light or dark: what the system says, unless the person has said otherwise.
 
-const THEME_KEY = "multipaxos-lab-theme";
+import { storageKeep, storageRead } from "./storage.js";
 
-function themeStored() {
-  try {
-    return localStorage.getItem(THEME_KEY);
-  } catch {
-    return null; // a page from disk may have no storage
-  }
-}
+const THEME_KEY = "multipaxos-lab-theme";
 
 function themeIsDark() {
   const set = document.documentElement.dataset.theme;
@@ -19,16 +13,12 @@ function themeIsDark() {
 export function themeToggle() {
   const theme = themeIsDark() ? "light" : "dark";
   document.documentElement.dataset.theme = theme;
-  try {
-    localStorage.setItem(THEME_KEY, theme);
-  } catch {
-    // It holds until the page is closed.
-  }
+  storageKeep(THEME_KEY, theme);
 }
 
 /** Take over the theme of the last visit, and let *button* change it. */
 export function createTheme(button) {
-  const stored = themeStored();
+  const stored = storageRead(THEME_KEY);
   if (stored === "light" || stored === "dark") document.documentElement.dataset.theme = stored;
   button.addEventListener("click", themeToggle);
 }

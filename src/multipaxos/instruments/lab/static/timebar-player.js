@@ -1,19 +1,13 @@
 // Playing: the position moves on by itself, a few events a second.
 
-import { spacetimeMessagesAt, spacetimeSteps, spacetimeVisible } from "./spacetime-visible.js";
+import { spacetimeLayout } from "./spacetime-items.js";
 
 const TIMEBAR_EVENTS_A_SECOND = 4;
 
 /** Find the positions at which something that is drawn has just happened; the last one always counts. */
 function timebarStops(payload, filter) {
-  const steps = spacetimeSteps(payload.events);
-  const visible = spacetimeVisible(payload, filter, { steps, messagesAt: spacetimeMessagesAt(payload) });
-  const stops = [];
-  visible.events.forEach((shown, index) => {
-    if (shown) stops.push(index + 1);
-  });
-  if (stops.at(-1) !== payload.events.length) stops.push(payload.events.length);
-  return stops;
+  const { shown } = spacetimeLayout(payload, filter).rows;
+  return [...new Set([...shown.map((index) => index + 1), payload.events.length])];
 }
 
 /** Move the position of *store* on while it plays. */
@@ -46,7 +40,7 @@ export function createTimebarPlayer(store, actions) {
     }
     requestAnimationFrame(frame);
   };
-  store.subscribe((state) => {
+  store.watch((state) => {
     if (!state.playing || running) return;
     running = true;
     due = 1;

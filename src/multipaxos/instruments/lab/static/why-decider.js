@@ -1,6 +1,5 @@
 // Which event decided a step: that is the one to explain, and not the timer that was set last.
 
-import { domOncePerObject } from "./dom.js";
 import { spacetimeSteps } from "./spacetime-visible.js";
 
 /** Kinds of events, most significant first. A request is represented by its message. */
@@ -10,7 +9,6 @@ const WHY_KINDS = [
 ];
 const WHY_QUIET = new Set(["trace", "saved", "sent", "answered", "members", "timer set", "timer cancelled"]);
 const WHY_COMMAND_EVENTS_MAX = 40; // what a longer command did, no one event tells
-const whyStepsOf = domOncePerObject(spacetimeSteps);
 
 function whyWeight(event) {
   const place = WHY_KINDS.indexOf(event.kind === "sent" ? event.message?.type : event.kind);
@@ -24,7 +22,7 @@ function whyStepBegin({ events, marks }, at) {
     const before = marks.findLast((mark) => mark.events < at)?.events ?? 0;
     if (at - before <= WHY_COMMAND_EVENTS_MAX) return before;
   }
-  const steps = whyStepsOf(events);
+  const steps = spacetimeSteps(events);
   const last = steps[at - 1];
   return at < events.length && steps[at] === last ? null : last;
 }

@@ -31,34 +31,32 @@ function whyMessageFacts(payload, index) {
       }
     }
   }
-  return { event, message, proposal, decision: null, violation: null };
+  return { event, message, proposal };
 }
 
 /** Gather the facts of the selection of *state*: those of the event at its position if there is none. */
 export function whyFacts(state) {
   const { payload } = state.run;
   const { selection } = state;
-  const none = { message: null, decision: null, proposal: null, violation: null };
   if (selection?.kind === "message" && payload.messages[selection.index])
     return whyMessageFacts(payload, selection.index);
   if (selection?.kind === "decision" && payload.decisions[selection.index]) {
     const decision = payload.decisions[selection.index];
-    return { ...none, event: decision.event, decision };
+    return { event: decision.event, decision };
   }
   if (selection?.kind === "violation" && payload.violations[selection.index]) {
     const violation = payload.violations[selection.index];
-    return { ...none, event: violation.event, violation };
+    return { event: violation.event, violation };
   }
   if (selection?.kind === "server") {
     const told = (each) => each.server === selection.uid;
     const last = payload.events.slice(0, state.at).findLastIndex(told);
-    return { ...none, event: Math.max(0, last), server: selection.uid };
+    return { event: Math.max(0, last), server: selection.uid };
   }
   const wanted = selection?.kind === "event" ? selection.index : whyDecider(payload, state.at);
   const event = Math.min(payload.events.length - 1, Math.max(0, wanted));
   return {
     event,
-    message: null,
     decision: whyByEvent(payload.decisions, event),
     proposal: whyProposalOf(payload, event),
     violation: whyByEvent(payload.violations, event),

@@ -1,6 +1,6 @@
 // The quorum lens: who counted, drawn as sets of servers that overlap.
 
-import { domCut, domNode, domSvg } from "./dom.js";
+import { domCut, domSvg } from "./dom.js";
 
 const WHY_STEP = 62; // between two servers
 const WHY_RADIUS = 21;
@@ -113,5 +113,5 @@ export function whyLens({ servers, sets, witness = [], bad = [], notes = new Map
   const svg = domSvg("svg", { class: "lens", viewBox, role: "img", "aria-label": domCut(said, 600) });
   svg.style.maxWidth = `${((right - left) / 15).toFixed(2)}rem`;
   svg.append(...outlines.flatMap((each) => each.nodes), ...circles);
-  return domNode("figure", { class: "lens-figure" }, svg);
+  return svg;
 }

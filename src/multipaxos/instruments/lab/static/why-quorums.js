@@ -13,15 +13,7 @@ export function whyDecisionNode(decision, servers) {
   const { acceptors, proposal, link, value, voters } = decision;
   const count = `${acceptors.length} of ${voters.length}`;
   const said = `Link ${link} is chosen: ${domCut(value, 300)}. ${acceptors.join(", ")} accepted ${proposal}: ${count}, a quorum.`;
-  return domNode(
-    "section",
-    { class: "why-lens", "data-lens": "decision" },
-    whyLens({
-      servers,
-      sets: [{ members: acceptors, words: `accepted ${proposal}: ${count}, a quorum`, name: "is-chosen" }],
-      said,
-    }),
-  );
+  return whyLens({ servers, sets: [{ members: acceptors, words: `accepted ${proposal}: ${count}, a quorum`, name: "is-chosen" }], said });
 }
 
 function whyProposalSets(made) {
@@ -38,25 +30,18 @@ function whyProposalSets(made) {
 
 /** Show the promises behind a proposal, and the earlier quorum that they had to meet. */
 export function whyProposalNode(made, servers) {
-  const notes = new Map(
-    made.reports.filter((report) => report.accepted).map((report) => [report.server, report.accepted]),
-  );
-  const reports = made.reports.map((report) => {
-    const words = report.accepted
-      ? `${report.server} reported ${report.accepted}: ${report.value}`
-      : `${report.server} reported nothing accepted`;
-    return domNode("li", { text: domCut(words, 300) });
-  });
+  const notes = new Map(made.reports.map((report) => [report.server, report.accepted]));
+  const reports = made.reports.map(({ server, accepted, value }) => whyText("li", "", `${server} reported ${accepted}: ${value}`, 300));
   const witness = made.witness.length
     ? `In both: ${made.witness.join(", ")}. Any two quorums share a server.`
     : "";
   return domNode(
     "section",
-    { class: "why-lens", "data-lens": "proposal" },
+    {},
     whyLens({ servers, sets: whyProposalSets(made), witness: made.witness, notes, said: made.text }),
-    whyText("p", "why-caption", made.text),
+    whyText("p", "", made.text),
     whyText("p", "why-witness", witness),
-    reports.length ? domNode("ul", { class: "why-reports" }, ...reports) : null,
+    reports.length ? domNode("ul", { class: "listed" }, ...reports) : null,
   );
 }
 
@@ -78,7 +63,7 @@ function whyViolationSets(violation, payload) {
 }
 
 /** Show who is in conflict where an invariant broke. */
-export function whyViolationNode(violation, payload, said) {
+export function whyViolationNode(violation, payload) {
   const { sets, witness } = whyViolationSets(violation, payload);
   const numbers =
     violation.proposals.length && !sets.length
@@ -86,9 +71,8 @@ export function whyViolationNode(violation, payload, said) {
       : "";
   return domNode(
     "section",
-    { class: "why-lens is-violation", "data-lens": "violation" },
+    {},
     whyLens({ servers: payload.servers, sets, witness, bad: violation.servers, said: violation.text }),
-    said ? null : whyText("p", "why-caption", violation.text),
     whyText("p", "why-witness", numbers),
   );
 }

@@ -1,7 +1,8 @@
 // The "why" panel: one paragraph from the rule that decided, its code, and the quorum lens.
 
+import { controlButton } from "./controls.js";
 import { domCut, domInstant, domNode, domOncePerFrame } from "./dom.js";
-import { RUN_STATUS_WORDS } from "./run-words.js";
+import { RUN_NO_NUMBER, RUN_STATUS_WORDS } from "./run-words.js";
 import { whyFacts } from "./why-facts.js";
 import { whyDecisionNode, whyProposalNode, whyText, whyViolationNode } from "./why-quorums.js";
 
@@ -27,13 +28,13 @@ function whyRuleNode(rule, payload, isBroken) {
     whyText("h3", "", rule.title, 200),
     whyText("p", "", rule.text),
     whyInvariant(rule.invariant, payload, isBroken),
-    whyText("p", "why-paper", rule.paper, 300),
+    whyText("p", "why-paper dim", rule.paper, 300),
     rule.source
       ? domNode(
           "figure",
           { class: "why-code" },
-          whyText("figcaption", "", place, 300),
-          domNode("pre", { tabindex: "0" }, whyText("code", "", rule.source, WHY_CODE_MAX)),
+          whyText("figcaption", "dim", place, 300),
+          domNode("pre", { class: "box", tabindex: "0" }, whyText("code", "", rule.source, WHY_CODE_MAX)),
         )
       : null,
   );
@@ -41,9 +42,8 @@ function whyRuleNode(rule, payload, isBroken) {
 
 function whyFate(message, actions) {
   if (!message) return null;
-  const node = domNode("p", { class: "why-fate" });
-  const to = (words, index) =>
-    domNode("button", { type: "button", class: "link", text: words, onclick: () => actions.goTo(index + 1) });
+  const node = domNode("p", {});
+  const to = (words, index) => controlButton(words, () => actions.goTo(index + 1), { class: "link" });
   node.append(domCut(`${message.sender} → ${message.receiver}: ${message.text}. `, 400));
   if (message.sent !== null) node.append(to("sent here", message.sent), " ");
   if (message.fate === "dropped")
@@ -66,19 +66,20 @@ function whyServerWords({ status, link }) {
 function whyServerNode(uid, state) {
   const server = state.run.state(state.at).servers[uid];
   if (!server) return null;
+  const shown = (held) => (held === RUN_NO_NUMBER ? "nothing" : domCut(held ?? "–", 60));
   const row = (name, memory, disk) =>
     domNode(
       "tr",
-      { class: memory === disk ? "" : "differs" },
+      {},
       domNode("th", { scope: "row", text: name }),
-      domNode("td", { text: domCut(memory ?? "–", 60) }),
-      domNode("td", { text: domCut(disk ?? "–", 60) }),
+      domNode("td", { class: memory !== disk && "differs", text: shown(memory) }),
+      domNode("td", { class: memory !== disk && "differs", text: shown(disk) }),
     );
   const { memory, disk } = server;
   const head = ["", "in memory", "on disk"].map((text) => domNode("th", { scope: "col", text }));
   return domNode(
     "section",
-    { class: "why-server", "data-why-server": uid },
+    { class: "why-server" },
     domNode("h3", { text: `Server ${domCut(uid, 60)}: ${whyServerWords(server)}` }),
     domNode(
       "table",
@@ -92,7 +93,7 @@ function whyServerNode(uid, state) {
         row("with value", memory?.value, disk?.value),
       ),
     ),
-    domNode("p", { class: "why-hint", text: "The last thing that it did:" }),
+    domNode("p", { class: "why-hint dim", text: "The last thing that it did:" }),
   );
 }
 
@@ -100,7 +101,7 @@ function whyMeta(event, index, events) {
   const parts = [`event ${index + 1}`, domInstant(events, event.time)];
   if (event.server) parts.push(`server ${domCut(event.server, 40)}`);
   if (Number.isInteger(event.instance)) parts.push(`link ${event.instance}`);
-  return domNode("p", { class: "why-meta", text: parts.join(" · ") });
+  return domNode("p", { class: "why-meta dim", text: parts.join(" · ") });
 }
 
 function whyNodes(state, actions) {
@@ -113,16 +114,16 @@ function whyNodes(state, actions) {
   return [
     facts.server ? whyServerNode(facts.server, state) : null,
     whyMeta(payload.events[facts.event], facts.event, payload.events),
-    domNode("h2", { class: "why-said", text: domCut(said, 400) }),
+    domNode("h2", { text: domCut(said, 400) }),
     whyFate(facts.message, actions),
-    violation ? whyViolationNode(violation, payload, said) : null,
+    violation ? whyViolationNode(violation, payload) : null,
     decision ? whyDecisionNode(decision, payload.servers) : null,
     proposal ? whyProposalNode(proposal, payload.servers) : null,
     whyText("p", "why-paragraph", paragraph),
-    whyRuleNode(payload.rules[ruleId], payload, violation !== null || String(ruleId).startsWith("bug ")),
+    whyRuleNode(payload.rules[ruleId], payload, Boolean(violation) || String(ruleId).startsWith("bug ")),
     isAtHand
       ? domNode("p", {
-          class: "why-hint",
+          class: "why-hint dim",
           text: "This decided the last step. Select anything in the pictures to ask about it.",
         })
       : null,
@@ -131,7 +132,6 @@ function whyNodes(state, actions) {
 
 /** Make the "why" panel in *element*. */
 export function createWhyView(element, store, actions) {
-  element.classList.add("why");
   let known = {};
   // To ask where it is scrolled to, or to scroll it, has the whole page laid out: only if need be.
   let isScrolled = false;
@@ -149,6 +149,5 @@ export function createWhyView(element, store, actions) {
     element.replaceChildren(...whyNodes(state, actions));
     if (isScrolled) element.scrollTop = 0;
   });
-  store.subscribe(draw);
-  draw();
+  store.watch(draw);
 }
