@@ -352,7 +352,7 @@ def events_without_effect(model: ChainModel) -> Iterator[tuple[EventPlayer, int,
             if process.reads:
                 continue
             local = server.locals[server.local(number, (1 << len(server.mail)) - 1)]
-            alive = set(map(id, server.letters(local.inbox)))
+            alive = {id(each) for place, each in enumerate(server.mail) if local.inbox >> place & 1}
             # Each message reaches every third process: hundreds of them, at each link.
             for place, envelope in enumerate(server.mail):
                 if id(envelope) not in alive and (number + place) % 3 == 0:

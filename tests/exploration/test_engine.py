@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 from typing_extensions import override
 
-from multipaxos.instruments.exploration import search
+from multipaxos.instruments.exploration import engine
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.exploration.result import Progress
@@ -148,7 +148,7 @@ def test_an_interruption_returns_what_was_covered() -> None:
 def test_progress_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """A long search tells how far it is, with numbers that only grow."""
     told: list[Progress] = []
-    monkeypatch.setattr(search, "PROGRESS_SECONDS", 0)
+    monkeypatch.setattr(engine, "PROGRESS_SECONDS", 0)
 
     explore(Grid(side=50), on_progress=told.append)
 

@@ -1,6 +1,6 @@
 """
 Exhaustive exploration: every order of events in a small cluster, shortest counterexample first.
 
-Start with model, result, store, search, engine and workers, which know nothing of Paxos. The
+Start with model, result, store and engine, which know nothing of Paxos. The
 package ``roles`` is the model of one decision, and ``chain`` is the model of whole servers.
 """

@@ -1,18 +1,28 @@
-"""The explorer: it visits every reachable state of a model, and finds a shortest violation."""
+"""
+The explorer: it visits every reachable state of a model, and finds a shortest violation.
 
-from collections.abc import Sequence
+The search is breadth-first, so each state is discovered on a shortest path. With several processes,
+the states are divided among their stores by fingerprint. In a round, each store expands some of its
+states and sends each successor to its owner, which knows whether it is new. A new state always
+joins the next level, so the counts and the length of the shortest path match those of one process.
+"""
 
-from typing_extensions import override
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from itertools import pairwise
+from operator import methodcaller
+from typing import Any, Generic
 
 from multipaxos.instruments.exploration.model import Action, Model, State
-from multipaxos.instruments.exploration.result import Exploration, OnProgress
-from multipaxos.instruments.exploration.search import Search
-from multipaxos.instruments.exploration.store import NO_PARENT, Store, rare_collections
+from multipaxos.instruments.exploration.result import Exploration, OnProgress, Progress
+from multipaxos.instruments.exploration.store import NO_PARENT, Standing, Store
+from multipaxos.instruments.simulation.garbage import collecting_seldom
 
-EXPANSIONS_PER_LOOK = 256
-"""States to expand between checks of the clock and the state limit."""
+PROGRESS_SECONDS = 0.2
 
 
+@collecting_seldom()
 def explore(
     model: Model[State, Action],
     *,
@@ -26,64 +36,110 @@ def explore(
     *jobs* is the number of processes. It affects neither the counts of a complete search nor the
     length of a counterexample. A KeyboardInterrupt ends the search with a partial result.
     """
-    if jobs > 1:
-        # Python in a browser has no processes.
-        from multipaxos.instruments.exploration.workers import explore_with_workers  # noqa: PLC0415
+    if jobs <= 1:
+        store = Store(model, jobs=1)
+        return _Search(model, 1, lambda calls: [store(calls[0])]).run(states_max, on_progress)
+    # Python in a browser has no processes.
+    from multipaxos.instruments.simulation.campaigns import workers  # noqa: PLC0415
 
-        return explore_with_workers(model, jobs, states_max, on_progress)
-    with rare_collections():
-        return _LocalSearch(model).run(states_max, on_progress)
-
-
-class _LocalSearch(Search[State, Action]):
-    """A search in this process, with one *store*."""
-
-    def __init__(self, model: Model[State, Action]) -> None:
-        super().__init__(model)
-        self.store = Store(model)
-
-    @override
-    def begin(self) -> None:
-        for state in dict.fromkeys(self.model.initial()):
-            self.store.add(state, NO_PARENT)
-        self.standings = [self.store.standing()]
-
-    @override
-    def begin_level(self) -> None:
-        self.store.begin_level()
-        self.standings = [self.store.standing()]
-
-    @override
-    def expand(self) -> None:
+    with closing(workers.Workers(Store(model, jobs=jobs), jobs)) as processes:
+        search = _Search(model, jobs, processes.each)
         try:
-            self._expand(self.store)
-        finally:
-            self.standings = [self.store.standing()]
+            return search.run(states_max, on_progress)
+        except workers.WorkerLostError as error:
+            raise workers.WorkerLostError(
+                f"a process of the search ended after {search.total('states'):,} states, perhaps "
+                "for lack of memory"
+            ) from error
 
-    def _expand(self, store: Store[State, Action]) -> None:
-        index, successors = store.index, self.model.successors
-        for position, state in store.take(EXPANSIONS_PER_LOOK):
-            leads_on = False
-            for _, successor in successors(state):
-                store.transitions += 1
-                if successor not in index:
-                    store.add(successor, position)
-                    if store.found is not None:
-                        return
-                    leads_on = True
-                elif not leads_on:
-                    leads_on = successor != state
-            if not leads_on:
-                store.note(self.model.dead_end(state), position)
 
-    @override
-    def states_to(self, store: int, position: int) -> Sequence[State]:
-        positions = [position]
-        while (parent := self.store.parents[positions[-1]]) != NO_PARENT:
-            positions.append(parent)
-        found = self.store.states_at(positions)
-        return [found[at] for at in reversed(positions)]
+class _Search(Generic[State, Action]):
+    """
+    A search of *model* in as many stores as *jobs*. *each* has each store take one call.
 
-    @override
-    def memory_bytes(self) -> int:
-        return self.store.memory_bytes()
+    State: the *standings* that the stores reported last, and the *levels* begun.
+    """
+
+    def __init__(
+        self,
+        model: Model[State, Action],
+        jobs: int,
+        each: Callable[[list[methodcaller]], list[Any]],
+    ) -> None:
+        self.model = model
+        self.jobs = jobs
+        self.each = each
+        self.standings: Sequence[Standing] = ()
+        self.levels = 0
+        self._started = self._told = time.monotonic()
+
+    def run(
+        self, states_max: int | None, on_progress: OnProgress | None
+    ) -> Exploration[State, Action]:
+        """Search to the end, and return what was found."""
+        interrupted = complete = False
+        try:
+            complete = self._search(states_max, on_progress)
+        except KeyboardInterrupt:
+            interrupted = True
+            if self.jobs == 1:  # Other processes may be in the middle of a call.
+                self.standings = self._ask_all("standing")
+        found = [each.found for each in self.standings if each.found]
+        violation, place = found[0] if found and not interrupted else (None, NO_PARENT)
+        progress, states = self._progress(), self._states_to(place)
+        missing = [each.missing for each in self.standings]
+        return Exploration(
+            **vars(progress),
+            complete=complete,
+            interrupted=interrupted,
+            violation=violation,
+            path=tuple(self._action(*pair) for pair in pairwise(states)),
+            states_on_path=states,
+            missing=tuple(name for name in self.model.sometimes if all(name in m for m in missing)),
+        )
+
+    def total(self, count: str) -> int:
+        """Return the sum of a *count* over all standings."""
+        return sum(getattr(standing, count) for standing in self.standings)
+
+    def _search(self, states_max: int | None, on_progress: OnProgress | None) -> bool:
+        """Return whether every state was expanded."""
+        self.standings = self.each([methodcaller("begin", n) for n in range(self.jobs)])
+        while not any(standing.found for standing in self.standings):
+            if not self.total("unexpanded"):
+                if not self.total("discovered"):
+                    return True
+                self.levels += 1
+                self.standings = self._ask_all("begin_level")
+            if states_max is not None and self.total("states") >= states_max:
+                return False
+            batches = zip(*self._ask_all("expand"), strict=True)
+            self.standings = self.each([methodcaller("receive", theirs) for theirs in batches])
+            if on_progress is not None and time.monotonic() - self._told >= PROGRESS_SECONDS:
+                self._told = time.monotonic()
+                on_progress(self._progress())
+        return False
+
+    def _ask_all(self, method: str, *arguments: object) -> list[Any]:
+        return self.each([methodcaller(method, *arguments)] * self.jobs)
+
+    def _progress(self) -> Progress:
+        return Progress(
+            states=self.total("states"),
+            transitions=self.total("transitions"),
+            # The next level counts as soon as it has a state.
+            depth=self.levels + bool(self.total("discovered")),
+            seconds=time.monotonic() - self._started,
+            memory_bytes=self.total("memory_bytes"),
+        )
+
+    def _states_to(self, place: int) -> tuple[State, ...]:
+        """Return the path from an initial state to the one at *place*."""
+        states: list[State] = []
+        while place != NO_PARENT:
+            found, place = self._ask_all("state_at", place)[place % self.jobs]
+            states += self.model.resident(found) if self.jobs > 1 else found
+        return tuple(reversed(states))
+
+    def _action(self, before: State, after: State) -> Action:
+        return next(action for action, state in self.model.successors(before) if state == after)

@@ -9,13 +9,14 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.trace import TraceEvent
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Progress:
     """
     The progress of a running exploration.
 
-    *depth* counts the states on a path including the first, as TLC does. *memory_bytes* covers the
-    visited states, their parents and the frontier.
+    *states* counts distinct states. *transitions* counts every successor of every expanded state.
+    *depth* counts the states on the longest of the shortest paths including the first, as TLC does.
+    *memory_bytes* covers the visited states, their parents and the frontier.
     """
 
     states: int
@@ -33,33 +34,26 @@ class Progress:
 OnProgress: TypeAlias = Callable[[Progress], None]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Exploration(Generic[State, Action]):
+@dataclass(frozen=True, kw_only=True)
+class Exploration(Progress, Generic[State, Action]):
     """
     The result of an exploration.
 
-    *states* counts distinct states. *transitions* counts every successor of every expanded state.
-    *depth* counts the states on the longest of the shortest paths including the first, as TLC does.
     The search is *complete* if it expanded every reachable state. A *violation* comes with a
     shortest *path* of actions to it. *missing* names the "sometimes" properties that no state had.
     """
 
-    states: int
-    transitions: int
-    depth: int
     complete: bool
     interrupted: bool
     violation: InvariantViolation | None
     path: tuple[Action, ...]
     states_on_path: tuple[State, ...]
     missing: tuple[str, ...]
-    seconds: float
-    bytes_per_state: float
 
     @property
-    def states_per_second(self) -> float:
-        """Return the mean speed."""
-        return self.states / self.seconds if self.seconds > 0 else 0.0
+    def bytes_per_state(self) -> float:
+        """The mean memory that a state takes."""
+        return self.memory_bytes / max(1, self.states)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,23 +1,30 @@
 """The visited states, level by level, and the path back from each to an initial state."""
 
-import gc
+import pickle
 import sys
 from array import array
 from collections import deque
-from collections.abc import Collection, Hashable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Hashable, Iterable, Iterator
 from itertools import islice
-from typing import Generic, NamedTuple
+from operator import methodcaller
+from typing import Any, Generic, NamedTuple
 
 from multipaxos.instruments.exploration.model import Action, Model, State
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.garbage import collecting_seldom
 
 SAMPLE, SAMPLE_QUICK = 5_000, 100
 """Sample sizes for estimating memory: for the result, and for progress reports."""
 
 NO_PARENT = 2**64 - 1
 
-OBJECTS_PER_COLLECTION = 1_000_000
+EXPANSIONS_PER_LOOK = 256
+"""States to expand between checks of the clock and the state limit."""
+EXPANSIONS_PER_ROUND = 4_000
+"""The same for one of several processes. This keeps batches at a few megabytes."""
+
+MIX = 0x9E3779B97F4A7C15
+"""An odd number with well spread bits: neighbouring fingerprints go to different processes."""
 
 
 class Standing(NamedTuple):
@@ -28,29 +35,33 @@ class Standing(NamedTuple):
     "sometimes" properties that none of its states has.
     """
 
-    states: int = 0
-    transitions: int = 0
-    unexpanded: int = 0
-    discovered: int = 0
-    found: tuple[InvariantViolation, int] | None = None
-    missing: tuple[str, ...] = ()
+    states: int
+    transitions: int
+    unexpanded: int
+    discovered: int
+    memory_bytes: int
+    found: tuple[InvariantViolation, int] | None
+    missing: tuple[str, ...]
 
 
 class Store(Generic[State, Action]):
     """
     An exact set of states in the order of their discovery, with the parent of each.
 
-    A dictionary without values provides both the set and the order. The parent of state *i* is
-    ``parents[i]``, which costs eight bytes. Whole states are stored because a collision of
-    fingerprints would skip a state, and in Python a fingerprint is hardly smaller.
+    A dictionary without values provides both the set and the order. Whole states are stored because
+    a collision of fingerprints would skip a state, and in Python a fingerprint is hardly smaller.
 
+    It is the store with this *number*, one of *jobs*. Its state *i* has the *place*
+    ``i * jobs + number``, and ``parents[i]`` is the place of its parent, which costs eight bytes.
     *level* holds the states still to expand, and *frontier* the next level. *found* is the first
-    violation, with the index of its state.
+    violation, with the place of its state.
     """
 
-    def __init__(self, model: Model[State, Action]) -> None:
+    def __init__(self, model: Model[State, Action], *, jobs: int) -> None:
         """Begin without any state of *model*."""
         self.model = model
+        self.jobs = jobs
+        self.number = 0
         self.index: dict[State, None] = {}
         self.parents = array("Q")
         self.level: deque[State] = deque()
@@ -59,40 +70,95 @@ class Store(Generic[State, Action]):
         self.found: tuple[InvariantViolation, int] | None = None
         self.missing = list(model.sometimes)
 
-    def add(self, state: State, parent: int) -> None:
-        """Store and check a new *state*, discovered from the state with the index *parent*."""
-        self.index[state] = None
-        self.parents.append(parent)
-        self.frontier.append(state)
-        self.note(self.model.violation(state), len(self.parents) - 1)
-        if self.missing:
-            self.missing = [name for name in self.missing if not self.model.sometimes[name](state)]
+    @collecting_seldom()
+    def __call__(self, call: methodcaller) -> Any:
+        """Do what the search asks."""
+        return call(self)
 
-    def note(self, violation: InvariantViolation | None, position: int) -> None:
-        """Keep *violation*, by the state at *position*, if it is the first."""
-        if violation is not None and self.found is None:
-            self.found = (violation, position)
+    def begin(self, number: int) -> Standing:
+        """Store this one's share of the initial states."""
+        self.number = number
+        self._add_new((s, NO_PARENT) for s in self.model.initial() if self._keeper(s) == number)
+        return self.standing()
 
-    def begin_level(self) -> None:
+    def begin_level(self) -> Standing:
         """Make the frontier the current level."""
         self.level, self.frontier = deque(self.frontier), []
+        return self.standing()
 
-    def take(self, count: int) -> Iterator[tuple[int, State]]:
-        """Remove up to *count* states from the level; return each after its position."""
-        first = len(self.index) - len(self.frontier) - len(self.level)
-        return enumerate([self.level.popleft() for _ in range(min(count, len(self.level)))], first)
+    def expand(self) -> list[bytes]:
+        """Expand the next states of the level; return a batch of successors for each store."""
+        batches: list[dict[State, int]] = [{} for _ in range(self.jobs)]
+        count = EXPANSIONS_PER_LOOK if self.jobs == 1 else EXPANSIONS_PER_ROUND
+        for _ in range(min(count, len(self.level))):
+            if self.found is None:
+                self._expand_next(batches)
+        portable = self.model.portable
+        return [
+            pickle.dumps((portable(list(batch)), array("Q", batch.values()))) if batch else b""
+            for batch in batches
+        ]
+
+    def receive(self, batches: Iterable[bytes]) -> Standing:
+        """Store the new states of the *batches*."""
+        for batch in filter(None, batches):
+            portable, parents = pickle.loads(batch)  # noqa: S301 - written by our own processes
+            self._add_new(zip(self.model.resident(portable), parents, strict=True))
+        return self.standing()
 
     def standing(self) -> Standing:
         """Return how far its search has come."""
         sizes = len(self.index), self.transitions, len(self.level), len(self.frontier)
-        return Standing(*sizes, self.found, tuple(self.missing))
+        return Standing(*sizes, self._memory_bytes(), self.found, tuple(self.missing))
 
-    def states_at(self, positions: Collection[int]) -> dict[int, State]:
-        """Return the states at *positions*. Slow: it scans all states."""
-        wanted = set(positions)
-        return {at: state for at, state in enumerate(self.index) if at in wanted}
+    def state_at(self, place: int) -> tuple[Any, int] | None:
+        """Return the state at *place*, if it is here, and its parent's place. Slow: it scans."""
+        position, number = divmod(place, self.jobs)
+        if number != self.number:
+            return None
+        states = list(islice(self.index, position, position + 1))
+        return self.model.portable(states) if self.jobs > 1 else states, self.parents[position]
 
-    def memory_bytes(self) -> int:
+    def _expand_next(self, batches: list[dict[State, int]]) -> None:
+        index, leads_on = self.index, False
+        place = self._place(len(index) - len(self.frontier) - len(self.level))
+        state = self.level.popleft()
+        for _, successor in self.model.successors(state):
+            self.transitions += 1
+            leads_on = leads_on or successor != state
+            if successor in index:
+                continue
+            if (keeper := self._keeper(successor)) != self.number:
+                batches[keeper].setdefault(successor, place)
+                continue
+            self._add(successor, place)
+            if self.found is not None:
+                return
+        if not leads_on and (violation := self.model.dead_end(state)) is not None:
+            self.found = violation, place
+
+    def _add_new(self, states: Iterable[tuple[State, int]]) -> None:
+        for state, parent in states:
+            if state not in self.index:
+                self._add(state, parent)
+
+    def _add(self, state: State, parent: int) -> None:
+        """Store and check a new *state*, discovered from the one at the place *parent*."""
+        self.index[state] = None
+        self.parents.append(parent)
+        self.frontier.append(state)
+        if self.found is None and (violation := self.model.violation(state)) is not None:
+            self.found = violation, self._place(len(self.parents) - 1)
+        if self.missing:
+            self.missing = [name for name in self.missing if not self.model.sometimes[name](state)]
+
+    def _place(self, position: int) -> int:
+        return position * self.jobs + self.number
+
+    def _keeper(self, state: State) -> int:
+        return (self.model.fingerprint(state) * MIX >> 32) % self.jobs if self.jobs > 1 else 0
+
+    def _memory_bytes(self) -> int:
         """
         Estimate the memory of the states and their parents from a sample, erring high.
 
@@ -100,23 +166,12 @@ class Store(Generic[State, Action]):
         """
         containers = sys.getsizeof(self.index) + sys.getsizeof(self.parents)
         containers += 8 * (len(self.frontier) + len(self.level))
-        count, newest = len(self.index), self.frontier
+        count, newest = len(self.index), self.frontier or list(islice(self.level, SAMPLE_QUICK))
         if newest:
-            sample = list(newest[:: -(-len(newest) // SAMPLE_QUICK)])
+            sample = newest[:: -(-len(newest) // SAMPLE_QUICK)]
         else:
             sample = list(islice(self.index, 0, None, -(-count // SAMPLE) or 1))
         return containers + sum(_sizes(sample)) * count // max(1, len(sample))
-
-
-@contextmanager
-def rare_collections() -> Iterator[None]:
-    """Run the garbage collector rarely: a search keeps nearly all that it would scan."""
-    thresholds = gc.get_threshold()
-    gc.set_threshold(OBJECTS_PER_COLLECTION, *thresholds[1:])
-    try:
-        yield
-    finally:
-        gc.set_threshold(*thresholds)
 
 
 def _sizes(states: Iterable[Hashable]) -> Iterator[int]:

@@ -6,7 +6,6 @@ stop, a majority heals, and every open call must be answered (I12). At the end w
 is checked (I11).
 """
 
-import gc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -23,6 +22,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, viol
 from multipaxos.instruments.simulation.clock import draw_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.garbage import collecting_seldom
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.schedule import Fault
@@ -447,14 +447,3 @@ class RandomRun:
                 check_linearizable(history_of(self.cluster), self.cluster.machine)
         except UndecidedError as error:
             self.undecided = str(error)
-
-
-@contextmanager
-def collecting_seldom() -> Iterator[None]:
-    """Collect garbage less often: a run creates many objects but hardly any cycles."""
-    thresholds = gc.get_threshold()
-    gc.set_threshold(100_000, *thresholds[1:])
-    try:
-        yield
-    finally:
-        gc.set_threshold(*thresholds)

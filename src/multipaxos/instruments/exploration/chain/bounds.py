@@ -165,30 +165,23 @@ class ChainBounds:
         Reads and swaps are dealt out from the first server, and writes from the last. That tests
         leases: a write may bypass a master that reads.
         """
-        writes = tuple(
+        state, last = self.state, self.servers - 1
+        commands = {
+            "writer": [_command(state, n, "SET", f"v{n + 1}") for n in range(self.writes)],
+            "reader": [_command(state, n, "GET") for n in range(self.reads)],
+            "swapper": [_command(state, n, "CAS", f"s{n + 1}") for n in range(self.swaps)],
+        }
+        calls = [
             (
-                self.servers - 1 - n % self.servers,
-                RequestID(f"writer{n + 1}", 1),
-                _command(self.state, n, "SET", f"v{n + 1}"),
+                (last - n if who == "writer" else n) % self.servers,
+                RequestID(f"{who}{n + 1}", 1),
+                one,
             )
-            for n in range(self.writes)
-        )
-        reads = tuple(
-            (n % self.servers, RequestID(f"reader{n + 1}", 1), _command(self.state, n, "GET"))
-            for n in range(self.reads)
-        )
-        swaps = tuple(
-            (
-                n % self.servers,
-                RequestID(f"swapper{n + 1}", 1),
-                _command(self.state, n, "CAS", f"s{n + 1}"),
-            )
-            for n in range(self.swaps)
-        )
-        changes = tuple(
-            (0, RequestID(f"operator{n + 1}", 1), change) for n, change in enumerate(self.changes)
-        )
-        return (*writes, *reads, *swaps, *changes)
+            for who, theirs in commands.items()
+            for n, one in enumerate(theirs)
+        ]
+        changes = [(0, RequestID(f"operator{n + 1}", 1), one) for n, one in enumerate(self.changes)]
+        return (*calls, *changes)
 
 
 @lru_cache

@@ -6,7 +6,7 @@ combining the facts of several servers is a bitwise OR. Many states show the sam
 verdicts come from the cache.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
 from composable_paxos import Quorums
@@ -15,6 +15,7 @@ from multipaxos.composition import choice_in
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.checker import (
     Fact,
+    ShownDisk,
     TransitionChecker,
     facts_in,
     facts_on,
@@ -23,6 +24,7 @@ from multipaxos.instruments.exploration.chain.history import History
 from multipaxos.instruments.exploration.chain.server import ChainServer
 from multipaxos.instruments.exploration.chain.states import Local, Outcome
 from multipaxos.instruments.exploration.roles.network import single_bits
+from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -83,15 +85,20 @@ class CachedChecker:
             verdict = self._verdicts[key] = self._hear(past, n, outcome, shown)
         return verdict
 
-    def _hear(self, past: History, n: int, outcome: Outcome, shown: int) -> CheckResult:
-        sessions_max = self.bounds.settings.sessions_max
-        hearing = TransitionChecker(
-            self.quorums,
-            self.founding,
-            past.chosen,
+    def checkers(self, on_chosen: Callable[[ChosenLink], None]) -> Invariants:
+        """Return new checkers that know link 0."""
+        checkers = Invariants(
+            {uid: ShownDisk(None) for uid in self.bounds.uids},
             machine=self.bounds.machine,
-            sessions_max=sessions_max,
+            sessions_max=self.bounds.settings.sessions_max,
+            on_chosen=on_chosen,
+            quorums=self.quorums,
         )
+        checkers.take_as_chosen(0, self.founding)
+        return checkers
+
+    def _hear(self, past: History, n: int, outcome: Outcome, shown: int) -> CheckResult:
+        hearing = TransitionChecker(self.checkers, past.chosen)
         earlier = {
             request_id: so_far.outcome
             for (_, request_id, _), so_far in zip(self.bounds.requests, past.calls, strict=True)

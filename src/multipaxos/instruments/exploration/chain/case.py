@@ -1,9 +1,11 @@
 """Builds an exploration of the chain from a command's options."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
+from functools import partial
 from types import MappingProxyType
 
+from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import NEEDLESS_IN_EXPLORATION, needs_of, strategy_names
 from multipaxos.instruments.bugs import Bug, compose_with
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
@@ -86,7 +88,7 @@ def chain_case(
     numbers = {**usual, **bounds}
     master = bool(numbers.pop("master", 0))
     whole = ChainBounds(master=master, state=state, **numbers)
-    builder = _Builder(whole, bug, tuple(without), tuple(extra))
+    model = ChainModel(whole, _replica_class(whole, bug, without, extra))
     stands_for = {
         name: number
         for name, number in {**asdict(whole), "master": int(whole.master)}.items()
@@ -95,11 +97,11 @@ def chain_case(
     with_master = "with masters" if whole.master else "without a master"
     title = title or f"a few links of a chain, {with_master}, kept by the real servers"
     return Case(
-        model=builder.model(),
+        model=model,
         title=f"{title}{_in_words(without, extra)}{_commands_in_words(whole)}",
         bounds={**stands_for, "proposers": whole.acting},
         warning=_warning(whole) if bug is None else "",
-        tell=builder.tell,
+        tell=partial(_tell, model, bug),
         on_the_way=lambda _: (),  # The search ends at the first invariant that breaks.
         jobs_max=1,
     )
@@ -151,40 +153,25 @@ def _warning(bounds: ChainBounds) -> str:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Builder:
-    """Builds the model for these bounds, bug and strategies, and explains its paths."""
+def _replica_class(
+    bounds: ChainBounds, bug: Bug | None, without: Sequence[str], extra: Sequence[str]
+) -> type[BaseReplicatedValue]:
+    hiding = () if bug is None else bug.unexplored
+    strategies = explored_strategies(
+        master=bounds.master, without=(*hiding, *without), extra=extra, has_bug=bug is not None
+    )
+    composed = compose_with(strategies, None if bug is None else bug.name)
+    return (
+        _with_open_window(composed, bounds.links) if issubclass(composed, Pipelining) else composed
+    )
 
-    bounds: ChainBounds
-    bug: Bug | None
-    without: tuple[str, ...]
-    extra: tuple[str, ...]
 
-    def model(self) -> ChainModel:
-        hiding = () if self.bug is None else self.bug.unexplored
-        strategies = explored_strategies(
-            master=self.bounds.master,
-            without=(*hiding, *self.without),
-            extra=self.extra,
-            has_bug=self.bug is not None,
-        )
-        name = None if self.bug is None else self.bug.name
-        replica_class = compose_with(strategies, name)
-        if issubclass(replica_class, Pipelining):
-            replica_class = _with_open_window(replica_class, self.bounds.links)
-        return ChainModel(self.bounds, replica_class)
-
-    def tell(self, exploration: Exploration[State, Action]) -> Sequence[TraceEvent]:
-        """Return the trace of the path that was found."""
-        violation = exploration.violation
-        about = {
-            "model": "chain",
-            **asdict(self.bounds),
-            "bug": None if self.bug is None else self.bug.name,
-            "broken": None if violation is None else violation.name,
-        }
-        if self.bounds.state == REGISTER:
-            del about["state"]
-        replay = ChainReplay(self.model(), about)
-        replay.play(exploration.path)
-        return replay.events
+def _tell(
+    model: ChainModel, bug: Bug | None, found: Exploration[State, Action]
+) -> Sequence[TraceEvent]:
+    """Return the trace of the path that was *found*."""
+    broken = found.violation and found.violation.name
+    about = {"model": "chain", **asdict(model.bounds), "bug": bug and bug.name, "broken": broken}
+    if model.bounds.state == REGISTER:
+        del about["state"]
+    return ChainReplay(model, about).play(found.path)

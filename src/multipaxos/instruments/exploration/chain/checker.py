@@ -6,7 +6,7 @@ state, so they are fed the votes that it shows: on the disks, and in the message
 delivered. Links that all servers have closed come from the past's list of chosen links.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter, itemgetter
 from typing import TypeAlias
@@ -16,7 +16,6 @@ from multipaxos.chain.effects import Outbox
 from multipaxos.chain.links import (
     DurableState,
     EarlyVote,
-    Founding,
     Link,
     Outcome,
     RequestID,
@@ -26,9 +25,8 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.instruments.exploration.chain.states import Transition
 from multipaxos.instruments.invariants.cluster import VOTES, Invariants, ServerCheck
-from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.records import ChosenLink
-from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.state_machine import Command
 from multipaxos.speed.pipelining import AcceptedEarly
 
 
@@ -138,24 +136,12 @@ class TransitionChecker:
 
     def __init__(
         self,
-        quorums: QuorumsInUse,
-        founding: Founding,
+        checkers: Callable[[Callable[[ChosenLink], None]], Invariants],
         chosen: Iterable[tuple[int, Link]],
-        *,
-        machine: StateMachine,
-        sessions_max: int,
     ) -> None:
-        """Begin after link 0, which is *founding*, and the links that were *chosen* already."""
+        """Begin with new *checkers*, and the links that were *chosen* already."""
         self.newly_chosen: list[tuple[int, Link]] = []
-        self.disks = {uid: ShownDisk(None) for uid in quorums.servers}
-        self.cluster = Invariants(
-            self.disks,
-            machine=machine,
-            sessions_max=sessions_max,
-            on_chosen=self._chosen,
-            quorums=quorums,
-        )
-        self.cluster.take_as_chosen(0, founding)
+        self.cluster = checkers(lambda one: self.newly_chosen.append((one.link, one.value)))
         for link, value in chosen:
             self.cluster.take_as_chosen(link, value)
 
@@ -194,7 +180,7 @@ class TransitionChecker:
         earlier: dict[RequestID, Outcome | None],
     ) -> None:
         """Check *step* of server *uid*. Raises InvariantViolation."""
-        disk = self.disks[uid]
+        disk = self.cluster.disks[uid]
         disk.state, disk.life = step.outboxes[0][0], step.losses
         check = ServerCheck(self.cluster, uid, disk)
         for _, outbox in step.outboxes:
@@ -212,6 +198,3 @@ class TransitionChecker:
                     answer,
                     earlier=earlier.get(answer.request_id),
                 )
-
-    def _chosen(self, chosen: ChosenLink) -> None:
-        self.newly_chosen.append((chosen.link, chosen.value))

@@ -9,12 +9,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from typing_extensions import override
-
-from composable_paxos import Accept, Accepted, PeerID, ProposalID
+from composable_paxos import Accept, Accepted, PeerID
 from multipaxos.chain.effects import Answer, Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import Link, RequestID
+from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import quorums_in
 from multipaxos.instruments.exploration.chain.contents import WHOLE
@@ -31,45 +29,35 @@ from multipaxos.instruments.exploration.chain.events import (
 )
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel
 from multipaxos.instruments.exploration.chain.process import Process
-from multipaxos.instruments.invariants.model import ChainModel as LinksSoFar
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.events import TraceObserver
 from multipaxos.trace.quorums import told_quorums
 
 
-class Network:
-    """Everything that was sent, in order, each message once."""
-
-    def __init__(self) -> None:
-        """Begin empty."""
-        self.sent: dict[object, Envelope] = {}
-
-    def take(self, envelopes: Iterable[Envelope]) -> list[object]:
-        """Add *envelopes*, and return the keys of the new ones."""
-        new = []
-        for envelope in envelopes:
-            key = WHOLE.of(envelope)
-            if key not in self.sent:
-                self.sent[key] = envelope
-                new.append(key)
-        return new
+def _add(network: dict[object, Envelope], played: Played) -> list[object]:
+    """Add what was sent to the *network*, each message once; return the keys of the new ones."""
+    sent = {WHOLE.of(envelope): envelope for envelope in played.sent}
+    new: dict[object, Envelope] = {key: each for key, each in sent.items() if key not in network}
+    network |= new
+    return list(new)
 
 
 def with_echoes(model: ChainModel, path: Sequence[Action]) -> list[Action]:
     """Return the prologue and *path*, with the echoes that their steps depend on."""
     told: list[tuple[Action, list[object] | None]] = []
-    network = Network()
+    network: dict[object, Envelope] = {}
     processes: list[Process] = []
     for n, server in enumerate(model.servers):
         played = server.stage.start(model.disk(n))
         processes.append(played.process)
-        network.take(played.sent)
+        _add(network, played)
     told.extend(_echoes(model, processes, network))
     for n, event in (*model.prologue, *path):
         played = model.servers[n].stage.play(processes[n], event)
         processes[n] = played.process
-        network.take(played.sent)
+        _add(network, played)
         told.append(((n, event), None))
         told.extend(_echoes(model, processes, network))
     return _needed(told)
@@ -87,21 +75,21 @@ def _needed(told: Sequence[tuple[Action, list[object] | None]]) -> list[Action]:
 
 
 def _echoes(
-    model: ChainModel, processes: Sequence[Process], network: Network
+    model: ChainModel, processes: Sequence[Process], network: dict[object, Envelope]
 ) -> Iterator[tuple[Action, list[object]]]:
     """Yield the deliveries that only send new messages, each with the keys of those messages."""
     uids = model.bounds.uids
     found = True
     while found:
         found = False
-        for envelope in tuple(network.sent.values()):
+        for envelope in tuple(network.values()):
             n = uids.index(envelope.receiver)
             if not processes[n].is_listening:
                 continue
             played = model.servers[n].stage.play(processes[n], Receive(envelope))
             if played.process.key() != processes[n].key() or played.changes:
                 continue
-            new = network.take(played.sent)
+            new = _add(network, played)
             if new:
                 found = True
                 yield (n, Receive(envelope)), new
@@ -115,41 +103,28 @@ CLAIMS = {
 """The events that claim a lease, each with the timer that ends it (None: the event names it)."""
 
 
-class Watcher(TraceObserver):
-    """Traces one server, numbering its messages through the shared *ids*."""
-
-    ids: dict[object, int]
-
-    @override
-    def traffic(self, envelope: Envelope) -> dict[str, object]:
-        number = self.ids.setdefault(WHOLE.of(envelope), len(self.ids) + 1)
-        return {"id": number, **super().traffic(envelope)}
-
-
 class ChainReplay:
     """
     Replays a path and records its trace.
 
-    State: *events* is the trace so far, and *step* the current step. *accepted* holds the
-    acceptances, *chosen* the chosen links, *chain* the resulting state, and *arrived* the delivered
-    messages.
+    State: the *trace* so far, and *step* the current step. *arrived* holds the delivered
+    messages, and *votes* finds the chosen links.
     """
 
     def __init__(self, model: ChainModel, about: Mapping[str, object]) -> None:
         """Begin with the header, in which *about* describes the run, and the servers' start."""
         self.model = model
-        self.events: list[TraceEvent] = []
+        self.trace = TraceList()
         self.step = 0
         self.arrived: set[object] = set()
-        self.accepted: dict[tuple[object, ...], set[PeerID]] = {}
-        self.asked: dict[tuple[int, ProposalID], Link] = {}
-        self.chosen: set[object] = set()
         self.quorums = quorums_in(model.servers[0].stage.replica_class, model.bounds.founders)
-        self.chain = LinksSoFar(model.bounds.machine, model.bounds.settings.sessions_max)
-        self.chain.add(model.founding)
-        ids: dict[object, int] = {}
-        self.everything = self._watcher("", ids)
-        self.watchers = [self._watcher(uid, ids) for uid in model.bounds.uids]
+        self._numbers: dict[object, int] = {}
+        self.everything = self._watcher("")
+        self.watchers = [self._watcher(uid) for uid in model.bounds.uids]
+        self.votes = model.checker.checkers(
+            lambda chosen: self.everything.record("chosen", chosen.traced)
+        ).votes
+        self.votes.on_violation = lambda _: None
         self.everything.header(
             "exploration",
             cluster=CLUSTER,
@@ -164,16 +139,8 @@ class ChainReplay:
             self._tell(n, played)
             self.processes.append(played.process)
 
-    def write(self, event: TraceEvent) -> None:
-        """Record an *event* from one of the watchers."""
-        self.events.append(event)
-
-    def close(self) -> None:
-        """Do nothing: the events are in memory."""
-
-    def play(self, path: Sequence[Action]) -> None:
-        """Trace the steps of *path*, including the echoes that it omits."""
-        tuple(self.model.initial())  # plays the prologue
+    def play(self, path: Sequence[Action]) -> list[TraceEvent]:
+        """Return the trace with the steps of *path*, including the echoes that it omits."""
         for n, event in with_echoes(self.model, path):
             self.step += 1
             self._tell_cause(n, event)
@@ -185,12 +152,13 @@ class ChainReplay:
                 watcher.started(memory=False)
             self._tell(n, played, is_restart=isinstance(event, Restart))
             self.processes[n] = played.process
-        self.events = _with_ends(self.events, self.step + 1)
+        return _with_ends(self.trace.events, self.step + 1)
 
-    def _watcher(self, uid: PeerID, ids: dict[object, int]) -> Watcher:
-        watcher = Watcher(uid, lambda: float(self.step), [self])
-        watcher.ids = ids
-        return watcher
+    def _watcher(self, uid: PeerID) -> TraceObserver:
+        return NumberingObserver(uid, lambda: float(self.step), [self.trace], number=self._number)
+
+    def _number(self, envelope: Envelope) -> int:
+        return self._numbers.setdefault(WHOLE.of(envelope), len(self._numbers) + 1)
 
     def _tell_cause(self, n: int, event: Event) -> None:
         watcher = self.watchers[n]
@@ -234,12 +202,12 @@ class ChainReplay:
                     watcher.timer_cancelled(timer)
             self._tell_answers(watcher, outbox.answers)
 
-    def _tell_sent(self, watcher: Watcher, envelopes: Iterable[Envelope]) -> None:
+    def _tell_sent(self, watcher: TraceObserver, envelopes: Iterable[Envelope]) -> None:
         for envelope in envelopes:
             watcher.sent(envelope)
             self._count(envelope)
 
-    def _tell_answers(self, watcher: Watcher, answers: Iterable[Answer]) -> None:
+    def _tell_answers(self, watcher: TraceObserver, answers: Iterable[Answer]) -> None:
         for answer in answers:
             watcher.answered(answer)
             watcher.returned(answer.request_id, self._command(answer.request_id), answer.outcome)
@@ -251,32 +219,15 @@ class ChainReplay:
         return next(call.command for _, call in self.model.calls if call.request_id == request_id)
 
     def _count(self, envelope: Envelope) -> None:
-        message = envelope.message
+        link, message = envelope.instance, envelope.message
         if isinstance(message, Accept):
-            self.asked[envelope.instance, message.proposal_id] = message.value
-        if not isinstance(message, Accepted):
-            return
-        value = message.value or self.asked.get((envelope.instance, message.proposal_id))
-        under = (envelope.instance, message.proposal_id, WHOLE.of(value))
-        accepted_by = self.accepted.setdefault(under, set())
-        accepted_by.add(message.acceptor)
-        charter = self.chain.charter_before(envelope.instance)
-        quorums = self.model.checker.quorums.of(charter)
-        if quorums.chosen[quorums.bits_of(accepted_by)] and under not in self.chosen:
-            self.chosen.add(under)
-            if envelope.instance == self.chain.length and value is not None:
-                # A link that applies a request twice is the violation that this path ends with.
-                with suppress(InvariantViolation):
-                    self.chain.add(value)
-            self.everything.record(
-                "chosen",
-                {
-                    "instance": envelope.instance,
-                    "proposal_id": message.proposal_id,
-                    "value": value,
-                    "acceptors": tuple(sorted(accepted_by)),
-                },
-            )
+            self.votes.travelled(link, message.proposal_id, message.value)
+        elif isinstance(message, Accepted):
+            # A link that applies a request twice is the violation that this path ends with.
+            with suppress(InvariantViolation):
+                self.votes.accepted(
+                    link, message.proposal_id, message.value, message.acceptor, life=0
+                )
 
 
 def _with_ends(events: Sequence[TraceEvent], end: int) -> list[TraceEvent]:

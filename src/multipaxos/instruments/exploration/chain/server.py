@@ -306,10 +306,6 @@ class ChainServer:
 
     # -- mail --------------------------------------------------------------------------------------
 
-    def letters(self, mail: int) -> Iterator[Envelope]:
-        """Yield the messages that the bits of *mail* stand for."""
-        return (self.mail[bit.bit_length() - 1] for bit in single_bits(mail))
-
     def _mail_of(self, sent: Iterable[Envelope], *, losses: int) -> Mail:
         mail: dict[int, int] = {}
         for envelope in sent:

@@ -1,7 +1,8 @@
 """Builds an exploration of the roles from a command's options."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
+from functools import partial
 from typing import Any
 
 from composable_paxos import PaxosInstance, Quorums
@@ -25,67 +26,54 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> Case:
     usual = {} if bug is None else {"crashes": 0, **bug.bounds}
     whole = RoleBounds(**{**usual, **bounds})
     checked = (AGREEMENT,) if bug is not None and AGREEMENT in bug.breaks else NAMES
-    builder = _Builder(whole, bug)
-    model = builder.model(checked)
     return Case(
-        model=model,
+        model=_model(whole, bug, checked),
         title="one link, agreed on by the roles of composable_paxos",
         bounds=asdict(whole),
         warning=whole.warning if bug is None else "",
-        tell=builder.tell,
-        on_the_way=builder.on_the_way,
+        tell=partial(_tell, whole, bug),
+        on_the_way=partial(_on_the_way, whole, bug),
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Builder:
-    """Builds the model for *bounds* and *bug*, and explains its paths."""
+def _model(bounds: RoleBounds, bug: Bug | None, checked: Sequence[str]) -> RolesModel:
+    roles = (bug and bug.roles) or PaxosInstance
+    quorums = (bug and bug.quorums) or Quorums.majority
+    return RolesModel(bounds, roles=roles, quorums=quorums, checked=checked)
 
-    bounds: RoleBounds
-    bug: Bug | None
 
-    def model(self, checked: Sequence[str]) -> RolesModel:
-        """Return a model that checks the invariants *checked*."""
-        roles: type[PaxosInstance] = PaxosInstance
-        quorums: Any = Quorums.majority
-        if self.bug is not None:
-            roles, quorums = self.bug.roles or roles, self.bug.quorums or quorums
-        return RolesModel(self.bounds, roles=roles, quorums=quorums, checked=checked)
+def _tell(bounds: RoleBounds, bug: Bug | None, found: Exploration[int, Any]) -> list[TraceEvent]:
+    """Return the trace of the path that was *found*."""
+    violation = found.violation
+    about = {
+        "model": "roles",
+        **asdict(bounds),
+        "bug": bug and bug.name,
+        "broken": violation and violation.name,
+    }
+    model = _model(bounds, bug, NAMES if violation is None else (violation.name,))
+    replay = RoleReplay(model, about)
+    replay.play(found.path)
+    if violation is not None:
+        replay.lead_astray(model.verdict(_walk(model, found.path)[-1]).beliefs)
+    return replay.events
 
-    def tell(self, exploration: Exploration[int, Any]) -> list[TraceEvent]:
-        """Return the trace of the path that was found."""
-        violation = exploration.violation
-        about = {
-            "model": "roles",
-            **asdict(self.bounds),
-            "bug": None if self.bug is None else self.bug.name,
-            "broken": None if violation is None else violation.name,
-        }
-        checked = NAMES if violation is None else (violation.name,)
-        model = self.model(checked)
-        replay = RoleReplay(model, about)
-        replay.play(exploration.path)
-        if violation is not None:
-            state = _walk(model, exploration.path)[-1]
-            replay.lead_astray(model.verdict(state).beliefs)
-        return replay.events
 
-    def on_the_way(self, exploration: Exploration[int, Any]) -> list[Broken]:
-        """Return each invariant that breaks on the path, where it breaks first."""
-        found: dict[str, Broken] = {}
-        for name in NAMES:
-            model = self.model((name,))
-            states = _walk(model, exploration.path)
-            for step, state in enumerate(states):
-                violation = model.violation(state)
-                if violation is None or (
-                    # The value was safe when it was sent, so the fault is a broken promise.
-                    name == VALUE_IS_SAFE and not model.is_request_new(states[step - 1], state)
-                ):
-                    continue
-                found[name] = Broken(step=step, violation=violation)
+def _on_the_way(bounds: RoleBounds, bug: Bug | None, found: Exploration[int, Any]) -> list[Broken]:
+    """Return each invariant that breaks on the path, where it breaks first."""
+    broken = []
+    for name in NAMES:
+        model = _model(bounds, bug, (name,))
+        states = _walk(model, found.path)
+        for step, state in enumerate(states):
+            violation = model.violation(state)
+            # If the value was safe when it was sent, the fault is a broken promise.
+            if violation and (
+                name != VALUE_IS_SAFE or model.is_request_new(states[step - 1], state)
+            ):
+                broken.append(Broken(step=step, violation=violation))
                 break
-        return sorted(found.values(), key=lambda broken: broken.step)
+    return sorted(broken, key=lambda each: each.step)
 
 
 def _walk(model: RolesModel, path: Sequence[Any]) -> list[int]:

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from composable_paxos import Accepted, Learner, PaxosInstance, ProposalID, Quorums, Value
-from multipaxos.instruments.exploration.roles.copies import copy_of, frozen
+from multipaxos.instruments.exploration.chain.process import copy_of
+from multipaxos.instruments.exploration.roles.snapshots import frozen
 
 
 class Belief(NamedTuple):

@@ -25,7 +25,8 @@ from composable_paxos import (
     Resolution,
 )
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.exploration.roles.copies import canonical, copy_of, frozen
+from multipaxos.instruments.exploration.chain.process import copy_of
+from multipaxos.instruments.exploration.roles.snapshots import canonical, frozen
 from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, broken_by
 
 Reply: TypeAlias = Prepare | Promise | Accept | Accepted | Nack | Resolution | None

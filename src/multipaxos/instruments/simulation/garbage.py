@@ -1,0 +1,18 @@
+"""Keeps the garbage collector out of the way of runs and searches."""
+
+import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+OBJECTS_PER_COLLECTION = 1_000_000
+
+
+@contextmanager
+def collecting_seldom() -> Iterator[None]:
+    """Collect garbage less often: a run or a search keeps nearly all that would be scanned."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(OBJECTS_PER_COLLECTION, *thresholds[1:])
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
