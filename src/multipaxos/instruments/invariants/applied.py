@@ -1,6 +1,6 @@
 """I7 and I9: a server resolves only chosen links, and its state is the result of applying them."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import DecidedLink, Nothing, Session, Snapshot
@@ -90,7 +90,8 @@ class Applied:
         of all.
         """
         model = self.model
-        self.position(uid, min(instance, model.length + 1))
+        if instance > model.length:
+            self.position(uid, model.length + 1)
         prefix = model.prefix(instance)
         if snapshot.charter != prefix.charter:
             raise InvariantViolation(
@@ -112,21 +113,25 @@ class Applied:
                 f"{self._digests[instance]}: equal links must give equal states",
             )
         if snapshot.value != prefix.value or snapshot.master != prefix.master:
-            held, right = states_apart(snapshot.value, prefix.value)
+            has, given = states_apart(snapshot.value, prefix.value)
             raise InvariantViolation(
                 APPLIED_ONCE,
                 instance - 1,
-                f"{uid} has {_where(held, snapshot.master)}; the chosen links give "
-                f"{_where(right, prefix.master)}",
+                f"{uid} has {_where(has, snapshot.master)}; the chosen links give "
+                f"{_where(given, prefix.master)}",
             )
-        if in_full:
-            expected: Mapping[str, Done | None] = model.sessions_after(instance)
-        else:
-            expected = prefix.changed
-        if len(snapshot.sessions) != prefix.sessions or not all(
-            _agree(snapshot.sessions.get(client), done) for client, done in expected.items()
-        ):
-            self._forgot(uid, instance, snapshot)
+        held, right = snapshot.sessions, prefix.sessions
+        clients = {*held, *right} if in_full or len(held) != len(right) else prefix.changed
+        if wrong := [each for each in clients if not _agree(held.get(each), right.get(each))]:
+            raise InvariantViolation(
+                APPLIED_ONCE,
+                instance - 1,
+                f"{uid} has sessions that differ from the chosen links: "
+                + "; ".join(
+                    f"of {each} {_request(held.get(each))}, and not {_request(right.get(each))}"
+                    for each in sorted({*wrong})
+                ),
+            )
 
     def position(self, uid: PeerID, instance: int) -> None:
         """I7: *uid* is at *instance* only if the link before it was chosen."""
@@ -150,24 +155,6 @@ class Applied:
                 instance - 1,
                 f"{uid} caught up with {held}; the chosen links give {right}",
             )
-
-    def _forgot(self, uid: PeerID, instance: int, snapshot: Snapshot) -> None:
-        should = self.model.sessions_after(instance)
-        wrong = sorted(
-            client
-            for client in {*snapshot.sessions, *should}
-            if not _agree(snapshot.sessions.get(client), should.get(client))
-        )
-        raise InvariantViolation(
-            APPLIED_ONCE,
-            instance - 1,
-            f"{uid} has sessions that differ from the chosen links: "
-            + "; ".join(
-                f"of {client} {_request(snapshot.sessions.get(client))}, and not "
-                f"{_request(should.get(client))}"
-                for client in wrong
-            ),
-        )
 
 
 def _agree(session: Session | None, done: Done | None) -> bool:

@@ -7,7 +7,7 @@ protocol's own logic. The same checkers serve the simulator and the traces of a 
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Protocol, TypeVarTuple
+from typing import Any, Protocol
 
 from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise, ProposalID, Quorums
 from multipaxos.chain.effects import Answer, Outbox, Save
@@ -25,13 +25,10 @@ from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.records import ChosenLink
 from multipaxos.instruments.invariants.violation import InvariantViolation, OnViolation, raise_it
 from multipaxos.instruments.invariants.votes import Votes
-from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.speed.pipelining import AcceptedEarly
 
 __all__ = ["UNSEEN_SNAPSHOT", "ChosenLink", "Disk", "Invariants", "ServerCheck"]
-
-Ts = TypeVarTuple("Ts")
 
 UNSEEN_SNAPSHOT = Snapshot()
 """The placeholder for an unknown snapshot; traces contain none."""
@@ -81,20 +78,13 @@ class Invariants:
         self.on_violation = on_violation
         self.on_chosen = on_chosen
         self.quorums = quorums or QuorumsInUse(tuple(disks))
-        self.votes = Votes(
-            self.quorums,
-            self._chosen,
-            unseen,
-            on_violation,
-            charter_before=self._charter_before,
-        )
+        self.votes = Votes(self.quorums, self._chosen, unseen, self._violated)
         self.applied = Applied(self.votes, machine, sessions_max=sessions_max)
+        self.votes.charter_before = self.applied.model.charter_before
+        self.run_check = self.votes.run_check
         self.leases = LeaseWatch()
         self.seen: dict[PeerID, tuple[int, DurableState]] = {}
         self.answers = Answers(self.applied)
-
-    def _charter_before(self, link: int) -> Charter | None:
-        return self.applied.model.charter_before(link)
 
     @property
     def chosen(self) -> Mapping[int, ChosenLink]:
@@ -123,12 +113,8 @@ class Invariants:
         """Check an acknowledgement: it is in the chain, on the disk, and the same each time."""
         self.run_check(partial(self.answers.check, uid, command, answer, earlier=earlier))
 
-    def run_check(self, check: Callable[[*Ts], object], *arguments: *Ts) -> None:
-        """Run *check* with *arguments*, and report any violation that it raises."""
-        try:
-            check(*arguments)
-        except InvariantViolation as violation:
-            self.on_violation(violation)
+    def _violated(self, violation: InvariantViolation) -> None:
+        self.on_violation(violation)
 
     def _chosen(self, chosen: ChosenLink) -> None:
         self.applied.extend()

@@ -1,8 +1,10 @@
 """The checkers' own model of the state that the chosen links produce."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
+
+from immutables import Map
 
 from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapshot, Update, Updates
@@ -11,9 +13,6 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely
 from multipaxos.machines.units import apply_within
-
-CHECKPOINT_LINKS = 64
-"""The number of links between full copies of the sessions; in between, only changes are kept."""
 
 
 class Done(NamedTuple):
@@ -28,14 +27,14 @@ class Prefix(NamedTuple):
     """
     The state after a prefix of the chain: its value, master, charter and time.
 
-    *changed* holds the clients' sessions that the last link changed (None: forgotten), and
-    *sessions* counts all of them. *met* holds the state before each request of that link.
+    *changed* names the clients whose *sessions* the last link changed. *met* holds the state before
+    each request of that link.
     """
 
     value: State
     master: NewMaster | None
-    changed: Mapping[str, Done | None]
-    sessions: int
+    changed: Sequence[str]
+    sessions: Map[str, Done]
     met: tuple[State, ...] = ()
     charter: Charter | None = None
     time: int = 0
@@ -46,7 +45,7 @@ class ChainModel:
     The chain so far, applied link by link to *machine*.
 
     State: a prefix after each link (the first one is before link 0), and the link and result of
-    each request that was applied. It keeps the sessions of the newest prefix, least recently used
+    each request that was applied. It keeps the clients of the newest prefix, least recently heard
     first; *sessions_max* limits them until the chain has rules of its own. *first* is the link at
     which a successor begins, and *backup_at* the link at which it is founded with *backup*.
     """
@@ -55,7 +54,7 @@ class ChainModel:
         """Begin before link 0."""
         self._newest_machine = machine
         self.machine = machine
-        self.prefixes = [Prefix(machine.initial(), None, {}, 0)]
+        self.prefixes = [Prefix(machine.initial(), None, (), Map())]
         self.first = 0
         self.done: dict[RequestID, Done] = {}
         self.backup: Snapshot | None = None
@@ -64,9 +63,9 @@ class ChainModel:
         self._sessions_max = sessions_max
         self._quota_mib = 0
         self._charter: Charter | None = None
-        self._sessions: dict[str, Done] = {}
+        self._sessions = self._empty.sessions
+        self._clients: dict[str, None] = {}
         self._forgotten_before = 0
-        self._checkpoints: list[dict[str, Done]] = [{}]
 
     @property
     def length(self) -> int:
@@ -82,14 +81,11 @@ class ChainModel:
         self.first, self._charter = first, snapshot.charter
         self.machine = self._newest_machine.of_version(version_of_machine(self._charter))
         self._forgotten_before = snapshot.forgotten_before
-        self._sessions = {
-            client: Done(session.sequence, session.link, session.result)
-            for client, session in snapshot.sessions.items()
-        }
-        self._checkpoints = [dict(self._sessions)]
-        sessions = len(self._sessions)
+        held = {name: Done(s.sequence, s.link, s.result) for name, s in snapshot.sessions.items()}
+        sessions = self._sessions = Map(held)
+        self._clients = dict.fromkeys(held)
         self.prefixes = [
-            Prefix(snapshot.value, snapshot.master, {}, sessions, (), self._charter, snapshot.time)
+            Prefix(snapshot.value, snapshot.master, (), sessions, (), self._charter, snapshot.time)
         ]
 
     def add(self, link: Link) -> None:
@@ -97,7 +93,7 @@ class ChainModel:
         last = self.prefixes[-1]
         number = self.length
         value, master, time = last.value, last.master, last.time
-        changed: dict[str, Done | None] = {}
+        changed: list[str] = []
         met: tuple[State, ...] = ()
         if isinstance(link, NewMaster):
             master = link
@@ -119,10 +115,8 @@ class ChainModel:
             value = self._upgraded(value)
             master = self._master_left(master)
         self.prefixes.append(
-            Prefix(value, master, changed, len(self._sessions), met, self._charter, time)
+            Prefix(value, master, changed, self._sessions, met, self._charter, time)
         )
-        if len(self.prefixes) % CHECKPOINT_LINKS == 0:
-            self._checkpoints.append(dict(self._sessions))
 
     def know(self, charter: Charter) -> None:
         """Take *charter* as given, where the link that it stems from is not known."""
@@ -133,21 +127,6 @@ class ChainModel:
         """Return the charter that counts on *link*, as far as the links before are known."""
         index, prefixes = link - self.first, self.prefixes
         return None if index < 0 else prefixes[index if index < len(prefixes) else -1].charter
-
-    def sessions_after(self, length: int) -> dict[str, Done]:
-        """Return all sessions after the first *length* links."""
-        if length == self.length:
-            return self._sessions
-        length = max(0, length - self.first)
-        place = (length + 1) // CHECKPOINT_LINKS
-        sessions = dict(self._checkpoints[place])
-        for prefix in self.prefixes[max(place * CHECKPOINT_LINKS, 1) : length + 1]:
-            for client, done in prefix.changed.items():
-                if done is None:
-                    sessions.pop(client, None)
-                else:
-                    sessions[client] = done
-        return sessions
 
     def results_in(self, link: int, read: Command) -> Iterator[Result]:
         """Yield what a *read* in *link*, or as of it, may have returned."""
@@ -169,9 +148,7 @@ class ChainModel:
             return master
         return master if self._charter.member(master.uid) is not None else None
 
-    def _applied(
-        self, number: int, value: State, update: Update, changed: dict[str, Done | None]
-    ) -> State:
+    def _applied(self, number: int, value: State, update: Update, changed: list[str]) -> State:
         if self.machine.is_read(update.command):
             return value
         client, sequence = update.request_id.client, update.request_id.sequence
@@ -188,13 +165,15 @@ class ChainModel:
         else:
             value, result, _ = apply_within(self._quota_mib, self.machine, value, update.command)
         done = self.done[update.request_id] = Done(sequence, number, result)
-        self._sessions.pop(client, None)
-        self._sessions[client] = changed[client] = done
-        while len(self._sessions) > self._sessions_max:
-            oldest = next(iter(self._sessions))
-            forgotten = self._sessions.pop(oldest)
-            self._forgotten_before = max(self._forgotten_before, forgotten.link + 1)
-            changed[oldest] = None
+        self._sessions = self._sessions.set(client, done)
+        self._clients[client] = self._clients.pop(client, None)
+        changed.append(client)
+        while len(self._clients) > self._sessions_max:
+            oldest = next(iter(self._clients))
+            self._forgotten_before = max(self._forgotten_before, self._sessions[oldest].link + 1)
+            self._sessions = self._sessions.delete(oldest)
+            del self._clients[oldest]
+            changed.append(oldest)
         return value
 
     def _check_new(self, number: int, request_id: RequestID) -> None:

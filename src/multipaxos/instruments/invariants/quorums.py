@@ -33,15 +33,10 @@ class QuorumsInUse:
         self.servers = tuple(servers)
         self.bits = {uid: 1 << place for place, uid in enumerate(self.servers)}
         self._usual = usual or Quorums.majority(self.servers)
-        self._used: dict[PeerID, Quorums] = {}
         self._choices: dict[PeerID, Choice] = {}
-        self._founding: dict[tuple[PeerID, ...], QuorumsInUse] = {}
         self._groups: dict[tuple[tuple[PeerID, ...], Rules], QuorumsInUse] = {}
         self._last: tuple[Charter | None, QuorumsInUse] = (None, self)
-        promising, accepting = (
-            self._table(self._usual.have_promised),
-            self._table(self._usual.have_accepted),
-        )
+        promising, accepting = _tables(self.servers, self._usual)
         self._promising = dict.fromkeys(self.servers, promising)
         self._accepting = dict.fromkeys(self.servers, accepting)
         self.chosen = accepting
@@ -49,12 +44,9 @@ class QuorumsInUse:
 
     def all_of(self, founders: tuple[PeerID, ...]) -> "QuorumsInUse":
         """Return the quorums for founding a chain, which takes all *founders*."""
-        group = self._founding.get(founders)
-        if group is None:
-            size = len(founders)
-            quorums = Quorums(acceptors=frozenset(founders), promise_size=size, accept_size=size)
-            group = self._founding[founders] = QuorumsInUse(self.servers, quorums)
-        return group
+        size = len(founders)
+        quorums = Quorums(acceptors=frozenset(founders), promise_size=size, accept_size=size)
+        return QuorumsInUse(self.servers, quorums)
 
     def of(self, charter: Charter | None) -> "QuorumsInUse":
         """Return the quorums in use on a link before which the chain has *charter*."""
@@ -89,16 +81,7 @@ class QuorumsInUse:
 
     def use(self, uid: PeerID, quorums: Quorums) -> None:
         """Let *uid* use *quorums* from now on."""
-        if self._used.get(uid) == quorums:
-            return
-        self._used[uid] = quorums
-        alike = next((u for u, q in self._used.items() if u != uid and q == quorums), None)
-        if alike is None:
-            self._promising[uid] = self._table(quorums.have_promised)
-            self._accepting[uid] = self._table(quorums.have_accepted)
-        else:
-            self._promising[uid] = self._promising[alike]
-            self._accepting[uid] = self._accepting[alike]
+        self._promising[uid], self._accepting[uid] = _tables(self.servers, quorums)
         self.chosen = bytes(map(max, zip(*self._accepting.values(), strict=True)))
 
     def may_ask(self, uid: PeerID, promised_by: int) -> bool:
@@ -155,13 +138,20 @@ class QuorumsInUse:
         """Write who is not among *members*."""
         return self.shown((1 << len(self.servers)) - 1 & ~members)
 
-    def _table(self, suffices: Callable[[Collection[PeerID]], bool]) -> bytes:
-        return bytes(suffices(self.names(members)) for members in range(1 << len(self.servers)))
-
 
 def in_words(names: Sequence[PeerID]) -> str:
     """Join *names* with commas and a last "and"; "nobody" if there are none."""
     return phrase(names) if names else "nobody"
+
+
+@lru_cache
+def _tables(servers: tuple[PeerID, ...], quorums: Quorums) -> tuple[bytes, bytes]:
+    """Return, for every set of *servers*, whether it suffices to promise, and to accept."""
+    sets = [
+        [uid for place, uid in enumerate(servers) if members >> place & 1]
+        for members in range(1 << len(servers))
+    ]
+    return bytes(map(quorums.have_promised, sets)), bytes(map(quorums.have_accepted, sets))
 
 
 @lru_cache(maxsize=4096)

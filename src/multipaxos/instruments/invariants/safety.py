@@ -30,11 +30,11 @@ def check_asked(
         _too_few(quorums, link, proposal_id, ballot)
     for lower, other in record.ballots.items():
         if lower < proposal_id and quorums.chosen[other.accepted_by]:
-            check_meet(quorums, link, asking=(proposal_id, ballot), accepted=(lower, other))
+            check_meet(quorums, link, (proposal_id, ballot), (lower, other))
     check_safe(quorums, record, link, proposal_id)
 
 
-def check_meet(quorums: QuorumsInUse, link: int, *, asking: Numbered, accepted: Numbered) -> None:
+def check_meet(quorums: QuorumsInUse, link: int, asking: Numbered, accepted: Numbered) -> None:
     """I6: the promise quorum of a proposal meets the acceptance quorum of a lower one."""
     (higher, asks), (lower, holds) = asking, accepted
     took_them = quorums.may_ask(higher.uid, asks.asked_with)

@@ -6,7 +6,7 @@ It defines promised, accepted and chosen by itself, without using the roles' cod
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
+from typing import TypeVarTuple
 
 from composable_paxos import LOWEST, Accepted, PeerID, ProposalID
 from multipaxos.chain.ledger import charter_of
@@ -19,6 +19,8 @@ from multipaxos.instruments.invariants.safety import check_asked, check_meet
 from multipaxos.instruments.invariants.shown import shown, shown_apart
 from multipaxos.instruments.invariants.violation import InvariantViolation, OnViolation, raise_it
 from multipaxos.machines.charter import Charter
+
+Ts = TypeVarTuple("Ts")
 
 
 @dataclass(eq=False)
@@ -116,7 +118,7 @@ class Votes:
             self._check_condition(link, proposal_id, value, uid)
         promised = record.promised.get(uid, LOWEST)
         if proposal_id < promised and record.voted.get(uid, life) == life:
-            self._run_check(partial(check_binding, link, promised, proposal_id, value, uid))
+            self.run_check(check_binding, link, promised, proposal_id, value, uid)
         suffices = self.quorums_on(link, ballot.value).chosen
         was_chosen = suffices[ballot.accepted_by]
         ballot.accepted_by |= bit
@@ -166,7 +168,7 @@ class Votes:
             if proposal_id.number == 1:
                 self._check_owner(link, proposal_id, record)
         elif known is not value:
-            self._run_check(partial(check_one_value, link, proposal_id, known, value))
+            self.run_check(check_one_value, link, proposal_id, known, value)
         return ballot
 
     def counted(self, link: int, vote: Accepted, learner: PeerID) -> None:
@@ -204,15 +206,8 @@ class Votes:
         )
         for higher, other in self.records[link].ballots.items():
             if higher > proposal_id and other.is_asked:
-                self._run_check(
-                    partial(
-                        check_meet,
-                        self.quorums_on(link),
-                        link,
-                        asking=(higher, other),
-                        accepted=(proposal_id, ballot),
-                    )
-                )
+                asking, accepted = (higher, other), (proposal_id, ballot)
+                self.run_check(check_meet, self.quorums_on(link), link, asking, accepted)
         before = self.chosen.get(link)
         if before is None:
             self.chosen[link] = now
@@ -220,7 +215,7 @@ class Votes:
             self._count_early_votes(link + 1)
         elif before.value != now.value:
             self.on_chosen(now)
-            self._run_check(partial(check_agreement, before, now))
+            self.run_check(check_agreement, before, now)
 
     # -- promises ----------------------------------------------------------------------------------
 
@@ -238,7 +233,7 @@ class Votes:
         if before == promised_id:
             return
         if promised_id < before and record.voted.get(uid) == life:
-            self._run_check(partial(check_kept, link, before, promised_id, uid))
+            self.run_check(check_kept, link, before, promised_id, uid)
         if promised_id > before:
             record.promised[uid] = promised_id
 
@@ -279,13 +274,12 @@ class Votes:
         # A founder may lose its disk, and with it an acceptance of link 0. That is safe, because
         # all must accept, so the founders' ordinary quorums decide which value is safe.
         charter = charter_of(value) if isinstance(value, Founding) else self.charter_before(link)
-        self._run_check(
-            partial(check_asked, self.quorums.of(charter), self.records[link], link, proposal_id)
-        )
+        self.run_check(check_asked, self.quorums.of(charter), self.records[link], link, proposal_id)
 
-    def _run_check(self, check: Callable[[], None]) -> None:
+    def run_check(self, check: Callable[[*Ts], object], *arguments: *Ts) -> None:
+        """Run *check* with *arguments*, and report any violation that it raises."""
         try:
-            check()
+            check(*arguments)
         except InvariantViolation as violation:
             self.on_violation(violation)
 
