@@ -17,7 +17,6 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names, with_quorums
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.case import PARTS, chain_case
-from multipaxos.instruments.exploration.chain.contents import WHOLE, Contents
 from multipaxos.instruments.exploration.chain.events import (
     Event,
     EventPlayer,
@@ -27,7 +26,8 @@ from multipaxos.instruments.exploration.chain.events import (
     parts_of,
 )
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel, State
-from multipaxos.instruments.exploration.chain.process import NEEDLESS, Process, copy_of
+from multipaxos.instruments.exploration.chain.process import NEEDLESS, Process
+from multipaxos.instruments.exploration.contents import WHOLE, Contents, copy_of
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
 from multipaxos.instruments.exploration.roles.bounds import BoundsError

@@ -8,7 +8,7 @@ import pytest
 from composable_paxos import AcceptorState, PaxosInstance, PeerID, Quorums
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Model
-from multipaxos.instruments.exploration.chain.process import copy_of
+from multipaxos.instruments.exploration.contents import copy_of
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.roles.bounds import BoundsError, RoleBounds
 from multipaxos.instruments.exploration.roles.case import role_case

@@ -122,13 +122,12 @@ def test_chances_are_per_second() -> None:
 
 @pytest.mark.parametrize("servers", range(1, 10))
 def test_a_fault_fits_clusters_of_every_size(servers: int) -> None:
-    """It names servers that exist, two different ones where it needs two, and can be told."""
+    """It names servers that exist, and two different ones where it needs two."""
     uids = tuple("ABCDEFGHI"[:servers])
     met = set()
     for fault in draw_faults(1, FaultPlan(chances=dict.fromkeys(FaultKind, 0.5)), 100.0):
         met.add(fault.server(uids))
         assert fault.server(uids) in fault.group(uids)
-        assert fault.describe(uids)
         if servers > 1:
             assert fault.other(uids) != fault.server(uids)
         if servers > 2:

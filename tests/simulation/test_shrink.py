@@ -4,9 +4,10 @@ from collections.abc import Callable
 
 import pytest
 
+from multipaxos.instruments.cli.simulate_run import play_plan
 from multipaxos.instruments.invariants.names import AGREEMENT, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaigns.shrink import Play, play_plan, shrink
+from multipaxos.instruments.simulation.campaigns.shrink import Play, shrink
 from multipaxos.instruments.simulation.plan import RunPlan
 
 VIOLATION = InvariantViolation(AGREEMENT, 1, "A and B")
@@ -99,7 +100,7 @@ def test_a_real_violation_shrinks_to_a_readable_run() -> None:
     seeds = (RunPlan(seed=seed, bug="forgotten-promise") for seed in range(30))
     plan, violation = next((p, v) for p in seeds if (v := play_plan(p)) is not None)
 
-    smallest = shrink(plan, violation)
+    smallest = shrink(plan, violation, play=play_plan)
 
     again = play_plan(smallest)
     assert again is not None

@@ -22,7 +22,7 @@ from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.diagram import text_diagram
-from multipaxos.instruments.exploration.chain.contents import UncopiableError, UnexploredChanceError
+from multipaxos.instruments.exploration.contents import UncopiableError, UnexploredChanceError
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Case, Exploration, Progress
 from multipaxos.instruments.exploration.roles.bounds import BoundsError

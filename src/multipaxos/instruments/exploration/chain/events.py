@@ -1,6 +1,6 @@
 """The events that can happen to one server, and a driver that plays them."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TypeAlias, cast
 
@@ -18,7 +18,8 @@ from multipaxos.instruments.exploration.chain.clock import (
     TimerChange,
     change_of,
 )
-from multipaxos.instruments.exploration.chain.process import Chance, Process, copy_of
+from multipaxos.instruments.exploration.chain.process import Chance, Process
+from multipaxos.instruments.exploration.contents import copy_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.speed.express import Express
 
@@ -109,13 +110,6 @@ class Played:
         """All messages, in the order in which they left."""
         return (e for _, outbox in self.outboxes for part in parts_of(outbox) for e in part.send)
 
-    def interrupted(self) -> tuple[DurableState, Outbox] | None:
-        """Return the disk and the effects that leave before the save, or None if none do."""
-        for disk, outbox in self.outboxes:
-            if outbox.save is not None:
-                return None if outbox.early is None else (disk, outbox.early)
-        return None
-
 
 class EventPlayer:
     """Plays events of one server, by position, on copies of real objects of *replica_class*."""
@@ -172,7 +166,8 @@ class EventPlayer:
         return played
 
     def _restart(self, process: Process, restart: Restart) -> Played:
-        left = None if restart.during is None else self.play(process, restart.during).interrupted()
+        during = restart.during
+        left = None if during is None else before_save(self.play(process, during).outboxes)
         played = self.start(process.disk, life=process.life + 1, losses=process.losses)
         if left is not None:
             played.outboxes.insert(0, left)
@@ -233,6 +228,16 @@ def _submit(replica: BaseReplicatedValue, call: Call) -> None:
     update = Update(request_id=request_id, command=call.command, since=replica.instance)
     outcome = Chosen(link=replica.instance - 1, result=found[request_id])
     replica.read_locally(LocalRead(update=update, origin=replica.uid, outcome=outcome, lease=lease))
+
+
+def before_save(
+    outboxes: Iterable[tuple[DurableState, Outbox]],
+) -> tuple[DurableState, Outbox] | None:
+    """Return the disk and the effects that leave before the first save, or None if none do."""
+    for disk, outbox in outboxes:
+        if outbox.save is not None:
+            return None if outbox.early is None else (disk, outbox.early)
+    return None
 
 
 def parts_of(outbox: Outbox) -> tuple[Outbox, ...]:

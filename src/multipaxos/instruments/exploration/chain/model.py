@@ -21,7 +21,6 @@ from multipaxos.composition import rules_in
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
 from multipaxos.instruments.exploration.chain.cached_checker import CachedChecker
 from multipaxos.instruments.exploration.chain.clock import Clocks
-from multipaxos.instruments.exploration.chain.contents import Contents
 from multipaxos.instruments.exploration.chain.events import (
     Call,
     Event,
@@ -34,6 +33,7 @@ from multipaxos.instruments.exploration.chain.events import (
 from multipaxos.instruments.exploration.chain.history import History, check_calls, not_called
 from multipaxos.instruments.exploration.chain.server import ChainServer
 from multipaxos.instruments.exploration.chain.states import Local, Outcome, Transition
+from multipaxos.instruments.exploration.contents import Contents
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.invariants.leases import check_believers
 from multipaxos.instruments.invariants.violation import InvariantViolation

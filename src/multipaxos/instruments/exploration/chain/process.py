@@ -1,35 +1,19 @@
-"""
-A server process as a value: copied before each event, and identified by its content.
+"""A server process as a value: copied before each event, and identified by its content."""
 
-The explorer moves between thousands of states of one server, each a real instance of a composed
-class. An event runs on a copy that shares only immutable objects. A shared mutable object would
-leak changes from one branch of the search into another, and hide violations.
-"""
-
-from collections import Counter, deque
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from random import Random
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from typing_extensions import override
 
-from composable_paxos import PaxosInstance
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.exploration.chain.contents import (
-    ATOMS,
-    COPIED,
-    SHARED,
+from multipaxos.instruments.exploration.contents import (
     WHOLE,
-    ByType,
     Contents,
-    UncopiableError,
     UnexploredChanceError,
-    is_frozen,
 )
-
-T = TypeVar("T")
 
 NEEDLESS = frozenset({Timer.SYNC, Timer.CATCH_UP, Timer.REJOIN})
 """
@@ -138,46 +122,3 @@ class Process(NamedTuple):
             reads=outbox.reads + self.reads,
             halted=self.halted or outbox.halt is not None,
         )
-
-
-def copy_of(value: T) -> T:
-    """
-    Return a copy of *value* that shares only immutable objects.
-
-    Raises UncopiableError for an unknown type, rather than share it silently.
-    """
-    copy: T = _COPIES[type(value)](value)
-    return copy
-
-
-def _how_to_copy(kind: type) -> Callable[[Any], Any]:
-    if kind is Outbox:
-        return lambda _: Outbox()  # Between two events it is empty.
-    if kind in (dict, Counter):
-        return lambda value: kind({k: copy_of(v) for k, v in value.items()}) if value else kind()
-    if kind is set:
-        return set
-    if kind in (list, tuple, deque):
-        return lambda value: kind(map(copy_of, value)) if value else kind()
-    if kind is frozenset or issubclass(kind, (*ATOMS, tuple)) or is_frozen(kind):
-        return _itself
-    if issubclass(kind, BaseReplicatedValue | PaxosInstance):
-        return _copy_of_attributes
-    raise UncopiableError(f"the explorer cannot copy objects of type {kind.__name__}: {COPIED}")
-
-
-_COPIES = ByType(_how_to_copy)
-
-
-def _copy_of_attributes(value: Any) -> Any:
-    twin = object.__new__(type(value))
-    attributes = twin.__dict__ = vars(value).copy()
-    for name, item in vars(value).items():
-        # Most attributes are immutable and need no call.
-        if name not in SHARED and (copy := _COPIES[type(item)]) is not _itself:
-            attributes[name] = copy(item)
-    return twin
-
-
-def _itself(value: Any) -> Any:
-    return value

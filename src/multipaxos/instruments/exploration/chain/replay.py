@@ -15,7 +15,6 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import quorums_in
-from multipaxos.instruments.exploration.chain.contents import WHOLE
 from multipaxos.instruments.exploration.chain.events import (
     CLUSTER,
     Call,
@@ -29,6 +28,7 @@ from multipaxos.instruments.exploration.chain.events import (
 )
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel
 from multipaxos.instruments.exploration.chain.process import Process
+from multipaxos.instruments.exploration.contents import WHOLE
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
 from multipaxos.trace import TraceEvent

@@ -15,7 +15,6 @@ from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValu
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
 from multipaxos.instruments.exploration.chain.checker import told_by
 from multipaxos.instruments.exploration.chain.clock import Clocks, timer_bit
-from multipaxos.instruments.exploration.chain.contents import Contents
 from multipaxos.instruments.exploration.chain.events import (
     Call,
     Event,
@@ -27,6 +26,7 @@ from multipaxos.instruments.exploration.chain.events import (
     Played,
     Receive,
     Restart,
+    before_save,
     parts_of,
 )
 from multipaxos.instruments.exploration.chain.process import Process
@@ -38,6 +38,7 @@ from multipaxos.instruments.exploration.chain.states import (
     Reactions,
     Transition,
 )
+from multipaxos.instruments.exploration.contents import Contents
 from multipaxos.instruments.exploration.roles.network import single_bits
 from multipaxos.instruments.invariants.names import NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -188,7 +189,7 @@ class ChainServer:
 
     def _interrupted(self, process: int, whole: Outcome) -> tuple[Outcome, ...]:
         """Return the outcome of a crash during *whole*, unless it equals a crash before it."""
-        if not (self.bounds.crashes and _can_be_interrupted(whole.step)):
+        if not (self.bounds.crashes and before_save(whole.step.outboxes)):
             return ()
         assert not isinstance(whole.event, Restart | Forget), "a start sends nothing early"
         interrupted = self._outcome(process, Restart(during=whole.event))
@@ -352,9 +353,3 @@ class ChainServer:
 def _only_sends(step: Transition, process: int) -> bool:
     """Tell whether *step* leaves *process*, the clocks, the clients and the votes unchanged."""
     return step.process == process and not (step.move or step.answers or step.votes)
-
-
-def _can_be_interrupted(step: Transition) -> bool:
-    """Tell whether a crash during *step* differs from a crash before it."""
-    saving = next((outbox for _, outbox in step.outboxes if outbox.save is not None), None)
-    return saving is not None and saving.early is not None

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from composable_paxos import Accepted, Learner, PaxosInstance, ProposalID, Quorums, Value
-from multipaxos.instruments.exploration.chain.process import copy_of
+from multipaxos.instruments.exploration.contents import copy_of
 from multipaxos.instruments.exploration.roles.snapshots import frozen
 
 

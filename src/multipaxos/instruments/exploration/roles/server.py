@@ -25,7 +25,7 @@ from composable_paxos import (
     Resolution,
 )
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.exploration.chain.process import copy_of
+from multipaxos.instruments.exploration.contents import copy_of
 from multipaxos.instruments.exploration.roles.snapshots import canonical, frozen
 from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, broken_by
 

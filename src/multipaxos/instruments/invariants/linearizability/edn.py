@@ -22,7 +22,6 @@ from dataclasses import replace
 from multipaxos.instruments.invariants.linearizability.interchange import (
     Asked,
     HistoryEntry,
-    Phase,
     asked,
     entries,
 )
@@ -66,7 +65,7 @@ def _as_told(operation: Operation, machine: StateMachine) -> Operation:
 
 def _ending(entry: HistoryEntry, what: Asked) -> tuple[str, str]:
     operation = entry.operation
-    if entry.phase is Phase.INVOKE:
+    if not entry.is_return:
         return "invoke", ""
     if operation.status is Status.OK:
         if what.function == "cas" and operation.result is False:
@@ -77,7 +76,7 @@ def _ending(entry: HistoryEntry, what: Asked) -> tuple[str, str]:
 
 def _value(entry: HistoryEntry, what: Asked) -> str:
     operation = entry.operation
-    told = entry.phase is Phase.RETURN and operation.status is Status.OK
+    told = entry.is_return and operation.status is Status.OK
     # A completion carries the result; a write has none, so it repeats its value.
     if told and what.function not in ("write", "cas"):
         return _edn(None if operation.result is UNTOLD else operation.result)

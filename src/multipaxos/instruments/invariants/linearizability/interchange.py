@@ -2,7 +2,6 @@
 
 import math
 from dataclasses import dataclass
-from enum import Enum
 from typing import TypeAlias
 
 from multipaxos.instruments.invariants.linearizability.operation import History, Operation, Status
@@ -71,21 +70,14 @@ def _value(function: str, arguments: list[str]) -> Value:
             return None
 
 
-class Phase(Enum):
-    """Whether a call begins or ends."""
-
-    INVOKE = 0
-    RETURN = 1
-
-
 @dataclass(frozen=True, slots=True)
 class HistoryEntry:
-    """One line of a history: *phase* of *operation*, called by *process*, at the time *at*."""
+    """One line of a history: the call or the return of *operation*, by *process*, *at* a time."""
 
     at: float
-    phase: Phase
     process: int
     operation: Operation
+    is_return: bool
 
 
 def entries(history: History) -> list[HistoryEntry]:
@@ -106,13 +98,13 @@ def entries(history: History) -> list[HistoryEntry]:
             process = len(idle_since)
             idle_since.append(math.inf)
             own.append(process)
-        found.append(HistoryEntry(operation.called_at, Phase.INVOKE, process, operation))
+        found.append(HistoryEntry(operation.called_at, process, operation, is_return=False))
         idle_since[process] = _ended_at(operation)
         if operation.status is Status.UNKNOWN or idle_since[process] == math.inf:
             own.remove(process)
         if idle_since[process] < math.inf:
-            found.append(HistoryEntry(idle_since[process], Phase.RETURN, process, operation))
-    return sorted(found, key=lambda entry: (entry.at, entry.phase.value, entry.process))
+            found.append(HistoryEntry(idle_since[process], process, operation, is_return=True))
+    return sorted(found, key=lambda entry: (entry.at, entry.is_return, entry.process))
 
 
 def _ended_at(operation: Operation) -> float:

@@ -1,7 +1,7 @@
 """The fast path: the order of the links linearizes any history of a correct cluster."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from multipaxos.instruments.invariants.linearizability.operation import Operation, Status
 from multipaxos.instruments.invariants.linearizability.stepping import fits, step
@@ -19,7 +19,10 @@ def links_explain(operations: Sequence[Operation], machine: StateMachine, initia
         return False
     state = initial
     newest_call = -math.inf
-    for operation in sorted((o for o in operations if o.link is not None), key=_place(machine)):
+    linked = [o for o in operations if o.link is not None]
+    for operation in sorted(
+        linked, key=lambda o: (o.link, machine.is_read(o.command), o.called_at)
+    ):
         # No earlier operation in the order may have been called after this one took effect.
         if operation.known_at < newest_call:
             return False
@@ -28,11 +31,3 @@ def links_explain(operations: Sequence[Operation], machine: StateMachine, initia
         if operation.status is Status.OK and not fits(operation, result):
             return False
     return True
-
-
-def _place(machine: StateMachine) -> Callable[[Operation], tuple[int, bool, float]]:
-    def place(operation: Operation) -> tuple[int, bool, float]:
-        assert operation.link is not None, "only what is in a link has a place"
-        return operation.link, machine.is_read(operation.command), operation.called_at
-
-    return place

@@ -14,7 +14,7 @@ keys.
 import json
 from collections.abc import Iterator
 
-from multipaxos.instruments.invariants.linearizability.interchange import Phase, asked, entries
+from multipaxos.instruments.invariants.linearizability.interchange import asked, entries
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
     History,
@@ -39,12 +39,12 @@ def porcupine_lines(history: History, machine: StateMachine) -> Iterator[str]:
     for entry in entries([o for o in history if _is_told(o, machine)]):
         operation = entry.operation
         what = asked(operation.command, machine)
-        if entry.phase is Phase.RETURN and operation.status is not Status.OK:
+        if entry.is_return and operation.status is not Status.OK:
             continue
         value: object = what.value
         if what.function == "read":
-            value = operation.result if entry.phase is Phase.RETURN else None
-        is_begin = entry.phase is Phase.INVOKE
+            value = operation.result if entry.is_return else None
+        is_begin = not entry.is_return
         yield (
             f"{{:process {entry.process}, :type :{'invoke' if is_begin else 'ok'}, "
             f":f :{NAMES[what.function]}, :key {_text(what.key)}, "

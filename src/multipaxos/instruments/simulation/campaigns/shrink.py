@@ -13,7 +13,6 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.delta_debugging import leave_out
 from multipaxos.instruments.simulation.nemesis.fault_plan import PARTS
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.random_run import RandomRun
 
 ATTEMPTS_MAX = 400
 HALVINGS_MAX = 6
@@ -22,16 +21,11 @@ Play: TypeAlias = Callable[[RunPlan], InvariantViolation | None]
 """Plays a plan; returns what it violated."""
 
 
-def play_plan(plan: RunPlan) -> InvariantViolation | None:
-    """Return what a run of *plan* violates, if it does."""
-    return RandomRun(replace(plan, traced=False)).violation()
-
-
 def shrink(
     plan: RunPlan,
     violation: InvariantViolation,
     *,
-    play: Play = play_plan,
+    play: Play,
     attempts_max: int = ATTEMPTS_MAX,
     on_attempt: Callable[[int, RunPlan], None] = lambda _attempts, _plan: None,
 ) -> RunPlan:

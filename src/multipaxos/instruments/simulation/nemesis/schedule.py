@@ -86,22 +86,6 @@ class Fault:
         group = self.group(uids)
         return between(group, [uid for uid in uids if uid not in group])
 
-    def describe(self, uids: Sequence[PeerID]) -> str:
-        """Return the fault in words."""
-        if self.aim is not None:
-            return (
-                f"{self.number}: {self.at:.3f} s after {self.aim}: {self.kind}, "
-                f"{self.seconds:.3f} s"
-            )
-        whom = {
-            FaultKind.POWER_CUT: "of all",
-            FaultKind.PARTITION: f"around {'+'.join(self.group(uids))}",
-            FaultKind.BRIDGE: f"over {self.server(uids)}",
-        }.get(self.kind, f"of {self.server(uids)}")
-        if self.kind is FaultKind.ONE_WAY and len(uids) > 1:
-            whom = f"from {self.server(uids)} to {self.other(uids)}"
-        return f"{self.number}: at {self.at:.3f} s {self.kind} {whom}, {self.seconds:.3f} s"
-
 
 def between(left: Sequence[PeerID], right: Sequence[PeerID]) -> tuple[Pair, ...]:
     """Return the wires between two groups of servers, in both directions."""

@@ -9,8 +9,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
-from typing_extensions import override
-
 from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import NewMaster
@@ -83,11 +81,6 @@ class Aim:
         """Tell whether the *count*-th occurrence of the moment triggers this aim."""
         times, rest = divmod(count, self.count)
         return rest == 0 and times <= (AGAIN_MAX if self.again else 1)
-
-    @override
-    def __str__(self) -> str:
-        """Describe the aim."""
-        return f"{'each' if self.again else 'only'} time {self.count} that {self.trigger}"
 
 
 class TriggerWatcher:

@@ -10,7 +10,6 @@ from typing import Any
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
-from multipaxos.client.calls import result_of
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.recipes.runners import AsyncRunner
@@ -229,10 +228,6 @@ class Program(AsyncRunner):
         if call.outcome is None or self.is_cut_off or not is_final:
             return Unknown(reason="no server answered in time")
         return call.outcome
-
-    async def keys(self, pattern: str) -> Any:
-        """Return the keys that match *pattern*."""
-        return result_of(await self.execute("KEYS", pattern))
 
     def watch(self, key: str | None, *, prefix: str | None, from_link: int) -> "SimulatedWatch":
         """Return a watch of *key*, or of the keys with *prefix*."""

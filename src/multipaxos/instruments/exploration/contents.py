@@ -1,11 +1,15 @@
 """
-Hashable keys for the content of real servers.
+Copies of real servers and roles, and hashable keys for their content.
+
+The explorer moves between thousands of states of one server, each a real instance of a composed
+class. An event runs on a copy that shares only immutable objects. A shared mutable object would
+leak changes from one branch of the search into another, and hide violations.
 
 A server has some fifty attributes, and an event changes few of them. Each immutable object is
 examined once, however many states hold it.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import fields
 from enum import Enum
@@ -15,6 +19,7 @@ from typing import Any, TypeVar
 from typing_extensions import override
 
 from composable_paxos import PaxosInstance
+from multipaxos.chain.effects import Outbox
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.errors import MultipaxosError
 
@@ -150,9 +155,8 @@ def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
 _WAYS = ByType(_how_to_tell)
 
 
-def _itself(value: Any, _contents: Contents) -> Hashable:
-    content: Hashable = value
-    return content
+def _itself(value: Any, _contents: Contents | None = None) -> Any:
+    return value
 
 
 def _of_attributes(value: Any, contents: Contents) -> Hashable:
@@ -183,3 +187,42 @@ def _field_names(kind: type) -> tuple[str, ...]:
 @cache
 def _relevant(names: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(sorted(set(names) - IRRELEVANT))
+
+
+def copy_of(value: T) -> T:
+    """
+    Return a copy of *value* that shares only immutable objects.
+
+    Raises UncopiableError for an unknown type, rather than share it silently.
+    """
+    copy: T = _COPIES[type(value)](value)
+    return copy
+
+
+def _how_to_copy(kind: type) -> Callable[[Any], Any]:
+    if kind is Outbox:
+        return lambda _: Outbox()  # Between two events it is empty.
+    if kind in (dict, Counter):
+        return lambda value: kind({k: copy_of(v) for k, v in value.items()}) if value else kind()
+    if kind is set:
+        return set
+    if kind in (list, tuple, deque):
+        return lambda value: kind(map(copy_of, value)) if value else kind()
+    if kind is frozenset or issubclass(kind, (*ATOMS, tuple)) or is_frozen(kind):
+        return _itself
+    if issubclass(kind, BaseReplicatedValue | PaxosInstance):
+        return _copy_of_attributes
+    raise UncopiableError(f"the explorer cannot copy objects of type {kind.__name__}: {COPIED}")
+
+
+_COPIES = ByType(_how_to_copy)
+
+
+def _copy_of_attributes(value: Any) -> Any:
+    twin = object.__new__(type(value))
+    attributes = twin.__dict__ = vars(value).copy()
+    for name, item in vars(value).items():
+        # Most attributes are immutable and need no call.
+        if name not in SHARED and (copy := _COPIES[type(item)]) is not _itself:
+            attributes[name] = copy(item)
+    return twin
