@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, clear_away
 
 from multipaxos import connect
 from multipaxos.cli import main
@@ -56,4 +56,4 @@ def test_a_running_cluster_gets_its_keys_and_loses_nothing(tmp_path: Path) -> No
             assert kept == [str(number) for number in range(1, written + 1)]
         assert all(process.exit_code is None for process in cluster.started)
     finally:
-        cluster.end()
+        clear_away(cluster.started)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, clear_away
 from tests.live.test_upgrade import program_of
 
 from multipaxos.client import AuthenticationError, Client
@@ -44,4 +44,4 @@ def test_a_padded_password_works_with_the_servers_of_each_release(tmp_path: Path
         with redis.Redis(address.host, address.port, password="secret ") as verbatim:
             assert verbatim.ping()
     finally:
-        cluster.end()
+        clear_away(cluster.started)

@@ -12,7 +12,7 @@ import pytest
 import redis
 import redis.asyncio
 from redis.sentinel import Sentinel
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, clear_away
 from tests.tls.certificates import Authority
 
 from multipaxos import NotReachableError, connect, connect_async
@@ -42,7 +42,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
             value.set("greeting", "hello")
         yield cluster
     finally:
-        cluster.end()
+        clear_away(cluster.started)
 
 
 @pytest.fixture
