@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -22,7 +22,6 @@ from multipaxos.cli.usages import usage_hint
 from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.calls import chosen_in
-from multipaxos.machines.values import result_to_plain
 
 # ------------------------------------------------------------------------------------------- to ask
 
@@ -123,21 +122,18 @@ def tell(targets: Targets, line: str, *, done: str, **fields: Any) -> None:
         raise OutputLostError(f"{done}. This", error) from error
 
 
-def tell_result(
-    targets: Targets,
-    chosen: Chosen,
-    line: str,
-    *,
-    is_done: bool,
-    done: str,
-    why_not: str,
-    **fields: Any,
-) -> None:
-    """Tell what was *done*, as :func:`tell` does; or *why_not*, with exit code 3."""
-    link = chosen.link
-    if not (is_done or targets.as_json):
-        raise FailedError(f"not done: {why_not}, as of link {link}", EXIT_NOT_DONE)
-    done = f"{done}, in link {link}" if is_done else "Nothing was done"
-    tell(targets, line, done=done, link=link, **fields, result=result_to_plain(chosen.result))
-    if not is_done:
+def tell_done(targets: Targets, chosen: Chosen, key: str | None, *, why_not: str) -> None:
+    """Print that the value, or that of *key*, was set; or *why_not*, with exit code 3."""
+    if chosen.result or targets.as_json:
+        line = f"done: link {chosen.link}"
+        done = f"The value was set, in link {chosen.link}" if chosen.result else "Nothing was done"
+        tell(targets, line, done=done, link=chosen.link, key=key, result=chosen.result)
+    if not chosen.result:
+        refuse_as_not_done(targets, f"{why_not}, as of link {chosen.link}")
+
+
+def refuse_as_not_done(targets: Targets, why: str) -> NoReturn:
+    """Exit with code 3 and the message *why*, unless the result was printed as JSON."""
+    if targets.as_json:
         raise click.exceptions.Exit(EXIT_NOT_DONE)
+    raise FailedError(f"not done: {why}", EXIT_NOT_DONE)

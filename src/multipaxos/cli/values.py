@@ -8,13 +8,21 @@ from typing import Any
 
 import click
 
-from multipaxos.chain.links import Chosen
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import shortened
-from multipaxos.cli.requests import ask, asking, execute_any, refuse_count, tell, tell_result
+from multipaxos.cli.requests import (
+    ask,
+    asking,
+    execute_any,
+    refuse_as_not_done,
+    refuse_count,
+    tell,
+    tell_done,
+)
 from multipaxos.cli.results import plain_lines, result_lines
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client.calls import compare_and_set_command
+from multipaxos.machines.values import result_to_plain
 
 
 @click.command(cls=ClientCommand, short_help="Set the value, or the value of a key.")
@@ -42,14 +50,7 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
         case _:
             raise refuse_count("set", "VALUE, or KEY and VALUE", arguments)
     chosen = ask(targets, key, "SET", *arguments, *["NX"] * nx, *["XX"] * xx)
-    _tell_set(targets, chosen, key, "the key exists" if nx else "the key does not exist")
-
-
-def _tell_set(targets: Targets, chosen: Chosen, key: str | None, why_not: str) -> None:
-    line, done = f"done: link {chosen.link}", "The value was set"
-    tell_result(
-        targets, chosen, line, is_done=bool(chosen.result), done=done, why_not=why_not, key=key
-    )
+    tell_done(targets, chosen, key, why_not="the key exists" if nx else "the key does not exist")
 
 
 @click.command(cls=ClientCommand, short_help="Read the value, or the value of a key.")
@@ -117,8 +118,11 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
     key = arguments[0] if len(arguments) > count else None
     texts = (*arguments[:-1], None, arguments[-1]) if absent else arguments
     chosen = ask(targets, key, *compare_and_set_command(*texts))
-    _tell_set(
-        targets, chosen, key, "there is a value" if absent else "the value is not as expected"
+    tell_done(
+        targets,
+        chosen,
+        key,
+        why_not="there is a value" if absent else "the value is not as expected",
     )
 
 
@@ -164,12 +168,13 @@ def execute(targets: Targets, command: str, arguments: tuple[str, ...]) -> None:
     """
     with asking(targets, command, *arguments) as value:
         chosen = execute_any(targets, value, (command, *arguments))
-    lines = "\n".join(result_lines(chosen.result))
-    tell_result(
-        targets,
-        chosen,
-        lines,
-        is_done=chosen.result is not False,
-        done="It was done",
-        why_not="its condition did not hold",
-    )
+    if chosen.result is not False or targets.as_json:
+        tell(
+            targets,
+            "\n".join(result_lines(chosen.result)),
+            done=f"It was done, in link {chosen.link}",
+            link=chosen.link,
+            result=result_to_plain(chosen.result),
+        )
+    if chosen.result is False:
+        refuse_as_not_done(targets, f"its condition did not hold, as of link {chosen.link}")
