@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import TypeVar, cast
 
-from spec.rules import NONE, ONE, Link, Quorum, Read, Server, World, lease_end
+from spec.rules import NONE, ONE, Link, Quorum, Read, Renewal, Server, World, lease_end
 
 from composable_paxos import ProposalID
 from multipaxos.chain.settings import Settings
@@ -87,19 +87,24 @@ def quorums_are_not_empty(_: World) -> bool:
 def is_founded(world: World) -> bool:
     """At first there is one founding, and nothing has happened behind it."""
     root = world.founding
-    return all(
-        v.is_decided == (v == root)
-        and not (v.is_proposed or v.requests or v.early or v.votes or v.promises)
-        for v in every(Link)
-    ) and all(
-        s.saved == s.known == root
-        and s.promised == s.accepted == NONE
-        and not (s.early_votes or s.numbers or s.rounds or s.used_one or s.proposed)
-        and s.life in s.lives
-        and s.run.uid == s.uid
-        and s.run.is_named
-        and root.office.is_named
-        for s in every(Server)
+    return (
+        all(
+            v.is_decided == (v == root)
+            and not (v.is_proposed or v.requests or v.early or v.votes or v.promises)
+            for v in every(Link)
+        )
+        and all(
+            s.saved == s.known == root
+            and s.promised == s.accepted == NONE
+            and not (s.early_votes or s.numbers or s.rounds or s.used_one or s.proposed)
+            and not (s.asked or s.granted)
+            and s.life in s.lives
+            and s.run.uid == s.uid
+            and s.run.is_named
+            and root.office.is_named
+            for s in every(Server)
+        )
+        and not any(r.is_granted for r in every(Renewal))
     )
 
 
@@ -331,18 +336,104 @@ def tenure(_: World) -> bool:
     )
 
 
-def one_reader(world: World, s: Server, t: Server, now: float, until: float) -> bool:
+def grants_are_kept(_: World) -> bool:
+    """In its term, a renewal's master has promised no rival, and its granters none in time."""
+    return all(
+        (r not in s.asked or b.uid == s.uid)
+        and (r not in s.granted or b.uid == p.office.uid or p.promised_at(s, b) >= r.expires)
+        for r in every(Renewal)
+        for p in every(Link)
+        for s, b, _, _ in p.promises
+        if p.is_in_term_of(r.link) and b > ONE
+    )
+
+
+def renewals_have_quorums(_: World) -> bool:
+    """A quorum backs each granted renewal."""
+    return all(
+        r.link.charter.is_accept_quorum(r.granted_by)
+        and all(s.uid == r.link.office.uid or r in s.granted for s in r.granted_by)
+        for r in every(Renewal)
+        if r.is_granted
+    )
+
+
+def rivals_need_promises(_: World) -> bool:
+    """Before a rival of the master proposes a link, a server in each quorum has promised it."""
+    return all(
+        any(
+            t in quorum and b > ONE and b.uid != s.uid and v.parent.promised_at(t, b) <= v.sent_at
+            for t, b, _, _ in v.parent.promises
+        )
+        for v in every(Link)
+        for s in every(Server)
+        for quorum in every(Quorum)
+        if v.is_proposed and v.parent.office == s.run and v not in s.proposed
+        if v.parent.charter.is_accept_quorum(quorum)
+    )
+
+
+def renewals_keep_rivals_out(_: World) -> bool:
+    """In the term of a granted renewal, only its master has proposed before it expires."""
+    return all(
+        v in s.proposed
+        for s in every(Server)
+        for r in s.asked
+        for v in every(Link)
+        if r.is_granted and r.link.office == s.run
+        if v.is_proposed and v.parent.is_in_term_of(r.link) and v.sent_at < r.expires
+    )
+
+
+def terms_end_with_a_link(_: World) -> bool:
+    """A later link was proposed in the term of *p*, or after a link that has ended that term."""
+    return all(
+        any(
+            w.is_proposed
+            and w.parent.is_in_term_of(p)
+            and (w == v or not w.is_in_term_of(p))
+            and w.sent_at <= v.sent_at
+            for w in p.descendants()
+        )
+        for p in every(Link)
+        for v in every(Link)
+        if p.is_decided and v.is_decided and p.place < v.place
+    )
+
+
+def renewed_tenure(_: World) -> bool:
+    """A link decided during a renewal is the master's and in its term, unless it was given up."""
+    return all(
+        (v in s.proposed and v.is_in_term_of(r.link))
+        or any(
+            w in p.descendants() and not w.is_in_term_of(r.link) and w.sent_at <= v.sent_at
+            for w in s.proposed
+        )
+        for s in every(Server)
+        for r in s.asked
+        for p in every(Link)
+        for v in every(Link)
+        if p.is_decided and v.is_decided and p.place < v.place
+        if r.is_granted and p.office == s.run and p.is_in_term_of(r.link) and v.sent_at < r.expires
+    )
+
+
+def one_reader(
+    world: World, s: Server, t: Server, now: float, until: float, r: Renewal, other: Renewal
+) -> bool:
     """I10: two servers never trust a lease at one instant."""
     assert s.known.sent_at <= now < until
     assert t.known.sent_at <= now
-    world.trust(s, until)
-    world.trust(t, until)
+    world.trust(s, until, r)
+    world.trust(t, until, other)
     return s == t
 
 
-def reads_are_fresh(world: World, s: Server, p: Link, read: Read, called_at: float) -> bool:
+def reads_are_fresh(
+    world: World, s: Server, p: Link, read: Read, called_at: float, r: Renewal
+) -> bool:
     """A local read misses no decided link that matters to it and was proposed before the call."""
-    world.read(s, p, read, called_at)
+    world.read(s, p, read, called_at, r)
     return not any(
         v.is_decided and v.place > p.place and v.sent_at < called_at and v.changes(read)
         for v in every(Link)

@@ -214,7 +214,7 @@ class Logic:
             "logic": self,
             "every": lambda kind: Relation(self, [kind], lambda _: True),
             **{name: self.any("ProposalID", name) for name in ("NONE", "ONE")},
-            **{kind: kind for kind in ("Link", "ProposalID", "Quorum", "Server")},
+            **{kind: kind for kind in ("Link", "ProposalID", "Quorum", "Renewal", "Server")},
         }
 
     def reset(self) -> None:

@@ -49,8 +49,16 @@ ARGUMENT = {
     "chosen_was_asked_for",
     "only_the_master_proposes": "masters_number offices_are_named",
     "tenure": "offices_are_named chosen_was_asked_for",
-    "one_reader": "tenure one_path agreement disks_are_true masters_number",
-    "reads_are_fresh": "tenure one_path",
+    "grants_are_kept": "promise_kept",
+    "renewals_have_quorums": "",
+    "rivals_need_promises": "quorums_overlap ordinary_numbers masters_number offices_are_named",
+    "renewals_keep_rivals_out": "grants_are_kept renewals_have_quorums rivals_need_promises "
+    "masters_number",
+    "terms_end_with_a_link": "places_count_links parents_come_first one_path agreement agreement' "
+    "one_path' chosen_was_asked_for'",
+    "renewed_tenure": "places_count_links renewals_keep_rivals_out terms_end_with_a_link",
+    "one_reader": "tenure renewed_tenure agreement disks_are_true masters_number",
+    "reads_are_fresh": "tenure renewed_tenure one_path",
 }
 """
 Each claim, and the facts that its proof uses; spare ones would distract the solver.
@@ -67,7 +75,7 @@ OTHERWISE = {
 }
 """The steps that keep an invariant for another reason."""
 
-LEMMAS = ("chosen_was_asked_for", "one_child")
+LEMMAS = ("chosen_was_asked_for", "one_child", "renewals_keep_rivals_out", "renewed_tenure")
 THEOREMS = ("one_reader", "reads_are_fresh")
 """These and the lemmas follow from other claims in any one state. The rest are invariants."""
 INVARIANTS = tuple(name for name in ARGUMENT if name not in (*LEMMAS, *THEOREMS))
@@ -168,7 +176,7 @@ def is_proved(facts: Sequence[Formula]) -> bool:
 @cache
 def small_world(servers: int, links: int, numbers: int) -> Specification:
     """Return the specification of a world in which the solver can search for models."""
-    sizes = {"Server": servers, "Link": links, "ProposalID": numbers}
+    sizes = {"Server": servers, "Link": links, "ProposalID": numbers, "Renewal": 1}
     return Specification({**sizes, "Quorum": servers, "Life": 2, "Run": servers + 1})
 
 

@@ -58,6 +58,13 @@ RULES = {
     "lease-runs": "a master reads alone only until its lease ends",
     "give-up-first": "a master stops reading alone when it proposes a link that ends its lease",
     "wait-for-own-links": "a read waits for the links in flight that may change its result",
+    # Renewals without a link.
+    "no-rival-yet": "a server backs a renewal only if it has promised nothing from its link on",
+    "keep-grant": "a server promises no rival before a renewal that it has granted ends",
+    "grant-quorum": "a renewal needs a quorum of grants, like a decision",
+    "true-grants": "a grant counts only for its own renewal",
+    "own-renewal": "a master that has promised a rival trusts no renewal from before",
+    "same-term": "a master stops trusting a renewal when it proposes a change of members",
 }
 
 NONE = LOWEST
@@ -125,12 +132,30 @@ class Link(ABC):
         """Tell whether this link may change the result of *read*."""
 
     @abstractmethod
+    def promised_at(self, s: Server, b: ProposalID) -> float:
+        """Return when *s* promises *b* in the instance behind this link."""
+
+    @abstractmethod
     def descendants(self) -> Iterable[Link]:
         """Return its children, their children, and so on."""
 
     def keeps_lease(self) -> bool:
         """Tell whether the lease goes on behind this link. A hand-over ends it."""
         return self.office == self.parent.office and self.expires >= self.parent.expires
+
+    def is_in_term_of(self, p: Link) -> bool:
+        """Tell whether this is *p* or a later link, with the same master and the same members."""
+        return self.place >= p.place and self.office == p.office and self.charter == p.charter
+
+
+@dataclass(eq=False, kw_only=True)
+class Renewal:
+    """A request for a longer lease, which is no link. It holds for the term of its *link*."""
+
+    link: Link  # The newest that the master knew when it asked.
+    expires: float
+    is_granted: bool = False
+    granted_by: Quorum = frozenset()
 
 
 @dataclass(eq=False, kw_only=True)
@@ -155,6 +180,10 @@ class Server:
     rounds: set[tuple[Link, ProposalID]] = field(default_factory=set)  # Those in phase 1.
     used_one: set[Link] = field(default_factory=set)  # The instances where it used number 1.
     proposed: set[Link] = field(default_factory=set)  # The links that it was first to propose.
+    asked: set[Renewal] = field(default_factory=set)  # As master.
+
+    # On no disk. A restart keeps these all the same, because it waits out a whole lease.
+    granted: set[Renewal] = field(default_factory=set)
 
     def is_member(self, p: Link) -> bool:
         """Tell whether it is a member, in its present life, of the instance behind *p*."""
@@ -195,6 +224,16 @@ class World(ABC):
         """Phase 1b: save a promise, which reports the last acceptance."""
         self.require("members-only", s.is_member(s.saved))
         self.require("promise-grows", b > s.promised)
+        self.require(
+            "keep-grant",
+            all(
+                b.uid == r.link.office.uid or s.saved.promised_at(s, b) >= r.expires
+                for r in s.granted
+                if s.saved.is_in_term_of(r.link)
+            ),
+        )
+        if b.uid != s.uid:
+            s.asked = set()
         s.promised = b
         s.saved.promises.add((s, b, s.accepted, s.value))
 
@@ -221,6 +260,7 @@ class World(ABC):
             ),
         )
         self.require("one-value", (p, b) in s.rounds)
+        assert v.is_proposed or all(p.promised_at(t, b) <= v.sent_at for t in quorum)
         # A master need not wait for itself: if it was restarted, the run with the lease is gone.
         self.require(
             "wait-out-lease", v.is_proposed or v.sent_at >= p.expires or p.office.uid == s.uid
@@ -308,23 +348,57 @@ class World(ABC):
 
     # -- leases ------------------------------------------------------------------------------------
 
-    def trust(self, s: Server, until: float) -> None:
+    def trust(self, s: Server, until: float, r: Renewal) -> None:
         """Believe that no other server reads alone, from now *until* that time."""
         p = s.known
-        self.require("own-office", p.office == s.run)
-        self.require("lease-runs", until <= p.expires)
-        self.require(
-            "give-up-first", all(v.keeps_lease() for v in p.descendants() if v in s.proposed)
-        )
+        self._hold_lease(s, p, until, r, {v for v in p.descendants() if v in s.proposed})
 
-    def read(self, s: Server, p: Link, read: Read, called_at: float) -> None:
+    def read(self, s: Server, p: Link, read: Read, called_at: float, r: Renewal) -> None:
         """Answer *read* alone, with the state after *p*."""
         self.require("known", s.knows(p))
-        self.require("own-office", p.office == s.run)
-        self.require("lease-runs", called_at < p.expires)
         in_flight = {v for v in p.descendants() if v in s.proposed and v.sent_at < called_at}
-        self.require("give-up-first", all(v.keeps_lease() for v in in_flight))
+        self._hold_lease(s, p, called_at, r, in_flight)
         self.require("wait-for-own-links", not any(v.changes(read) for v in in_flight))
+
+    def _hold_lease(self, s: Server, p: Link, at: float, r: Renewal, in_flight: set[Link]) -> None:
+        """The lease is that of the newest bid. Once that has expired, it is the renewal *r*."""
+        self.require("own-office", p.office == s.run)
+        self.require("lease-runs", at <= p.expires or (r.is_granted and at <= r.expires))
+        self.require("give-up-first", all(v.keeps_lease() for v in in_flight))
+        if at > p.expires:
+            self.require("own-renewal", r in s.asked)
+            self.require(
+                "same-term",
+                p.is_in_term_of(r.link) and all(v.is_in_term_of(r.link) for v in in_flight),
+            )
+
+    # -- renewals without a link: these steps save nothing -----------------------------------------
+
+    def ask_renewal(self, s: Server, r: Renewal) -> None:
+        """Ask for grants, as master. That counts as its own grant, until it promises a rival."""
+        self._back(s, r)
+        s.asked.add(r)
+
+    def grant_renewal(self, s: Server, r: Renewal) -> None:
+        """Undertake to promise no rival of the master until *r* expires."""
+        self._back(s, r)
+        s.granted.add(r)
+
+    def count_grants(self, r: Renewal, quorum: Quorum) -> None:
+        """The master counts the grants. Any rival needs the promise of one of these servers."""
+        self.require("grant-quorum", r.link.charter.is_accept_quorum(quorum))
+        self.require(
+            "true-grants", all(t.uid == r.link.office.uid or r in t.granted for t in quorum)
+        )
+        r.is_granted = True
+        r.granted_by = quorum
+
+    def _back(self, s: Server, r: Renewal) -> None:
+        self.require("members-only", s.is_member(r.link))
+        self.require(
+            "no-rival-yet",
+            s.saved.place < r.link.place or (s.saved.place == r.link.place and s.promised <= ONE),
+        )
 
     # -- disks and faults --------------------------------------------------------------------------
 

@@ -138,7 +138,7 @@ class ServiceSteps(Steps):
             held = (one for each in _commands_in(p.content) for one in commands_of(each))
             if not set(commands_of(command)).issubset(held):
                 self.action = s, number, "reads alone", NONE
-                self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS)
+                self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS, self.renewal_of(s, p))
 
     def _live(self, s: rules.Server, state: DurableState) -> None:
         first = self.model.first

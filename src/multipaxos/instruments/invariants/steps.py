@@ -31,6 +31,7 @@ class Node(rules.Link):
     steps: "Steps"
     content: Any
     children: list["Node"] = field(default_factory=list)
+    promise_times: dict[tuple[PeerID, ProposalID], float] = field(default_factory=dict)
 
     @override
     def life_of(self, s: rules.Server) -> str:
@@ -49,6 +50,10 @@ class Node(rules.Link):
     @override
     def changes(self, read: rules.Read) -> bool:
         return self.steps.may_change(self.content, read)
+
+    @override
+    def promised_at(self, s: rules.Server, b: ProposalID) -> float:
+        return self.promise_times[s.uid, b]
 
     @override
     def descendants(self) -> Iterator["Node"]:
@@ -114,6 +119,10 @@ class Steps(rules.World):
         """Return the life of *s* that votes on the link *number*: by default, any."""
         return s.life
 
+    def renewal_of(self, s: rules.Server, p: rules.Link) -> rules.Renewal:  # noqa: ARG002 - the same
+        """Return the renewal that *s* may rely on behind *p*: by default, one that is void."""
+        return rules.Renewal(link=p, expires=-inf)
+
     def may_change(self, content: Any, read: rules.Read) -> bool:  # noqa: ARG002 - the same
         """Tell whether *content* may change the result of *read*: by default, yes."""
         return True
@@ -137,6 +146,7 @@ class Steps(rules.World):
         self.enters(s, number)
         if b != s.promised:
             self.action = s, number, "promises {}", b
+            self.before(number).promise_times[s.uid, b] = self.now()
             self.promise(s, b)
 
     def proposes(self, s: rules.Server, number: int, b: ProposalID, content: Any) -> Node:
@@ -203,7 +213,7 @@ class Steps(rules.World):
         s = self.server(uid)
         self.action = s, number, "trusts a lease", NONE
         self.learn(s, self.before(number))
-        self.trust(s, until - 2 * ROUNDING_SECONDS)
+        self.trust(s, until - 2 * ROUNDING_SECONDS, self.renewal_of(s, s.known))
 
     # -- finding the arguments ---------------------------------------------------------------------
 
