@@ -25,6 +25,7 @@ from multipaxos.speed.brevity import DistinguishedLearner
 from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
+from multipaxos.speed.heartbeats import Heartbeats
 from multipaxos.speed.parts import ChunkedSnapshots
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.speed.replay import Replaying
@@ -50,6 +51,7 @@ ORDER: tuple[type[BaseReplicatedValue], ...] = (
     FixedOrder,
     FlexibleQuorums,
     Pipelining,
+    Heartbeats,
     Express,
     Expiring,
     Recovering,
@@ -248,8 +250,8 @@ def strategy_names(
     left_out = [*without, *ON_REQUEST, *(() if master else MASTER_ONLY)]
     extra = [name for name in extra if name not in FORMER]
     if any(name not in STRATEGIES for name in extra):
-        # Early votes bypass hooks that a user's strategy may rely on, such as receive_accept.
-        left_out.append(Pipelining.strategy.name)
+        # These bypass hooks that a user's strategy may rely on, such as receive_accept.
+        left_out += (Pipelining.strategy.name, Heartbeats.strategy.name)
     return _in_order([*left_of(STRATEGIES, left_out), *_with_needs(extra, without)])
 
 

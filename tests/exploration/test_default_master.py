@@ -9,8 +9,11 @@ from multipaxos.composition import names_in, strategy_names
 from multipaxos.instruments.exploration.chain.case import chain_case
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.speed.express import Express
+from multipaxos.speed.heartbeats import Heartbeats
 
 LED = {"master": 1, "elected": 1, "firings": 0, "writes": 0, "swaps": 1}
+QUICK = ("brevity", "group-commit")
+RENEWED = Heartbeats.lease_renewed
 STEPS = ("_propose", "_vote", "_count")
 
 
@@ -55,9 +58,21 @@ def test_a_read_between_events_is_safe_beside_a_renewal() -> None:
     assert any(call.args[2] == frozenset() for call in avoids.call_args_list)
 
 
-def test_with_pipelining_nothing_is_left_out() -> None:
-    """That exploration is among those of added strategies."""
-    model = chain_case(LED, extra=("pipelining",)).model
+def test_a_renewal_without_a_link_is_safe_beside_a_rival() -> None:
+    """The request and its grant may come at any time, also after the rival's round has begun."""
+    case = chain_case(LED | {"swaps": 0, "firings": 2}, extra=("heartbeats",), without=QUICK)
+
+    with patch.object(Heartbeats, "lease_renewed", autospec=True) as renewed:
+        renewed.side_effect = RENEWED
+        found = explore(case.model)
+
+    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert {call.args[0].uid for call in renewed.call_args_list} == {"A", "B"}
+
+
+def test_with_pipelining_and_heartbeats_nothing_is_left_out() -> None:
+    """Those explorations are among the ones of added strategies."""
+    model = chain_case(LED, extra=("pipelining", "heartbeats")).model
 
     explored = names_in(model.servers[0].stage.replica_class)  # type: ignore[attr-defined]
 

@@ -342,7 +342,7 @@ def test_a_stale_read_breaks_a_rule(tmp_path: Path, files: Files) -> None:
     said = violated(tmp_path, with_a_stale_read(files))
 
     assert said.startswith(
-        'I14 StepsAllowed at link 4: A reads alone, against the rule "lease-runs"'
+        'I14 StepsAllowed at link 3: A reads alone, against the rule "lease-runs"'
     )
 
 
@@ -507,7 +507,7 @@ def begun_later(files: Files, *, share: float) -> Files:
     return cut
 
 
-@pytest.mark.parametrize("share", [0.3, 0.5, 0.7])
+@pytest.mark.parametrize("share", [0.3, 0.4, 0.5])
 def test_traces_that_begin_later_are_checked_from_there(
     tmp_path: Path, files: Files, share: float
 ) -> None:

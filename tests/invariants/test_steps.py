@@ -76,6 +76,21 @@ def test_the_trace_of_a_run_with_faults_is_held_to_the_rules(tmp_path: Path) -> 
     assert STEPS_ALLOWED in verdict.judged
 
 
+@pytest.mark.parametrize("servers", [1, 3])
+def test_the_trace_of_renewals_without_a_link_is_held_to_the_rules(
+    tmp_path: Path, servers: int
+) -> None:
+    """The reads rest on these. A sole member renews without any message."""
+    plan = RunPlan(seed=2, master=True, servers=servers, faults="calm", seconds=5, rate=4)
+    run = RandomRun(replace(plan, traced=True))
+    run.play()
+    write_trace(tmp_path / "run.ndjson", run.cluster.trace.events)
+
+    verdict = judge([tmp_path / "run.ndjson"])
+
+    assert (verdict.violation, STEPS_ALLOWED in verdict.judged) == (None, True)
+
+
 def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None:
     """A dies with its own vote on its disk, and the others adopt that value after its restart."""
     cluster = SimulatedCluster(seed=3)

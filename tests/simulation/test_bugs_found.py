@@ -53,9 +53,9 @@ OF_ANY_STATE = (
 BIDS = "tests.simulation.machines:Bids"
 SEEN_BEFORE = {
     ("read-from-anybody", BIDS): 75,
-    ("lease-not-caught-up", BIDS): 7,
-    ("lease-not-caught-up", "dictionary"): 7,
-    ("lease-not-caught-up", None): 7,
+    ("lease-not-caught-up", BIDS): 22,
+    ("lease-not-caught-up", "dictionary"): 22,
+    ("lease-not-caught-up", None): 22,
     ("early-vote-skipped", None): 12,
     ("void-vote-kept", None): 15,
     ("early-vote-of-any-tag", None): 640_421_053,

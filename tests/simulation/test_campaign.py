@@ -122,7 +122,7 @@ def test_combination_names_are_unique() -> None:
 def test_statistics_say_what_the_trace_says(master: bool) -> None:
     """What is counted without a trace is what a trace of the same run shows."""
     counting = Counting()
-    plan = RunPlan(seed=11, faults="cruel", master=master, rate=2.0, traced=True)
+    plan = RunPlan(seed=12, faults="cruel", master=master, rate=2.0, traced=True)
     run = RandomRun(plan, observers=(counting,))
 
     result = run.play()

@@ -6,8 +6,10 @@ from tests.strategies.support import running_with_master
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import NewMaster
+from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
+WITH_LINKS = strategy_names(master=True, without=["heartbeats"])
 ROUNDS_SECONDS = 0.1
 """What a few rounds may take, and a duel, beyond the wait for the end of the lease."""
 
@@ -53,7 +55,7 @@ def test_whenever_a_master_dies_writes_go_on_when_its_lease_has_ended() -> None:
 def test_a_master_that_dies_while_it_renews_its_lease_gets_no_further_one() -> None:
     """The survivors find its bid accepted and must choose it, but its time is over by then."""
     for seed in range(20):
-        cluster, master = running_with_master(seed)
+        cluster, master = running_with_master(seed, strategies=WITH_LINKS)
         assert cluster.run_until(partial(has_settled, cluster), limit_seconds=1.0)
         assert cluster.run_until(partial(is_renewing, cluster), limit_seconds=1.0)
 

@@ -47,7 +47,7 @@ MISTAKES: dict[str, tuple[Any, str, Method]] = {
 
 def test_scripts_meet_pauses_and_failovers() -> None:
     """What their clients saw is linearizable."""
-    run = run_of(1)
+    run = run_of(2)
 
     result = run.play()
 

@@ -60,6 +60,7 @@ def test_what_is_assumed_and_proved_is_true_after_a_run(monkeypatch: pytest.Monk
         invariants.Link: links,  # type: ignore[attr-defined]
         invariants.Server: servers,  # type: ignore[attr-defined]
         invariants.Quorum: [frozenset(q) for n in sizes for q in combinations(servers, n)],  # type: ignore[attr-defined]
+        invariants.Renewal: {r for s in servers for r in s.asked | s.granted},  # type: ignore[attr-defined]
         ProposalID: {rules.NONE, rules.ONE, *chain.from_iterable(v.requests for v in links)},
     }
     monkeypatch.setattr(invariants, "every", things.__getitem__)

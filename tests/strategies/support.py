@@ -62,9 +62,11 @@ def master_of(cluster: SimulatedCluster) -> PeerID:
     return master
 
 
-def running_with_master(seed: int = 0, servers: str = "ABC") -> tuple[SimulatedCluster, PeerID]:
+def running_with_master(
+    seed: int = 0, servers: str = "ABC", strategies: tuple[str, ...] = MASTER
+) -> tuple[SimulatedCluster, PeerID]:
     """Start a cluster that has a chain already, and run it until it has a master."""
-    cluster = SimulatedCluster(tuple(servers), seed=seed, strategies=MASTER, founded=True)
+    cluster = SimulatedCluster(tuple(servers), seed=seed, strategies=strategies, founded=True)
     cluster.start()
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5.0)
     return cluster, master_of(cluster)

@@ -15,6 +15,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, PaxosInstance, ProposalID
 from multipaxos.chain.effects import Applied, Outbox
+from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -91,7 +92,9 @@ def without_machines(outbox: Outbox) -> Outbox:
         else change
         for change in outbox.changes
     ]
-    return replace(outbox, changes=changes)
+    # The lane casts its own vote at once, the strategies last: a grant may come in between.
+    events = sorted(outbox.events, key=lambda event: event.kind is EventKind.LEASE_BEGAN)
+    return replace(outbox, changes=changes, events=tuple(events))
 
 
 class TwinDriver(Driver):
@@ -225,7 +228,7 @@ def test_the_fast_path_covers_all_default_strategies() -> None:
     extended = [name for name in names_in(Express) if name != "express"]
 
     assert tuple(extended) == Express.strategy.needs
-    assert strategy_names(master=True) == ("pipelining", "express", *extended)
+    assert strategy_names(master=True) == ("pipelining", "heartbeats", "express", *extended)
 
 
 @pytest.mark.parametrize("name", Express.strategy.needs)

@@ -170,10 +170,10 @@ def distant(
 ) -> tuple[SimulatedCluster, PeerID]:
     """Return a cluster with this *round trip*, and its master A, which has probed the others."""
     delay = round_trip / 2
+    arguments.setdefault("strategies", MASTER)
     arguments.setdefault("weather", NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay))
     cluster = SimulatedCluster(
         tuple(servers),
-        strategies=MASTER,
         founded=True,
         machine=Dictionary(),
         settings=Settings(election_seconds_max=1000),
@@ -351,7 +351,7 @@ def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str
 
 def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
     """The old lease's timer says nothing any more, and may already measure the next bid."""
-    cluster, master = distant()
+    cluster, master = distant(strategies=strategy_names(master=True, without=["heartbeats"]))
     cluster.run_for(0.1)
     cluster.partition([master], others(cluster, master))
     cluster.hurry(master, Timer.RENEWAL)

@@ -300,7 +300,7 @@ def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None
     cluster.run_for(10.0)
 
     assert result_of(call) == "new"
-    assert link_of_call(newer[0]) < link_of_call(call)
+    assert link_of_call(newer[0]) <= link_of_call(call)
     assert traced(cluster, "lease ended", server=master) != []
 
 

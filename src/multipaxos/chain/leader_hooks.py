@@ -4,6 +4,7 @@ from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead, Timer
+from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Chosen, Link
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.request_queue import RequestQueue
@@ -16,11 +17,13 @@ class LeaderHooks(RequestQueue):
     What the strategies ``master``, ``hand-over``, ``lease``, ``reads`` and ``forwarding`` share.
 
     *lease*: the timer that runs while this server may answer reads alone; None if it may not.
+    *renewed_at*: when it last took part in a renewal without a link.
     """
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.lease: Timer | None = None
+        self.renewed_at = 0.0
 
     def leader(self) -> PeerID | None:
         """
@@ -81,6 +84,25 @@ class LeaderHooks(RequestQueue):
         """Note that the leader *uid* has not put forwarded updates into the chain in time."""
 
     # -- leases and local reads --------------------------------------------------------------------
+
+    def _time_next_lease(self) -> Timer:
+        """Start the spare one of the two lease timers, before the request leaves; return it."""
+        timer = Timer.LEASE_RIGHT if self.lease is Timer.LEASE_LEFT else Timer.LEASE_LEFT
+        held_seconds = self.settings.held_lease_seconds
+        self.set_timer(timer, held_seconds)
+        self.set_timer(Timer.RENEWAL, held_seconds - self.settings.renewal_head_start_seconds)
+        return timer
+
+    def _trust_lease(self, timer: Timer) -> None:
+        """Go over to the lease that *timer* measures."""
+        if self.lease is not None:
+            self.cancel_timer(self.lease)
+        self.lease, held_seconds = timer, self.settings.held_lease_seconds
+        self.note(EventKind.LEASE_BEGAN, "is master", lease=timer, seconds=held_seconds)
+
+    def lease_renewed(self) -> None:
+        """Handle a renewal without a link, which this server has granted, or won as master."""
+        self.renewed_at = self.now
 
     def foreign_lease_ended(self) -> None:
         """Handle the end of another server's lease: propose what waits, by default."""

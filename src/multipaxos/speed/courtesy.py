@@ -31,7 +31,7 @@ class PlainFallback(SpeedHooks):
     @override
     def take_hint(self, envelope: Envelope) -> None:
         message = envelope.message
-        if envelope.decided_by is not None:
+        if envelope.decided_by is not None or envelope.sender not in self.voters:
             self._plain.discard(envelope.sender)
         elif isinstance(message, Accepted) and message.value is not None:
             if envelope.sender not in self._plain and envelope.instance == self.instance:

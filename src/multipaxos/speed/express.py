@@ -40,6 +40,7 @@ from multipaxos.speed.batching import Batching
 from multipaxos.speed.brevity import DistinguishedLearner
 from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.group_commit import GroupCommit
+from multipaxos.speed.heartbeats import Heartbeats
 from multipaxos.speed.parts import ChunkedSnapshots
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.speed.replay import Replaying
@@ -92,7 +93,8 @@ class Express(
     Handles the common case under a stable master on a fast path.
 
     It replaces exactly its base classes. If one is left out or another is added, it is not used.
-    The exception is pipelining, for which it steps aside only while a link is proposed early.
+    The exceptions are heartbeats, which have no part in an ordinary write, and pipelining, for
+    which it steps aside only while a link is proposed early.
 
     State:
 
@@ -505,6 +507,6 @@ def _is_covered(server: type) -> bool:
     return all(
         name in HARMLESS or name in vars(Express) or not isinstance(method, FunctionType)
         for layer in server.__mro__
-        if layer not in (*Express.__mro__, Pipelining)
+        if layer not in (*Express.__mro__, Pipelining, Heartbeats)
         for name, method in vars(layer).items()
     )

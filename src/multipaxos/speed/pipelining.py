@@ -268,9 +268,6 @@ class Pipelining(SpeedHooks):
         """Tell whether this server proposed the link in progress early."""
         return bool(self.window) and self.window[0].link == self.instance
 
-    def _members_since(self) -> int:
-        return 0 if self.snapshot.charter is None else self.snapshot.charter.since
-
     # -- voting early ------------------------------------------------------------------------------
 
     def receive_accept_early(self, envelope: Envelope, message: AcceptEarly) -> None:
@@ -408,14 +405,23 @@ class Pipelining(SpeedHooks):
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
-        if self.sends_probes and (learned is None or isinstance(learned, NewMaster)):
+        if learned is None or isinstance(learned, NewMaster):
+            self._probe_peers()
+        super().instance_began(learned=learned)
+
+    @override
+    def lease_renewed(self) -> None:
+        super().lease_renewed()
+        self._probe_peers()
+
+    def _probe_peers(self) -> None:
+        if self.sends_probes:
             self._forget_silent_peers()
             # Only servers that know of tags and early votes can follow a chain with a quota.
             is_known = quota_mib_of(self.snapshot.charter) > 0
             if self.master == self.uid and is_known:
                 for uid in self.peers:
                     self.send(uid, Probe(sent_at=self.now))
-        super().instance_began(learned=learned)
 
     def receive_probe(self, envelope: Envelope, message: Probe) -> None:
         """Answer at once."""

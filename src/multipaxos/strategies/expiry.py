@@ -188,9 +188,10 @@ class Expiring(BaseReplicatedValue):
         """Track the expiry of the keys in *learned*. A value without a key never expires."""
         if self.machine.keeps_time and (self._ends or isinstance(self.snapshot.value, Map)):
             keys = self.machine.keys_of_all([update.command for update in learned.updates])
-            ends = self.machine.ends(self.snapshot.value, keys)
-            if ends or self._ends or self._tied:
-                self._note_ends((*self._ends, *self._tied) if keys is None else keys, ends)
+            if keys is None:
+                self._find_ends()
+            elif (ends := self.machine.ends(self.snapshot.value, keys)) or self._ends or self._tied:
+                self._note_ends(keys, ends)
 
     def _note_ties(self, keys: Collection[str], ends: Iterable[End]) -> dict[str, int]:
         """Record the ties in *ends*; return their times, and those of keys whose anchor is gone."""

@@ -108,9 +108,17 @@ class Forwarding(BaseReplicatedValue):
         if self._is_master_new:
             self._forward_unsettled(tuple(self.queue.values()))
         elif isinstance(learned, NewMaster):
-            # To send a long update may take until the next renewal, so only the timer repeats it.
-            self._forward_oldest(int(self._oldest_waiting is None))
+            self._forward_again()
         self._is_master_new = False
+
+    @override
+    def lease_renewed(self) -> None:
+        super().lease_renewed()
+        self._forward_again()
+
+    def _forward_again(self) -> None:
+        # To send a long update may take until the next renewal, so only the timer repeats it.
+        self._forward_oldest(int(self._oldest_waiting is None))
 
     def timeout_forward(self) -> None:
         """Forward the waiting updates again."""

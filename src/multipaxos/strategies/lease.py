@@ -18,7 +18,7 @@ class LeaseRespect(BaseReplicatedValue):
 
     Without a master this does nothing. :mod:`multipaxos.strategies.master` is the other side of it.
 
-    The time counts from when this server learned of the master, by any route, or accepted a
+    The time counts from when this server learned of the master, by any route, or agreed to a
     renewal; after a restart it begins again. That is never earlier than when the bid first left the
     master, which counts from there. The length is in the link, so every server respects it whatever
     its own settings.
@@ -93,6 +93,12 @@ class LeaseRespect(BaseReplicatedValue):
     def voted_early(self, link: Link) -> None:
         super().voted_early(link)
         self._count_from_vote(link)
+
+    @override
+    def lease_renewed(self) -> None:
+        super().lease_renewed()
+        if self.respected and self.snapshot.master is not None:
+            self._count_for(self.snapshot.master)
 
     def _count_from_vote(self, bid: Link | None) -> None:
         """Respect the lease anew if this server has just voted for a renewal."""

@@ -12,8 +12,6 @@ from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValu
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import MULTIPAXOS, amend
 
-OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
-
 
 class MasterLease(BaseReplicatedValue):
     """
@@ -125,11 +123,7 @@ class MasterLease(BaseReplicatedValue):
         if link == self.bid and self._bid_timer is None:
             # The others learn of the bid's success later, and respect the lease from then on, so
             # ours ends first. Retransmission does not restart the timer.
-            left, right = OWN_LEASE_TIMERS
-            self._bid_timer = right if self.lease is left else left
-            held_seconds = self.settings.held_lease_seconds
-            self.set_timer(self._bid_timer, held_seconds)
-            self.set_timer(Timer.RENEWAL, held_seconds - self.settings.renewal_head_start_seconds)
+            self._bid_timer = self._time_next_lease()
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
@@ -192,11 +186,8 @@ class MasterLease(BaseReplicatedValue):
 
     def _elected(self) -> None:
         assert self._bid_timer is not None, "OneReader: a bid outlived its timer"
-        if self.lease is not None:
-            self.cancel_timer(self.lease)
-        self.lease, self._bid_timer, self.bid = self._bid_timer, None, None
-        held_seconds = self.settings.held_lease_seconds
-        self.note(EventKind.LEASE_BEGAN, "is master", lease=self.lease, seconds=held_seconds)
+        self._trust_lease(self._bid_timer)
+        self._bid_timer = self.bid = None
         self.cancel_timer(Timer.ELECTION)
 
     def _named(self) -> None:

@@ -12,7 +12,7 @@ RENEWALS_REMEMBERED = 16
 
 class WithoutRoutine:
     """
-    Passes events on to a *sink*, except syncs, probes and the links that only renew a lease.
+    Passes events on to a *sink*, except syncs, probes and whatever only renews a lease.
 
     State: the *master* that the newest election named, the server whose lease was last reported as
     *respected* or begun, and the numbers of the newest *renewals*.
@@ -40,7 +40,7 @@ class WithoutRoutine:
             case "sent" | "delivered":
                 return self._is_routine_message(fields["message"], fields["instance"])
             case "refused":
-                return bool(fields["message"]["type"] == "Probe")
+                return bool(fields["message"]["type"] in ("Probe", "RenewLease", "LeaseRenewed"))
             case "resolved" | "learned" if master := master_in(fields["link"]):
                 before, self._master = self._master, master
                 return master == before
@@ -53,8 +53,10 @@ class WithoutRoutine:
         return False
 
     def _is_routine_message(self, message: Any, instance: int) -> bool:
-        if message["type"] in ("Sync", "Probe", "Probed"):
+        if message["type"] in ("Sync", "Probe", "Probed", "RenewLease", "LeaseRenewed"):
             return True
+        if message["type"] in ("WhereAreYou", "IAmAt"):
+            return self._respected is not None  # A master keeps asking those that grant nothing.
         # Only the master has number 1. A round with any other number is an election.
         if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":
             return False

@@ -1,6 +1,6 @@
 """The bugs of a chain and its servers: memory, masters, leases, reads, requests, progress."""
 
-from collections.abc import Mapping
+from functools import partial
 
 from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.bugs.catching_up import SendsPartsOfAnotherSnapshot
@@ -44,6 +44,12 @@ from multipaxos.instruments.bugs.reads import (
     ReadsPastTheLinkInFlight,
     ReadsWithoutSecondLook,
 )
+from multipaxos.instruments.bugs.renewals import (
+    ForgetsItsGrant,
+    GrantsDespitePromise,
+    HelpsItsRival,
+    KeepsRenewalForNewMembers,
+)
 from multipaxos.instruments.bugs.requests import (
     ForgetsTheNewestClient,
     IgnoresRequestIDs,
@@ -65,18 +71,13 @@ from multipaxos.instruments.invariants.names import (
     VALUE_IS_SAFE,
 )
 
-_NOTHING_COMES = (
-    "the explorer looks for bad states, but here the good state is never reached; multipaxos "
-    "simulate waits for it."
-)
 _NO_PARTS = "the explored state fits in one message; multipaxos simulate can make it larger."
 _NO_TIME = "no time passes while states are explored; multipaxos simulate has clocks."
-_TOO_DEEP = (
-    "it takes three servers, a rival and a window, which is too many states. "
-    "multipaxos simulate finds it."
-)
-_WINDOWS: Mapping[str, int | float | str | tuple[str, ...]] = {
+_QUICK = ("brevity", "group-commit")
+"""These add many states, but no new way to win or lose a lease."""
+_WINDOWS = {
     "extra": ("pipelining",),
+    "without": ("heartbeats",),  # So that renewals are links in the window.
     "focus": "windows",
     "founded": True,
     "seconds": 1.5,
@@ -84,8 +85,40 @@ _WINDOWS: Mapping[str, int | float | str | tuple[str, ...]] = {
     "clients": 6,
 }
 _WINDOW_OF_TWO = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
-_QUICK = ("brevity", "group-commit")
-"""These add many states, but no new way to win or lose a lease."""
+
+# Bugs of one kind are looked for in the same way.
+_of_saving = partial(
+    bug, breaks=(SAVED_BEFORE_SENT,), bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)}
+)
+_of_leases = partial(
+    bug,
+    breaks=(ONE_READER, LINEARIZABLE),
+    master=True,
+    bounds={"writes": 0, "firings": 2},
+    unexplored=_QUICK,
+)
+_of_heartbeats = partial(
+    _of_leases,
+    plan={"extra": ("heartbeats",), "focus": "rest", "founded": True, "seconds": 3.0, "rate": 2.0},
+    not_explored="it takes three servers, a renewal and a rival, which is too many states. "
+    "multipaxos simulate finds it.",
+)
+_of_windows = partial(
+    bug, master=True, plan=_WINDOWS, bounds=_WINDOW_OF_TWO, unexplored=("group-commit",)
+)
+_of_rivals_in_windows = partial(
+    bug,
+    master=True,
+    plan=_WINDOWS,
+    not_explored="it takes three servers, a rival and a window, which is too many states. "
+    "multipaxos simulate finds it.",
+)
+_of_progress = partial(
+    bug,
+    breaks=(PROGRESS,),
+    not_explored="the explorer looks for bad states, but here the good state is never reached; "
+    "multipaxos simulate waits for it.",
+)
 
 BUGS_OF_CHAINS = (
     bug(
@@ -112,13 +145,7 @@ BUGS_OF_CHAINS = (
         bounds={"joins": 1, "leaves": 1, "writes": 1, "firings": 0},
         shortest={RESOLVED_MEANS_CHOSEN: (3, 7)},
     ),
-    bug(
-        "saved-after-sent",
-        SavesAfterSending,
-        breaks=(SAVED_BEFORE_SENT,),
-        bounds={"writes": 1},
-        shortest={SAVED_BEFORE_SENT: (1, 2)},
-    ),
+    _of_saving("saved-after-sent", SavesAfterSending),
     bug(
         "saved-by-halves",
         SavesHalf,
@@ -126,20 +153,8 @@ BUGS_OF_CHAINS = (
         bounds={"writes": 1},
         shortest={APPLIED_ONCE: (5, 7)},
     ),
-    bug(
-        "vote-saved-later",
-        SavesVotesWithTheirLink,
-        breaks=(SAVED_BEFORE_SENT,),
-        bounds={"writes": 1},
-        shortest={SAVED_BEFORE_SENT: (1, 2)},
-    ),
-    bug(
-        "prepare-before-save",
-        PreparesBeforeSaving,
-        breaks=(SAVED_BEFORE_SENT,),
-        bounds={"writes": 1},
-        shortest={SAVED_BEFORE_SENT: (1, 2)},
-    ),
+    _of_saving("vote-saved-later", SavesVotesWithTheirLink),
+    _of_saving("prepare-before-save", PreparesBeforeSaving),
     bug(
         "vote-left-behind",
         OvertakesTheDecidingVote,
@@ -187,80 +202,51 @@ BUGS_OF_CHAINS = (
     bug(
         "guessed-value",
         TakesItsValueForDecided,
-        breaks=(AGREEMENT, RESOLVED_MEANS_CHOSEN, APPLIED_ONCE, ONE_VALUE_PER_NUMBER),
+        breaks=(AGREEMENT, RESOLVED_MEANS_CHOSEN, APPLIED_ONCE, ONE_VALUE_PER_NUMBER, ONE_READER),
         master=True,
         bounds={"servers": 3, "proposers": 1, "writes": 1, "firings": 1, "elected": 1},
         unexplored=("group-commit", "forwarding"),
         shortest={AGREEMENT: (9, 13_616)},
     ),
-    bug(
+    _of_leases(
         "lease-from-learning",
         CountsFromLearning,
-        breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
         plan={"faults": "cruel", "servers": 5},
-        bounds={"writes": 0, "firings": 2},
-        unexplored=_QUICK,
         shortest={ONE_READER: (12, 1_028)},
     ),
-    bug(
+    _of_leases(
         "lease-from-asking",
         CountsFromAsking,
-        breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
         plan={"faults": "rough", "servers": 5},
         bounds={"servers": 3, "proposers": 2, "firings": 2, "elected": 1},
-        unexplored=_QUICK,
         shortest={ONE_READER: (8, 13_906)},
     ),
-    bug(
+    _of_leases(
         "lease-from-catch-up",
         CountsFromCatchUp,
-        breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
         plan={"faults": "cruel", "rate": 4.0},
-        bounds={"writes": 0, "firings": 2},
-        unexplored=_QUICK,
         shortest={ONE_READER: (12, 1_239)},
     ),
-    bug(
+    _of_leases(
         "lease-not-given-up",
         HandsOverWithItsLease,
-        breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
         # With brevity the old master is usually the first to learn the link.
         plan={"operations": True, "without": ("brevity",)},
         bounds={"servers": 3, "links": 3, "elected": 1, "handovers": 1, "firings": 0},
-        unexplored=_QUICK,
         shortest={ONE_READER: (9, 17_357)},
     ),
-    bug(
+    _of_leases(
         "lease-not-waited-out",
         ForgetsLeasesAtRestart,
-        breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
         plan={"faults": "rough", "rate": 4.0},
         bounds={"writes": 0, "crashes": 1, "firings": 2},
-        unexplored=_QUICK,
         shortest={ONE_READER: (12, 3_709)},
     ),
-    bug(
-        "lease-not-caught-up",
-        ForgetsLeasesInCatchUp,
-        breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
-        bounds={"writes": 0, "firings": 2},
-        unexplored=_QUICK,
-        shortest={ONE_READER: (11, 927)},
-    ),
-    bug(
+    _of_leases("lease-not-caught-up", ForgetsLeasesInCatchUp, shortest={ONE_READER: (11, 927)}),
+    _of_leases(
         "lease-respected-early",
         RespectsFromPrepare,
-        breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
         plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
-        bounds={"writes": 0, "firings": 2},
-        unexplored=_QUICK,
         shortest={ONE_READER: (12, 1_504)},
     ),
     bug(
@@ -331,102 +317,67 @@ BUGS_OF_CHAINS = (
         },
         not_explored=_NO_PARTS,
     ),
-    bug(
+    _of_rivals_in_windows(
         "early-vote-counted",
         CountsVotesWithoutTheirCondition,
         breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, ONE_VALUE_PER_NUMBER, AGREEMENT),
-        master=True,
-        plan=_WINDOWS,
-        not_explored=_TOO_DEEP,
     ),
-    bug(
+    _of_windows(
         "early-vote-forgotten",
         ForgetsEarlyVotes,
         breaks=(VALUE_IS_SAFE, AGREEMENT, ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN),
-        master=True,
-        plan=_WINDOWS,
-        bounds=_WINDOW_OF_TWO,
-        unexplored=("group-commit",),
         shortest={RESOLVED_MEANS_CHOSEN: (7, 1_420)},
     ),
-    bug(
+    _of_rivals_in_windows(
         "early-vote-skipped",
         ForgetsEarlyVotesInCatchUp,
         breaks=(VALUE_IS_SAFE, AGREEMENT),
-        master=True,
-        plan={**_WINDOWS, "without": ("replay",)},
-        not_explored=_TOO_DEEP,
+        plan={**_WINDOWS, "without": ("heartbeats", "replay")},
     ),
-    bug(
+    _of_rivals_in_windows(
         "void-vote-kept",
         KeepsVoidVotes,
         breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY, RESOLVED_MEANS_CHOSEN),
-        master=True,
-        plan=_WINDOWS,
-        not_explored=_TOO_DEEP,
     ),
-    bug(
+    _of_rivals_in_windows(
         "late-accept-unchecked",
         AcceptsLateRequestsUnchecked,
         breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY),
-        master=True,
         plan={**_WINDOWS, "rate": 30.0},
-        not_explored=_TOO_DEEP,
     ),
-    bug(
+    _of_windows(
         "late-request-wins",
         AcceptsLateRequestsDespitePromise,
         breaks=(PROMISE_KEPT, AGREEMENT),
-        master=True,
-        plan=_WINDOWS,
-        bounds=_WINDOW_OF_TWO,
-        unexplored=("group-commit",),
         shortest={PROMISE_KEPT: (8, 2_984)},
     ),
-    bug(
+    _of_rivals_in_windows(
         "early-vote-of-any-tag",
         CountsEarlyVotesOfAnyTag,
         breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, AGREEMENT),
-        master=True,
-        plan=_WINDOWS,
-        not_explored=_TOO_DEEP,
     ),
-    bug(
+    _of_windows(
         "early-renewal-late",
         TimesEarlyRenewalsLate,
         breaks=(ONE_READER, LINEARIZABLE),
-        master=True,
-        plan=_WINDOWS,
         bounds={**_WINDOW_OF_TWO, "links": 4, "writes": 0, "firings": 1},
-        unexplored=("group-commit",),
         shortest={ONE_READER: (13, 85_027)},
     ),
+    _of_heartbeats("grant-not-kept", ForgetsItsGrant),
+    _of_heartbeats("grant-despite-promise", GrantsDespitePromise),
+    _of_heartbeats("master-helps-rival", HelpsItsRival),
+    _of_heartbeats("renewal-outlives-members", KeepsRenewalForNewMembers),
     bug(
         "seconds-counted-twice",
         CountsSecondsTwice,
         breaks=(NOTHING_ENDS_EARLY,),
         not_explored=_NO_TIME,
     ),
-    bug(
-        "no-retransmission",
-        NeverRepeats,
-        breaks=(PROGRESS,),
-        plan={"faults": "rough"},
-        not_explored=_NOTHING_COMES,
+    _of_progress("no-retransmission", NeverRepeats, plan={"faults": "rough"}),
+    _of_progress(
+        "backoff-in-step", BacksOffInStep, plan={"faults": "none", "rate": 8.0, "seconds": 1.0}
     ),
-    bug(
-        "backoff-in-step",
-        BacksOffInStep,
-        breaks=(PROGRESS,),
-        plan={"faults": "none", "rate": 8.0, "seconds": 1.0},
-        not_explored=_NOTHING_COMES,
-    ),
-    bug(
-        "batch-without-timer",
-        WaitsForCompany,
-        breaks=(PROGRESS,),
-        master=True,
-        plan={"faults": "none", "seconds": 1.0},
-        not_explored=_NOTHING_COMES,
+    _of_progress(
+        "batch-without-timer", WaitsForCompany, master=True, plan={"faults": "none", "seconds": 1.0}
     ),
 )

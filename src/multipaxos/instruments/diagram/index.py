@@ -17,6 +17,8 @@ CHATTER = {
     "Sync": SYNC,
     "Probe": SYNC,
     "Probed": SYNC,
+    "RenewLease": RENEWAL,
+    "LeaseRenewed": RENEWAL,
     "WhereAreYou": "position queries",
     "IAmAt": "position queries",
 }

@@ -1,6 +1,7 @@
 """I14 for the service: the steps that its saves, messages and answers stand for."""
 
 from collections.abc import Callable, Mapping
+from copy import copy
 from math import inf
 from typing import Any, TypeVarTuple
 
@@ -17,6 +18,7 @@ from multipaxos.instruments.invariants.steps import NOBODY, NONE, ONE, ROUNDING_
 from multipaxos.machines.charter import MULTIPAXOS, amend
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
+from multipaxos.speed.heartbeats import LeaseRenewed, RenewLease
 from multipaxos.speed.pipelining import AcceptEarly
 
 Ts = TypeVarTuple("Ts")
@@ -30,11 +32,12 @@ class ServiceSteps(Steps):
 
     State: *lost* says why the run can no longer be followed; the servers that were *put_back* to an
     old copy of their disk, and have not begun a new life; the links that have a tag; the reads that
-    were forwarded; and the links as of which a master has answered them.
+    were forwarded; the links as of which a master has answered them; and for each run, the length
+    of its lease, the renewals that it asked for, and its state when it was last asked for one.
     """
 
-    SAID = frozenset({Prepare, Accept, AcceptEarly, Answered})
-    HEARD = frozenset({Promise, Forward, Answered})
+    SAID = frozenset({Prepare, Accept, AcceptEarly, Answered, RenewLease, LeaseRenewed})
+    HEARD = frozenset({Promise, Forward, Answered, RenewLease})
     """The kinds of message that matter when they are sent, and when they are delivered."""
 
     def __init__(self, applied: Applied, now: Callable[[], float], rate_error: float) -> None:
@@ -48,6 +51,9 @@ class ServiceSteps(Steps):
         self._tagged: dict[tuple[int, str], Node] = {}
         self._forwarded: dict[tuple[PeerID, RequestID], tuple[Command, float]] = {}
         self._told: set[tuple[PeerID, int]] = set()
+        self._lease_seconds: dict[rules.Run, float] = {}
+        self._renewals: dict[rules.Run, dict[tuple[str, int], rules.Renewal]] = {}
+        self._when_asked: dict[rules.Run, rules.Server] = {}
 
     # -- what the servers do -----------------------------------------------------------------------
 
@@ -94,9 +100,10 @@ class ServiceSteps(Steps):
         self.holds(s, state.instance, state.acceptor)
 
     def sent(self, envelope: Envelope) -> None:
-        """Take a request, or the answer to a forwarded read."""
+        """Take a request, a grant, or the answer to a forwarded read."""
         uid, number, message = envelope.sender, envelope.instance, envelope.message
-        if number <= self.founding.place or message is self._said:
+        is_no_grant = type(message) is LeaseRenewed and not (message.is_granted and message.count)
+        if number <= self.founding.place or message is self._said or is_no_grant:
             return
         self._said = message  # A broadcast is one step.
         s = self.server(uid)
@@ -109,6 +116,9 @@ class ServiceSteps(Steps):
             self.proposes(s, number, message.proposal_id, message.value)
         elif type(message) is Prepare:
             self.prepares(s, number, message.proposal_id)
+        elif isinstance(message, RenewLease | LeaseRenewed):
+            take = self._asks if type(message) is RenewLease else self._grants
+            take(s, number, (message.bid, message.count))
         elif type(message) is AcceptEarly:
             self.action = s, message.link, "proposes early", ONE
             self.learn(s, self.before(number))
@@ -116,12 +126,16 @@ class ServiceSteps(Steps):
                 self._propose_early(s, self.node(s, p, message.value))
 
     def delivered(self, envelope: Envelope) -> None:
-        """Note a promise, a forwarded read, or its answer."""
+        """Note a promise, a request for a renewal, a forwarded read, or its answer."""
         uid, message = envelope.receiver, envelope.message
         if type(message) is Promise:
             self.hears(self.server(uid), envelope.instance, message)
         elif type(message) is Answered:
             self._told.add((uid, message.link))
+        elif type(message) is RenewLease:
+            # The grant leaves after the event, in which later messages may have moved the disk on.
+            s = self.server(uid)
+            self._when_asked[s.run] = copy(s)
         elif type(message) is Forward:
             for update in message.updates:
                 self._forwarded.setdefault((uid, update.request_id), (update.command, self.now()))
@@ -184,6 +198,46 @@ class ServiceSteps(Steps):
         if not v.early:
             self.propose_early(s, v)
 
+    # -- renewals without a link -------------------------------------------------------------------
+
+    def renews_alone(self, uid: PeerID, number: int, until: float) -> None:
+        """Take a lease *until* that time. If *uid* is a quorum by itself, no message shows it."""
+        s, p = self.server(uid), self.before(number)
+        is_alone = p.charter.is_accept_quorum(frozenset({s}))
+        if is_alone and until > max(p.expires, self.renewal_of(s, p).expires):
+            self._asks(s, number, (uid, len(self._renewals.get(s.run, ()))))
+
+    @override
+    def trusts(self, uid: PeerID, number: int, until: float) -> None:
+        self.renews_alone(uid, number, until - 2 * ROUNDING_SECONDS)
+        super().trusts(uid, number, until)
+
+    def _asks(self, s: rules.Server, number: int, name: tuple[str, int]) -> None:
+        renewals = self._renewals.setdefault(s.run, {})
+        if name not in renewals:
+            end = rules.lease_end(self.now(), self._lease_seconds.get(s.run, 0.0), self.rate_error)
+            renewals[name] = rules.Renewal(link=self.before(number), expires=end - ROUNDING_SECONDS)
+            self.action = s, number, "asks for a renewal", NONE
+            self.ask_renewal(s, renewals[name])
+
+    def _grants(self, s: rules.Server, number: int, name: tuple[str, int]) -> None:
+        self.action = s, number, "grants a renewal", NONE
+        for renewals in self._renewals.values():
+            if name in renewals:
+                self.grant_renewal(self._when_asked.get(s.run, s), renewals[name])
+
+    @override
+    def renewal_of(self, s: rules.Server, p: rules.Link) -> rules.Renewal:
+        """Return the newest renewal up to *p* that a quorum has granted."""
+        for r in reversed(self._renewals.get(s.run, {}).values()):
+            if not r.is_granted:
+                quorum = frozenset(t for t in self.servers.values() if t is s or r in t.granted)
+                if r.link.charter.is_accept_quorum(quorum):
+                    self.count_grants(r, quorum)
+            if r.is_granted and r.link.place <= p.place:
+                return r
+        return super().renewal_of(s, p)
+
     # -- what the links mean -----------------------------------------------------------------------
 
     @override
@@ -203,6 +257,7 @@ class ServiceSteps(Steps):
     def describe(self, v: Node, proposer: rules.Server) -> None:
         link = v.content
         if isinstance(link, NewMaster) and link.uid == proposer.uid:
+            self._lease_seconds[proposer.run] = link.lease_seconds
             self.grant(v, proposer.run, link.lease_seconds, self.rate_error)
         elif isinstance(link, NewMaster):
             v.office, v.expires = NOBODY, -inf

@@ -33,10 +33,10 @@ class Majority:
 
     Silence alone proves nothing, because an idle cluster is silent too. But a server with pending
     work keeps retransmitting. The majority is missing if it does so, hears from too few peers, and
-    sees no link decided. A monitored server must find out even without client requests, so it
-    probes its peers (*ask_around*) whenever they are silent.
+    sees no link decided and no lease renewed. A monitored server must find out even without client
+    requests, so it probes its peers (*ask_around*) whenever they are silent.
 
-    State: the *instance* and time of the last successful check; the number of failed checks since,
+    State: the *progress* and time of the last successful check; the number of failed checks since,
     and whether the peers were probed; whether a majority has been seen since the start; and when
     :meth:`check_gone` started waiting for replies.
     """
@@ -55,7 +55,7 @@ class Majority:
         self._seconds = seconds
         self._ask_around = ask_around
         self._was_seen = False
-        self._instance = replica.instance
+        self._progress = replica.instance, replica.renewed_at
         self._since = seconds()
         self._failed_checks = 0
         self._has_asked_around = False
@@ -115,7 +115,7 @@ class Majority:
         replica = self._replica
         return (
             (self._ask_around is None and not self._has_pending_work())
-            or replica.instance != self._instance
+            or (replica.instance, replica.renewed_at) != self._progress
             or replica.quorums.can_decide([replica.uid, *self._heard()])
         )
 
@@ -128,7 +128,7 @@ class Majority:
 
     def _reset(self) -> None:
         self._was_seen = True
-        self._instance = self._replica.instance
+        self._progress = self._replica.instance, self._replica.renewed_at
         self._since = self._seconds()
         self._failed_checks = 0
         self._has_asked_around = False

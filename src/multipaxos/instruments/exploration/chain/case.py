@@ -14,6 +14,7 @@ from multipaxos.instruments.exploration.chain.replay import ChainReplay
 from multipaxos.instruments.exploration.result import Case, Exploration
 from multipaxos.machines.register import Register
 from multipaxos.speed.express import Express
+from multipaxos.speed.heartbeats import Heartbeats
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.trace import TraceEvent
 
@@ -130,6 +131,13 @@ def _with_open_window(right: type[Pipelining], links: int) -> type[Pipelining]:
     return type("ExploredReplicatedValue", (right,), changed)
 
 
+def _with_willing_peers(right: type[Heartbeats]) -> type[Heartbeats]:
+    """Return *right* with a master that asks all peers for grants, without any offer."""
+    everybody = property(lambda self: set(self.peers), lambda *_: None)
+    changed = {"_willing": everybody, "ask_around": lambda _: None}
+    return type("ExploredReplicatedValue", (right,), changed)
+
+
 def _in_words(without: Sequence[str], extra: Sequence[str]) -> str:
     """Describe the added and removed strategies, as in `` with thrifty``."""
     words = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
@@ -161,9 +169,9 @@ def _replica_class(
         master=bounds.master, without=(*hiding, *without), extra=extra, has_bug=bug is not None
     )
     composed = compose_with(strategies, None if bug is None else bug.name)
-    return (
-        _with_open_window(composed, bounds.links) if issubclass(composed, Pipelining) else composed
-    )
+    if issubclass(composed, Pipelining):
+        composed = _with_open_window(composed, bounds.links)
+    return _with_willing_peers(composed) if issubclass(composed, Heartbeats) else composed
 
 
 def _tell(

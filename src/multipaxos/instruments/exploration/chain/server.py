@@ -42,6 +42,7 @@ from multipaxos.instruments.exploration.contents import Contents
 from multipaxos.instruments.exploration.roles.network import single_bits
 from multipaxos.instruments.invariants.names import NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.speed.heartbeats import RenewLease
 from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Pipelining
 
 PAXOS = (Prepare, Promise, Accept, Accepted, Nack)
@@ -287,6 +288,8 @@ class ChainServer:
 
     def _is_too_high(self, envelope: Envelope) -> bool:
         message = envelope.message
+        if isinstance(message, RenewLease):
+            return message.count > self.bounds.rounds
         return (
             isinstance(message, Prepare | Accept)
             and message.proposal_id.number > MASTERS_NUMBER + self.bounds.rounds

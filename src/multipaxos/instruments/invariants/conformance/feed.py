@@ -154,6 +154,8 @@ class TracedServer:
                 self.trusts_until = fields["until"]
                 link = fields["instance"] - 1
                 self.invariants.leases.look(self.uid, lambda: now() < self.trusts_until, link=link)
+                if self.saved is None:  # Otherwise a bid has won.
+                    self.steps.take(self.steps.renews_alone, self.uid, link + 1, self.trusts_until)
             case "lease ended" | "stopped" | "halted" | "crashed":
                 self.trusts_until = 0.0
             case "forgot":

@@ -15,7 +15,10 @@ Ts = TypeVarTuple("Ts")
 
 UNSEEN_LINKS_MAX = 3
 """How many new links one event may propose: a bid, updates, and one that follows early."""
-TIMED_RULES = ("wait-out-lease", "lease-runs", "give-up-first", "wait-for-own-links")
+TIMED_RULES = (
+    *("wait-out-lease", "lease-runs", "give-up-first", "wait-for-own-links"),
+    *("keep-grant", "own-renewal", "same-term"),
+)
 
 
 class TracedSteps(ServiceSteps):

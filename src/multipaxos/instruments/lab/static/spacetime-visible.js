@@ -4,7 +4,7 @@ import { domOncePerObject } from "./dom.js";
 import { runMemberChanges } from "./run-members.js";
 
 const SPACETIME_QUIET_KINDS = new Set(["trace", "timer set", "timer cancelled", "answered"]);
-const SPACETIME_QUIET_MESSAGES = new Set(["Sync", "WhereAreYou", "IAmAt", "Probe", "Probed"]);
+const SPACETIME_QUIET_MESSAGES = new Set(["Sync", "WhereAreYou", "IAmAt", "Probe", "Probed", "RenewLease", "LeaseRenewed"]);
 const SPACETIME_TRIGGERS = new Set([
   "delivered",
   "dropped",

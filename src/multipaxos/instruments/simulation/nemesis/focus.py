@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from composable_paxos import Accept, Accepted, Nack, PeerID, Promise
+from composable_paxos import Accept, Accepted, Nack, PeerID, Prepare, Promise
 from multipaxos.chain.messages import Forward
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
@@ -18,6 +18,7 @@ from multipaxos.instruments.simulation.nemesis.swarm import AIMED_FROM, ServerCo
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
 from multipaxos.instruments.simulation.network_model import Hindrance
 from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.speed.heartbeats import LeaseRenewed, RenewLease
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly
 
@@ -136,6 +137,23 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         faults=(FaultKind.PAUSE, FaultKind.PAUSE, FaultKind.CRASH, FaultKind.PARTITION),
         outages=(0.2, 0.5, 0.8),
         plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 20.0},
+    ),
+    "rest": Focus(
+        settings={
+            "lease_seconds": 0.2,
+            "renewal_head_start_seconds": 0.1,
+            "retransmit_seconds": 0.05,
+            "election_seconds_max": 0.01,
+            "rejoin_seconds": 0.02,
+        },
+        strategies=("heartbeats",),
+        messages=(RenewLease, LeaseRenewed, Prepare, Accept),
+        delay_seconds=0.3,
+        aimed=0.6,
+        triggers=(Trigger.IS_MASTER, Trigger.RESPECTS, Trigger.ASKS_FOR_PROMISES),
+        faults=(FaultKind.CRASH, FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.LOST_DISK),
+        outages=(0.005, 0.15, 0.3),
+        plan={"seconds": 3.0, "rate": 2.0},
     ),
 }
 """The focuses by name."""

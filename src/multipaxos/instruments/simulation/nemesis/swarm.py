@@ -320,9 +320,10 @@ def _draw_missing(
         missing.update(name for name in NOT_PLAIN if name in strategies)
     if source.happens("--elect-master", share / 2):
         missing.update(name for name in MASTER_ONLY if name in strategies)
-    # Pipelining gives way, too. If it brought back the master, few servers would lack that.
-    if "pipelining" in strategies and not missing.isdisjoint(needs_of("pipelining")):
-        missing.add("pipelining")
+    # These give way, too. If they brought back the master, few servers would lack that.
+    for name in ("heartbeats", "pipelining"):
+        if name in strategies and not missing.isdisjoint(needs_of(name)):
+            missing.add(name)
     for name in strategies:
         if name not in missing:
             missing.difference_update(needs_of(name))

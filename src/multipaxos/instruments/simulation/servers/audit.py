@@ -23,6 +23,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import Chains
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
+from multipaxos.speed.heartbeats import Heartbeats
 
 _FOREIGN_LEASE = Timer.FOREIGN_LEASE
 
@@ -143,6 +144,8 @@ class Audit:
         if master.driver is None or master.stalled:
             return
         replica = master.driver.replica
+        if isinstance(replica, Heartbeats) and not replica.counts_on(server.uid):
+            return
         if replica.lease is not None and replica.snapshot.master == bid:
             server.lease_seen = seen
             check_respected(

@@ -22,12 +22,12 @@ from multipaxos.machines.state_machine import StateMachine
 READS = 0.4
 """The share of reads in what random clients ask for."""
 
-ONLY_IF_NAMED = ("comparison", "pipelining")
+ONLY_IF_NAMED = ("comparison", "heartbeats", "pipelining")
 """
 Default strategies that a script gets only by ``with``.
 
 Its servers all run the same program, so their states cannot differ. And it names the messages that
-it delivers, so they must not depend on a measured round trip.
+it delivers, so they must not depend on a measured round trip, or on who has answered the master.
 """
 
 

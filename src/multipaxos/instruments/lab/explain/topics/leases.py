@@ -24,7 +24,7 @@ RULES = (
         "won, and respect the lease from then on, so the master's own time ends first.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
-        function=f"{_MASTER}._time_bid",
+        function="multipaxos.chain.leader_hooks:LeaderHooks._time_next_lease",
         mark="self.settings.held_lease_seconds",
     ),
     Rule(
@@ -36,7 +36,7 @@ RULES = (
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
         function=f"{_MASTER}._elected",
-        mark="self.lease, self._bid_timer",
+        mark="self._trust_lease",
     ),
     Rule(
         id="lease-ended",
@@ -111,12 +111,15 @@ def why_lease_began(now: EventContext) -> Why:
     if now.past.is_timed:
         late = f", {duration(max(0.0, now.event.seconds - since))} ago"
         left = f", so {duration(until - now.event.seconds)} are left"
+    message = now.cause_message
+    is_granted = message is not None and message["type"] == "LeaseRenewed"
+    won = "has a quorum of grants" if is_granted else "finds its own bid in the chain"
     return "lease-began", (
-        f"{_overlap(now)}{now.who} finds its own bid in the chain: it is master. It counts its "
-        f"lease from its bid{late}, not from now: the others learned of it later, and "
-        f"respect it for a whole lease from then on. {now.who} trusts it for {duration(seconds)} "
-        f"of its own clock{_shortened(now, seconds)}{left}. When that time is up, the others still "
-        "respect it."
+        f"{_overlap(now)}{now.who} {won}: it is master. It counts its lease from its "
+        f"{'request' if is_granted else 'bid'}{late}, not from now: the others learned of it "
+        f"later, and respect it for a whole lease from then on. {now.who} trusts it for "
+        f"{duration(seconds)} of its own clock{_shortened(now, seconds)}{left}. When that time is "
+        "up, the others still respect it."
     )
 
 
@@ -174,6 +177,8 @@ def why_foreign_lease(now: EventContext) -> Why:
         )
     elif message is not None and message["type"] == "Accept" and master_in(message["value"]):
         since = f"accepts that {master} stays master, which may be chosen now"
+    elif message is not None and message["type"] == "RenewLease":
+        since = f"grants that {master} stays master, without a link"
     return "foreign-lease", (
         f"{now.who} {since}. From this moment it votes for "
         f"nobody else, and proposes nothing itself, for {length} of its own clock. {master} counts "
@@ -238,7 +243,7 @@ def why_election_fired(now: EventContext) -> Why:
     """Explain a bid for mastership."""
     if now.fields["timer"] == "renewal":
         return "election", (
-            f"The lease of {now.who} ends soon. It proposes a link that names it master again, "
+            f"The lease of {now.who} ends soon. It renews it, with a link or a round of grants, "
             "early enough that a lost message does not cost it the lease."
         )
     return "election", (

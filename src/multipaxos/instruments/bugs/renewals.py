@@ -1,0 +1,79 @@
+"""Heartbeats that are wrong on purpose: each class drops one rule of renewals without a link."""
+
+from typing_extensions import override
+
+from composable_paxos import Accept, ProposalID
+from multipaxos.chain.events import Refusal
+from multipaxos.speed.heartbeats import Heartbeats
+
+
+class ForgetsItsGrant(Heartbeats):
+    """
+    Grants a renewal without starting its wait again.
+
+    Mistake: the reply only says "you are still my master". A moment later the old wait ends, and
+    this server helps a rival, while the master counts on it for a whole lease.
+
+    Rule: who grants a lease refuses all others for its term (Gray and Cheriton, Leases, 1989, 2).
+
+    Met: where local reads are added to a leader's heartbeats, which were never a promise.
+    """
+
+    @override
+    def lease_renewed(self) -> None:
+        """Leave out super() at a follower, which would start its timer again."""
+        if self.master == self.uid:
+            super().lease_renewed()
+
+
+class GrantsDespitePromise(Heartbeats):
+    """
+    Grants a renewal after promising a rival.
+
+    Mistake: after a restart this server respects the master again, so it seems free to grant. But
+    its promise still counts, and the rival needs nothing more of it.
+
+    Rule: a promise cannot be taken back (Paxos Made Simple, 2.2), so only a server that has given
+    none can keep a rival out.
+
+    Met: where a grant looks at what is in memory, and not at the disk.
+    """
+
+    @override
+    def _may_back_renewal(self) -> bool:
+        return self.snapshot.charter is not None
+
+
+class HelpsItsRival(Heartbeats):
+    """
+    Counts itself for a renewal, but promises rivals.
+
+    Mistake: after a link, every server knows of the lease and waits. After a heartbeat only its
+    quorum does. The master and a server that missed the heartbeat can elect that server.
+
+    Rule: quorums intersect in perhaps only one server (Paxos Made Simple, 2.2), so each that is
+    counted must refuse, the master too.
+
+    Met: where a leader steps down on a higher term, but its readers do not hear of that.
+    """
+
+    @override
+    def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
+        return super(Heartbeats, self).vote_refusal(proposal_id)
+
+
+class KeepsRenewalForNewMembers(Heartbeats):
+    """
+    Keeps a renewal through a change of members.
+
+    Mistake: a quorum of the old members has granted it. The new members have quorums without any of
+    these, which may elect a rival at once.
+
+    Rule: the quorums of two sets of members need not intersect (Paxos Made Simple, 3).
+
+    Met: where leases and reconfiguration were each proved alone.
+    """
+
+    @override
+    def send_accept(self, accept: Accept) -> None:
+        super(Heartbeats, self).send_accept(accept)
