@@ -13,9 +13,10 @@ import socket
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import hiredis
 from redis import Redis
@@ -33,6 +34,8 @@ SECONDS_MAX = 0.25
 REQUEST_BYTES = 64_000
 AFTERMATH_SECONDS = 5.0
 """How long the last row is watched after its reply: the old state is freed later."""
+SLOW_REPEATS = 100
+"""A server divides a pipeline, so more commands on a long value would only take longer."""
 SIZE = 2_000_000
 VALUES = {
     "text": b"x" * SIZE,
@@ -53,14 +56,16 @@ OTHERS = (
     *(f"COMMAND LIST FILTERBY PATTERN {WIDE * 18}#", "COMMAND INFO" + " get" * 7000),
     "PSUBSCRIBE" + f" {WIDE * 50}#" * 128,
     "PSUBSCRIBE" + f" {'*?' * 125}#" * 128,
-    "WATCH" + " text accents emoji binary copy#" * 60,
+    "WATCH" + " text accents emoji binary" * 60,
 )
 WALKS = (
     *("KEYS nothing", "RANDOMKEY", "SCAN 0", "GETPREFIX nothing", "MULTIPAXOS STALE KEYS nothing"),
     *(f"KEYS {WIDE * 200}", "KEYS " + "[" * 1024, "KEYS *" + "x" * 1000 + "y"),
 )
 """These are sent twice only: a pipeline of them would take an hour, though it holds up nobody."""
-LAST = ("FLUSHDB",)
+LAST = "FLUSHDB"
+
+pack: Callable[[tuple[Any, ...]], bytes] = hiredis.pack_command
 
 
 def request_of(commands: str, *, is_transaction: bool, at_most: int) -> tuple[bytes, int]:
@@ -74,7 +79,7 @@ def request_of(commands: str, *, is_transaction: bool, at_most: int) -> tuple[by
     ]
     if is_transaction:
         each = [("MULTI",), ("INCR", "n"), *each, ("EXEC",)]
-    return b"".join(map(hiredis.pack_command, each)), len(each)
+    return b"".join(map(pack, each)), len(each)
 
 
 class Probe:
@@ -90,7 +95,7 @@ class Probe:
     def watch(self, link: int) -> None:
         """Begin to watch a prefix, which makes the server work out all changes."""
         words = ("MULTIPAXOS", "WATCH", link + 1, 0, "PREFIX", "watched")
-        self._watcher.sendall(hiredis.pack_command(words))
+        self._watcher.sendall(pack(words))
 
     def stalls(self, request: bytes, replies: int, seconds: float) -> Iterator[float]:
         """Send *request*; yield stalls until it has its *replies*, and for at least *seconds*."""
@@ -109,7 +114,7 @@ class Probe:
                 yield last - before
 
 
-def fill(client: Redis, count: int) -> None:
+def fill(client: Any, count: int) -> None:
     """Write *count* keys, a held lock and the long values."""
     for begin in range(0, count, 8000):
         client.mset({f"key{number}": f"v{number}" for number in range(begin, begin + 8000)})
@@ -125,12 +130,12 @@ def measure(probe: Probe, wanted: str) -> Sequence[tuple[float, str, str]]:
     """Return the longest stall of each row whose commands contain *wanted*."""
     on_values = [one.replace("{}", key) for one in ON_A_VALUE for key in VALUES]
     rows = []
-    for commands in (one for one in (*on_values, *OTHERS, *WALKS, *LAST) if wanted in one.upper()):
+    for commands in (one for one in (*on_values, *OTHERS, *WALKS, LAST) if wanted in one.upper()):
         for way in ("pipeline", "MULTI"):
-            at_most = 2 if commands in WALKS else 100 if commands in on_values else REQUEST_BYTES
-            at_most = REQUEST_BYTES if way == "MULTI" and commands in on_values else at_most
+            is_slow = commands in on_values and way == "pipeline"
+            at_most = 2 if commands in WALKS else SLOW_REPEATS if is_slow else REQUEST_BYTES
             request = request_of(commands, is_transaction=way == "MULTI", at_most=at_most)
-            seconds = AFTERMATH_SECONDS if commands in LAST else 0
+            seconds = AFTERMATH_SECONDS if commands == LAST else 0
             rows.append((max(probe.stalls(*request, seconds)), way, commands))
     return rows
 

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
 
 from immutables import Map
 from tests.chain.support import CHARTER, RULES, Hand, request, stored
@@ -28,6 +30,7 @@ class Reader:
         self.clock = Clock()
         self.hand = Hand(machine=find_machine("dictionary"), state=state)
         self.log = ChangeLog(1)
+        self.driver: Any = SimpleNamespace(halted=False)
         self.reads = LongReads(self.hand.value, self, Slices(self.clock), self.clock, self.log)
         self.asked: dict[RequestID, Callable[[Outcome], None]] = {}
         self.withdrawn: list[RequestID] = []
@@ -105,6 +108,7 @@ def test_a_read_that_is_not_confirmed_is_not_done() -> None:
     reader.ask("KEYS", "*")
 
     reader.confirm(Refused(reason="busy"))
+    reader.pass_turns()
 
     assert reader.told == [Refused(reason="busy")]
 

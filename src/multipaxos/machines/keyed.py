@@ -90,6 +90,7 @@ class KeyedMachine(StateMachine):
     @override
     def refusal(self, command: Command) -> str | None:
         """Return what is wrong with the form of *command*, its options included."""
+        command = self.with_key(command)
         declared = self.commands.get(command[0])
         if declared is None:
             return super().refusal(command)

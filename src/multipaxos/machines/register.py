@@ -98,11 +98,6 @@ class Register(KeyedMachine):
         return with_key(command)
 
     @override
-    def refusal(self, command: Command) -> str | None:
-        """Return what is wrong with the form of *command*."""
-        return super().refusal(with_key(command))
-
-    @override
     def keys(self, command: Command) -> tuple[str, ...]:
         """Return the keys that *command* names, each once."""
         return super().keys(with_key(command))

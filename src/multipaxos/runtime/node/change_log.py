@@ -6,7 +6,7 @@ on all servers, so a watcher can resume on another server.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple, TypeAlias
@@ -82,20 +82,19 @@ class ChangeLog:
         self._characters = 0
         self._wake: dict[str | None, dict[object, Wake]] = {}
         self._listeners: dict[object, Callable[[Changes], None]] = {}
-        self.on_link: Callable[[Changes | Applied], None] | None = None
-        """If set, it gets each link's news as it comes, before any changes are computed."""
+        self.on_link: Callable[[Collection[str] | None], None] | None = None
+        """If set, it gets the keys that each link names, or None if any may have changed."""
         self.is_closed = False
 
     def take(self, news: Changes | Applied) -> None:
         """Record a link's changes; skipped links leave a gap."""
+        keys = news.machine.keys_of_all(news.commands) if isinstance(news, Applied) else None
         if self.on_link is not None:
-            self.on_link(news)
-        if isinstance(news, Applied):
-            keys = news.machine.keys_of_all(news.commands)
-            if keys is None and type(news.before) is Map and len(news.before) > CHANGES_MAX:
-                self._free(news.before)
-                if not self._listeners:  # Watchers would get a gap after all the work.
-                    news = Changes(link=news.link, changes=None)
+            self.on_link(keys)
+        if keys is None and isinstance(news, Applied) and _is_large(news.before):
+            self._free(news.before)
+            if not self._listeners:  # Watchers would get a gap after all the work.
+                news = Changes(link=news.link, changes=None)
         if isinstance(news, Applied):
             self._defer(news, keys)
             if not (self._listeners or self._wake):
@@ -243,6 +242,10 @@ class ChangeLog:
             self._complete_after = max(self._complete_after, oldest.position)
             self._characters -= _characters(oldest)
             self._first += 1
+
+
+def _is_large(state: State) -> bool:
+    return type(state) is Map and len(state) > CHANGES_MAX
 
 
 def _characters(change: PlacedChange) -> int:

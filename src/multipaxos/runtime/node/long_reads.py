@@ -1,12 +1,11 @@
 """Reads that look at all keys, answered by the server that is asked."""
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from itertools import count
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
-from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
@@ -15,12 +14,10 @@ from multipaxos.machines.keyed import WALKING, KeyedMachine
 from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.units import inner, walk
 from multipaxos.machines.walks import ScanOrder, Steps
+from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
-
-_Read: TypeAlias = tuple[RequestID, Command, int, Callable[[Outcome], None]]
-"""A read's id, its command, the link that it must see, and its callback."""
 
 MAY_WALK = WALKING | {pipelines.READS}
 """The names that a long read can have."""
@@ -33,7 +30,9 @@ ORDER_SECONDS = 60.0
 
 
 class Asking(Protocol):
-    """Submits requests to the protocol, and withdraws them."""
+    """Submits requests to the protocol, which the *driver* runs, and withdraws them."""
+
+    driver: Driver
 
     def submit(
         self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None], /
@@ -45,6 +44,50 @@ class Asking(Protocol):
 
     def withdraw(self, request_id: RequestID, /) -> None:
         """Stop proposing the request."""
+
+
+class Submitter:
+    """A *client* of the chain inside a server, which hears of a link once its state includes it."""
+
+    def __init__(
+        self, name: str, asking: Asking, replica: BaseReplicatedValue, clock: Scheduler
+    ) -> None:
+        """Draw an id that begins with *name*."""
+        self.client = f"{name}-{secrets.token_hex(8)}"
+        self._asking = asking
+        self._replica = replica
+        self._clock = clock
+        self._numbers = count(1)
+        self._unanswered: set[RequestID] = set()
+
+    def submit(self, command: Command, on_outcome: Callable[[Outcome], None]) -> Callable[[], None]:
+        """Submit *command*, and call *on_outcome* later. Return a function that cancels that."""
+        request_id, later = RequestID(self.client, next(self._numbers)), Timeout()
+        self._unanswered.add(request_id)
+
+        def answered(outcome: Outcome) -> None:
+            self._unanswered.discard(request_id)
+            # Deferred: the driver is still inside the event that gives the answer.
+            later.set(self._clock, 0, partial(look, outcome))
+
+        def look(outcome: Outcome) -> None:
+            if self._asking.driver.halted:
+                return
+            if isinstance(outcome, Chosen) and self._replica.instance <= outcome.link:
+                # A peer answered with a link that has not arrived here yet.
+                later.set(self._clock, LOOK_SECONDS, partial(look, outcome))
+            else:
+                on_outcome(outcome)
+
+        def cancel() -> None:
+            later.cancel()
+            if request_id in self._unanswered:
+                self._unanswered.remove(request_id)
+                self._asking.forget(request_id, answered)
+                self._asking.withdraw(request_id)
+
+        self._asking.submit(request_id, command, answered)
+        return cancel
 
 
 class LongReads:
@@ -69,12 +112,10 @@ class LongReads:
     ) -> None:
         """Read from the state of *replica*; during a scan, *change_log* tells of new keys."""
         self._replica = replica
-        self._asking = asking
+        self._submitter = Submitter("look", asking, replica, clock)
         self._slices = slices
         self._clock = clock
         self._change_log = change_log
-        self._client = f"look-{secrets.token_hex(8)}"
-        self._numbers = count(1)
         self._ends: dict[RequestID, Callable[[], None]] = {}
         self._order: ScanOrder | None = None
         self._letting_go = Timeout()
@@ -96,35 +137,15 @@ class LongReads:
 
         def confirmed(outcome: Outcome) -> None:
             if isinstance(outcome, Chosen):
-                # Deferred: the driver is still inside the event that gave this answer.
-                self._wait(0, (request_id, command, outcome.link, on_outcome))
+                self._ends[request_id] = self._slices.begin(self.steps(command), tell)
             else:
-                del self._ends[request_id]
-                on_outcome(outcome)
-
-        def withdraw() -> None:
-            self._asking.forget(confirming, confirmed)
-            self._asking.withdraw(confirming)
-
-        confirming = RequestID(self._client, next(self._numbers))
-        self._ends[request_id] = withdraw
-        self._asking.submit(confirming, LOOK, confirmed)
-
-    def _wait(self, seconds: float, read: _Read) -> None:
-        self._ends[read[0]] = self._clock.callLater(seconds, lambda: self._look(read)).cancel
-
-    def _look(self, read: _Read) -> None:
-        request_id, command, link, on_outcome = read
-        if self._replica.instance <= link:
-            # A peer answered with a link that has not arrived here yet.
-            self._wait(LOOK_SECONDS, read)
-            return
+                tell(outcome)
 
         def tell(outcome: Outcome) -> None:
             del self._ends[request_id]
             on_outcome(outcome)
 
-        self._ends[request_id] = self._slices.begin(self.steps(command), tell)
+        self._ends[request_id] = self._submitter.submit(LOOK, confirmed)
 
     def end(self, request_id: RequestID) -> None:
         """Cancel a read that no client waits for."""
@@ -158,8 +179,7 @@ class LongReads:
             self._change_log.on_link = partial(self._add_keys, self._order)
         return self._order
 
-    def _add_keys(self, order: ScanOrder, news: Changes | Applied) -> None:
-        keys = news.machine.keys_of_all(news.commands) if isinstance(news, Applied) else None
+    def _add_keys(self, order: ScanOrder, keys: Collection[str] | None) -> None:
         if keys is not None:
             order.add(keys)
         if keys is None or order.is_outgrown:

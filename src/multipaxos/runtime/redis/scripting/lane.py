@@ -13,7 +13,7 @@ from multipaxos.machines.expiry import Entries, Entry, by_key, text_at
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.workspace import is_unchanged, keys_in
-from multipaxos.runtime.node.long_reads import LOOK
+from multipaxos.runtime.node.long_reads import LOOK, Submitter
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.script_messages import (
     DATA_BYTES_MAX,
@@ -32,8 +32,8 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Task,
 )
 from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, SourceCache
+from multipaxos.runtime.redis.scripting.notes import note
 from multipaxos.runtime.redis.scripting.process import WorkerProcess
-from multipaxos.runtime.redis.scripting.submitter import Submitter, note
 from multipaxos.system.clock import wall_microseconds
 
 JOBS_TOGETHER = 128
@@ -149,7 +149,7 @@ class Lane:
         self._server = server
         self._cache = cache
         self._start_worker = start_worker
-        self._submitter = Submitter(server)
+        self._submitter = Submitter("script", server, server.replica, server.reactor)
         self._waiting: deque[Job] = deque()
         self._attempt: Attempt | None = None
         self._worker: WorkerProcess | None = None

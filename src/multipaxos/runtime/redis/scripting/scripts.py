@@ -22,8 +22,8 @@ from multipaxos.runtime.redis.scripting.lane import (
     Lane,
     StartWorker,
 )
+from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 from multipaxos.runtime.redis.scripting.process import WorkerProcess
-from multipaxos.runtime.redis.scripting.submitter import note, text_of_note
 from multipaxos.runtime.redis.scripting.turns import Keys, Turns, keys_of
 
 QUICK_SECONDS = 0.1

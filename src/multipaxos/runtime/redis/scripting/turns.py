@@ -17,8 +17,9 @@ from zlib import crc32
 from multipaxos.chain.links import Chosen, Outcome, RequestID, Update
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import Timeout
+from multipaxos.runtime.node.long_reads import Submitter
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.redis.scripting.submitter import Submitter, note, text_of_note
+from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 
 TOPIC = "multipaxos:turn"
 TURN_SECONDS = 0.25
@@ -57,7 +58,7 @@ class Turns:
     def __init__(self, server: Node, *, exempt: str, on_change: Callable[[], None]) -> None:
         """Never hold back the client *exempt*; call *on_change* when :meth:`may_go` may differ."""
         self._server = server
-        self._submitter = Submitter(server)
+        self._submitter = Submitter("script", server, server.replica, server.reactor)
         self._own = self._submitter.client
         self._exempt = (self._own, exempt)
         self._on_change = on_change
