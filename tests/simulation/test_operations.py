@@ -148,6 +148,31 @@ def test_a_spare_with_an_unnoticed_old_copy_is_added(servers: int, stays_a_copy:
     assert any(copies) == stays_a_copy
 
 
+def test_a_copy_of_a_replaced_life_halts_and_is_started_without_state() -> None:
+    """Its witnesses have restarted. It finds its place taken, and tells the operator."""
+    run = real_run(Scripted(seed=1, servers=3, spares=0, founded=True, seconds=10.0))
+    cluster = run.cluster
+    copy = cluster.servers["A"].disk.recent[-1]
+
+    def lose_disk() -> None:
+        cluster.crash("A")
+        cluster.wipe("A")
+        cluster.start("A")
+
+    def put_back() -> None:
+        for uid in "ABC":
+            cluster.crash(uid)
+        cluster.put_back("A", *copy)
+        cluster.start()
+
+    cluster.time.call_at(3.0, lose_disk)
+    cluster.time.call_at(6.0, put_back)
+    run.play()
+
+    assert cluster.servers["A"].replica.is_member
+    assert cluster.servers["A"].disk.life == 3
+
+
 @pytest.mark.parametrize("servers, is_permitted", [(2, True), (1, False)])
 def test_no_change_makes_a_majority_depend_on_an_old_copy(servers: int, is_permitted: bool) -> None:
     """The operator who changes the members at random asks first, too."""

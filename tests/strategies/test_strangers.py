@@ -167,3 +167,16 @@ def test_a_member_that_hears_no_voter_asks_the_others_in_its_configuration() -> 
     assert [(one.receiver, type(one.message)) for one in asking.send] == [("C", WhereAreYou)]
     assert (later.send, Timer.GREETING in asking.timers) == ((), True)
     assert Timer.GREETING not in later.timers
+
+
+def test_a_former_member_goes_on_asking_the_others_in_its_configuration() -> None:
+    """It may have been added again, and the voters that it knows may have moved or be stale."""
+    charter = replace(CHARTER, members=CHARTER.members[1:2])
+    hand = Hand(compose(TEXTBOOK), state=stored(snapshot=Snapshot(value=None, charter=charter)))
+    assert Timer.GREETING in hand.start().timers
+
+    hand.receive(Sync(votes_from=0), sender="B")
+    asking = hand.timeout(Timer.GREETING)
+
+    assert [(one.receiver, type(one.message)) for one in asking.send] == [("C", WhereAreYou)]
+    assert Timer.GREETING in asking.timers

@@ -27,7 +27,8 @@ class MeetingStrangers(BaseReplicatedValue):
     and halts.
 
     A server that was away learns the new members from a stranger that is ahead in its own chain.
-    If none of the members that it knows answers, it asks the others in its configuration.
+    If none of the members that it knows answers, it asks the others in its configuration. So does
+    a former member, which may have been added again after all those have moved.
 
     *listens*: true until the grace period before founding is over.
     *_alone_at*: the instance that this server started in, until it hears from a voter.
@@ -63,8 +64,9 @@ class MeetingStrangers(BaseReplicatedValue):
 
     def _others_to_ask(self) -> list[PeerID]:
         """Return the configured servers that may know of members who have replaced its peers."""
-        is_alone = self._alone_at == self.instance and self.is_member and bool(self.peers)
-        return [uid for uid in self.membership.servers if uid not in self.voters and is_alone]
+        if not self.peers or (self.is_member and self._alone_at != self.instance):
+            return []
+        return [uid for uid in self.membership.servers if uid not in (self.uid, *self.voters)]
 
     def _plan_greeting(self) -> bool:
         """Set the timer, if this server was admitted later and a peer's files may not list it."""

@@ -84,7 +84,9 @@ class Operator:
 
 class OnCall:
     """
-    Does what a server asks for when it halts because it keeps a stray or superseded chain.
+    Does what a server asks for when it halts with a state that is of no use any more.
+
+    That is a stray or superseded chain, or an old copy of a life whose place another has taken.
 
     If *is_strict* is true, no other server of *cluster* may halt for good.
     """
@@ -101,14 +103,18 @@ class OnCall:
         if server.driver is None or not server.driver.halted_for_good:
             return
         chain_id = server.replica.chain_id
-        if chain_id not in ("", cluster.chains.current.name):
+        is_astray = chain_id not in ("", cluster.chains.current.name)
+        is_replaced = server.disk.is_old_copy and not server.replica.is_member
+        if is_astray or is_replaced:
             at = cluster.time.now + RESPONSE_SECONDS
             cluster.time.call_at(at, partial(self._start_without_state, server, chain_id))
         elif self._is_strict:
             raise InvariantViolation(PROGRESS, None, f"{server.uid} halts for good: {reason}")
 
     def _start_without_state(self, server: SimulatedServer, chain_id: str) -> None:
-        if server.disk.state is not None and server.disk.state.chain_id == chain_id:
+        disk, is_astray = server.disk, chain_id != self.cluster.chains.current.name
+        # The disk may have been lost meanwhile, and hold a sound state now.
+        if disk.state and disk.state.chain_id == chain_id and (is_astray or disk.is_old_copy):
             self.cluster.crash(server.uid)
             self.cluster.wipe(server.uid)
             self.cluster.start(server.uid)
