@@ -344,6 +344,22 @@ def test_a_missed_change_has_a_value_only_for_a_single_key(
     assert scene.next() == Change(link=2, index=END_OF_LINK, key=key, value=value, missed=True)
 
 
+def test_interruptions_do_not_hide_a_silent_server(scene: Scene) -> None:
+    """A task that polls with a short timeout cancels each wait; the silence adds up."""
+    scene.set("x")
+    scene.next()
+    scene.cluster.servers[A].is_silent = True
+    scene.set("y")
+    for _ in range(2):
+        scene.clock.plan(1, interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            scene.next()
+    before = scene.clock.time
+
+    assert scene.next() == _change(2, "y")
+    assert scene.clock.time == before + SILENCE_SECONDS_MAX - 2
+
+
 def test_interruption_loses_no_change(scene: Scene) -> None:
     """Whoever stops waiting can wait again: nothing is lost or told twice."""
     scene.set("x")

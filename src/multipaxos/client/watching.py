@@ -130,7 +130,8 @@ class Watching:
 
     State: the *position* up to which changes were reported; the *source*, the server that reports
     them, or None; the *candidate* to ask next. For the source: the link that it must reach
-    (*goal*), since when, and when to ask another server next. *Until* when the caller waits.
+    (*goal*), since when, how long it has been silent, and when to ask another server next. *Until*
+    when the caller waits.
     """
 
     def __init__(
@@ -151,6 +152,7 @@ class Watching:
         self._scouted = self._candidate
         self._goal = 0
         self._goal_since = 0.0
+        self._silence_seconds = 0.0
         self._scout_at = 0.0
         self._until = inf
 
@@ -176,8 +178,7 @@ class Watching:
     async def _listen(self) -> Change | None:
         change = None
         try:
-            push = await self._session.shell.receive(self._deadline(SILENCE_SECONDS_MAX))
-            match push:
+            match await self._next_push():
                 case [b"change", int(link), int(index), key, bytes(value)]:
                     told = given(from_json(value), is_in_bytes=self._target.is_in_bytes)
                     change = self._take(
@@ -195,6 +196,16 @@ class Watching:
         except (NoReplyError, ProtocolError, ValueError):
             self._leave()
         return change
+
+    async def _next_push(self) -> Any:
+        """Wait for the source. Its silence adds up over waits that the caller has cancelled."""
+        began, silence = self._session.seconds(), self._silence_seconds
+        try:
+            push = await self._session.shell.receive(self._deadline(SILENCE_SECONDS_MAX - silence))
+        finally:
+            self._silence_seconds += self._session.seconds() - began
+        self._silence_seconds = 0.0
+        return push
 
     def _take(self, change: Change) -> Change | None:
         return change if self._advance(change.link, change.index) else None
@@ -268,7 +279,7 @@ class Watching:
 
     def _begin(self, source: Endpoint) -> None:
         now = self._session.seconds()
-        self.source = source
+        self.source, self._silence_seconds = source, 0.0
         self._goal, self._goal_since = 0, now
         self._scout_at = now + SCOUT_SECONDS
 
