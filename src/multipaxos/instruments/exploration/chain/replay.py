@@ -29,6 +29,7 @@ from multipaxos.instruments.exploration.chain.events import (
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel
 from multipaxos.instruments.exploration.chain.process import Process
 from multipaxos.instruments.exploration.contents import WHOLE
+from multipaxos.instruments.invariants.records import ChosenLink
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
 from multipaxos.trace import TraceEvent
@@ -121,10 +122,9 @@ class ChainReplay:
         self._numbers: dict[object, int] = {}
         self.everything = self._watcher("")
         self.watchers = [self._watcher(uid) for uid in model.bounds.uids]
-        self.votes = model.checker.checkers(
-            lambda chosen: self.everything.record("chosen", chosen.traced)
-        ).votes
-        self.votes.on_violation = lambda _: None
+        checkers = model.checker.checkers(lambda _: None)
+        self.votes, self._applied = checkers.votes, checkers.applied
+        self.votes.on_chosen, self.votes.on_violation = self._chosen, lambda _: None
         self.everything.header(
             "exploration",
             cluster=CLUSTER,
@@ -223,11 +223,13 @@ class ChainReplay:
         if isinstance(message, Accept):
             self.votes.travelled(link, message.proposal_id, message.value)
         elif isinstance(message, Accepted):
-            # A link that applies a request twice is the violation that this path ends with.
-            with suppress(InvariantViolation):
-                self.votes.accepted(
-                    link, message.proposal_id, message.value, message.acceptor, life=0
-                )
+            self.votes.accepted(link, message.proposal_id, message.value, message.acceptor, life=0)
+
+    def _chosen(self, chosen: ChosenLink) -> None:
+        self.everything.record("chosen", chosen.traced)
+        # A link that applies a request twice is the violation that this path ends with.
+        with suppress(InvariantViolation):
+            self._applied.extend()
 
 
 def _with_ends(events: Sequence[TraceEvent], end: int) -> list[TraceEvent]:
