@@ -4,12 +4,12 @@ import pytest
 from immutables import Map
 from tests.chain.support import CHARTER, link_of, request
 
-from multipaxos.chain.history import replay
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import DecidedLink, Snapshot, Update
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command, State, digest_after
+from multipaxos.runtime.storage.history import replay
 
 MACHINE = Dictionary()
 

@@ -6,7 +6,6 @@ import pytest
 from tests.chain.support import CHARTER, FOUNDING, MASTER_B, link_of, read, request, write
 from typing_extensions import override
 
-from multipaxos.chain.history import replay
 from multipaxos.chain.ledger import apply_link, outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
@@ -29,6 +28,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of
 from multipaxos.machines.units import Pipelining
+from multipaxos.runtime.storage.history import replay
 
 Outcomes = tuple[tuple[RequestID, Outcome], ...]
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from multipaxos.chain.history import join_all, listed_max, renewals_in
-from multipaxos.chain.links import DecidedLink, NewMaster, Nothing
+from multipaxos.chain.links import DecidedLink, NewMaster, Nothing, renewals_in
+from multipaxos.runtime.storage.history import join_all, listed_max
 
 
 def lease(number: int, *, uid: str = "A", seconds: float = 2.0, bid: str = "b") -> DecidedLink:

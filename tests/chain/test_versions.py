@@ -6,7 +6,6 @@ import pytest
 from tests.chain.support import CHARTER, FOUNDING, Hand, link_of, request, stored
 from typing_extensions import override
 
-from multipaxos.chain.history import replay
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.state_machine import (
@@ -18,6 +17,7 @@ from multipaxos.machines.state_machine import (
     UnknownVersionError,
 )
 from multipaxos.machines.units import Pipelining
+from multipaxos.runtime.storage.history import replay
 
 
 class Counter(StateMachine):

@@ -295,6 +295,18 @@ def test_a_cluster_at_rest_writes_nothing(servers: str, down: int) -> None:
     assert traced(cluster, "saved", since=since) == traced(cluster, "lease ended") == []
 
 
+def test_under_load_no_link_renews_the_lease() -> None:
+    """So no write waits behind one, and the master stays on the express lane."""
+    cluster, uid = running_with_master()
+    bid = cluster.servers[uid].replica.snapshot.master
+
+    for number in range(300):
+        cluster.submit(uid, ("SET", str(number)))
+        cluster.run_for(0.01)
+
+    assert (master_of(cluster), cluster.servers[uid].replica.snapshot.master) == (uid, bid)
+
+
 @pytest.mark.parametrize("without", [SHORTCUTS, "heartbeats"])
 def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: str) -> None:
     """It is never asked for a grant, and its wait never ends."""

@@ -9,7 +9,6 @@ from typing_extensions import override
 
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.effects import Applied, Changes, Outbox
-from multipaxos.chain.history import replay
 from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.pipelines import pack
@@ -17,6 +16,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.units import Pipelining
 from multipaxos.runtime.driver import SLOW_SECONDS, Driver
 from multipaxos.runtime.ports import Worker
+from multipaxos.runtime.storage.history import replay
 from multipaxos.speed.express import Express
 
 

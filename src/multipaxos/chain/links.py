@@ -7,13 +7,15 @@ from typing import NamedTuple, TypeAlias
 from typing_extensions import override
 
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
-from multipaxos.machines.charter import Charter, Rules
+from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
 from multipaxos.machines.state_machine import Command, Result, State
 
 LINK_BYTES_MAX = 79 * 2**20
 """The limit on a link as JSON. A message holds that, and an envelope."""
 UPDATE_BYTES_MAX = 200
 """The most that a link with one update takes beside its command."""
+SHORTHAND = "renewals:"
+"""The prefix of a bid in the history that stands for many. No server draws a name like it."""
 
 # -- requests --------------------------------------------------------------------------------------
 
@@ -145,6 +147,24 @@ class Nothing:
 
 
 Link: TypeAlias = Founding | Updates | NewMaster | Nothing
+
+
+def renewals_in(bid: object) -> int:
+    """Return how many renewals were merged into the link with this *bid*."""
+    if not isinstance(bid, str) or not bid.startswith(SHORTHAND):
+        return 0
+    count = bid.removeprefix(SHORTHAND)
+    return int(count) if count.isascii() and count.isdecimal() else 0
+
+
+def updates_in(link: Link) -> tuple[Update, ...]:
+    """Return the updates that *link* holds; only one kind of link has any."""
+    return link.updates if isinstance(link, Updates) else ()
+
+
+def keep_charter(updates: Iterable[Update]) -> bool:
+    """Tell whether *updates* leave the chain's members and rules as they are."""
+    return MULTIPAXOS not in [update.command[0] for update in updates]
 
 
 def tag_of(link: Link) -> str:

@@ -16,7 +16,7 @@ from multipaxos.chain.links import (
     RequestID,
     Snapshot,
     Update,
-    Updates,
+    updates_in,
 )
 from multipaxos.chain.position import ChainPosition
 from multipaxos.machines.sizes import fits_message
@@ -58,8 +58,8 @@ class RequestQueue(ChainPosition):
     def withdraw_update(self, request_id: RequestID) -> None:
         """Stop proposing an update whose client is gone, unless it is proposed already."""
         self._waiting.discard(request_id)
-        links = (link for link in self.links_in_flight() if isinstance(link, Updates))
-        if all(update.request_id != request_id for link in links for update in link.updates):
+        proposed = (update for link in self.links_in_flight() for update in updates_in(link))
+        if all(update.request_id != request_id for update in proposed):
             self.queue.pop(request_id, None)
 
     def links_in_flight(self) -> Sequence[Link]:

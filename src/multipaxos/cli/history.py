@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from multipaxos.chain.history import renewals_in
+from multipaxos.chain.links import renewals_in
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import (
     number_option,

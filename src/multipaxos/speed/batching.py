@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from typing_extensions import override
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Link, Update, Updates
+from multipaxos.chain.links import Link, Update, Updates, updates_in
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
 from multipaxos.speed.hooks import SpeedHooks
@@ -74,8 +74,7 @@ class Batching(SpeedHooks):
     def seconds_to_tell(self, decided: Link) -> float:
         """Wait longer while a lock is busy: its next link follows soon, and carries the news."""
         seconds = super().seconds_to_tell(decided)
-        updates = decided.updates if isinstance(decided, Updates) else ()
-        if self._is_lingering or any(map(self._can_wait, updates)):
+        if self._is_lingering or any(map(self._can_wait, updates_in(decided))):
             self._busy_until = self.now + BUSY_SECONDS
         return max(seconds, LINGER_SECONDS) if self.now < self._busy_until else seconds
 

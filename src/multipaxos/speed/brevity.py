@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, PeerID, ProposalID, Resolution
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Founding, Link, RequestID, Snapshot, Update, Updates
+from multipaxos.chain.links import Founding, Link, RequestID, Snapshot, Update, updates_in
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.hooks import SpeedHooks
@@ -94,9 +94,7 @@ class DistinguishedLearner(SpeedHooks):
     @override
     def resolve(self, resolution: Resolution) -> None:
         number, link = self.instance, resolution.value
-        others_wait = isinstance(link, Updates) and any(
-            update.request_id in self._of_others for update in link.updates
-        )
+        others_wait = any(update.request_id in self._of_others for update in updates_in(link))
         self._resolved_by = resolution.proposal_id
         super().resolve(resolution)
         self._resolved_by = None

@@ -30,11 +30,12 @@ from multipaxos.chain.links import (
     Snapshot,
     Update,
     Updates,
+    keep_charter,
+    updates_in,
 )
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.speed.batching import Batching
 from multipaxos.speed.brevity import DistinguishedLearner
@@ -168,7 +169,7 @@ class Express(
             and self.is_untouched
             and not self.wanted
             and self.bid is None
-            and _keep_charter(self.queue.values())
+            and keep_charter(self.queue.values())
         )
 
     def _is_routine_accept(self, envelope: Envelope, message: Accept) -> bool:
@@ -197,7 +198,7 @@ class Express(
         """Return whether *link*, for which it voted, holds updates, and the vote is saved."""
         return (
             isinstance(link, Updates)
-            and _keep_charter(link.updates)
+            and keep_charter(link.updates)
             and self.saved is not None
             and self.saved.instance == self.instance
             and self.saved.acceptor is self.paxos.state
@@ -331,7 +332,7 @@ class Express(
     def _keys_in_flight(self) -> frozenset[str] | None:
         """Return the keys that the link in flight may change; None if it may change anything."""
         paxos = self.paxos
-        updates = paxos.wish.updates if isinstance(paxos.wish, Updates) else ()
+        updates = updates_in(paxos.wish)
         is_own = paxos.state.promised_id == paxos.proposal_id == (MASTERS_NUMBER, self.uid)
         if not (is_own and self.machine.is_keyed):
             return None
@@ -494,11 +495,6 @@ class Express(
 
 def _do_nothing() -> None:
     """Complete an outbox that needs nothing more."""
-
-
-def _keep_charter(updates: Iterable[Update]) -> bool:
-    """Return whether *updates* leave the chain's members and rules as they are."""
-    return MULTIPAXOS not in [update.command[0] for update in updates]
 
 
 @lru_cache

@@ -21,11 +21,10 @@ from composable_paxos import Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import Reason, Refusal
 from multipaxos.chain.fields import Natural
-from multipaxos.chain.links import Link, NewMaster, Updates
+from multipaxos.chain.links import Link, NewMaster, keep_charter, updates_in
 from multipaxos.chain.messages import HEARTBEAT_RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.speed.hooks import SpeedHooks
 
 
@@ -114,7 +113,8 @@ class Heartbeats(SpeedHooks):
             self.lease is not None
             and self._may_back_renewal()
             and self._next_lease is None
-            and not any(isinstance(v, NewMaster) or _amends(v) for v in self.links_in_flight())
+            and not any(isinstance(link, NewMaster) for link in self.links_in_flight())
+            and all(keep_charter(updates_in(link)) for link in self.links_in_flight())
             # A master that gets no link decided must not keep the others from trying.
             and self._busy_at != self.instance
             and self._present.intersection(self.peers) <= self._willing
@@ -182,7 +182,8 @@ class Heartbeats(SpeedHooks):
 
     @override
     def send_accept(self, accept: Accept) -> None:
-        if self._is_unlinked and self.lease is not None and _amends(accept.value):
+        amends = not keep_charter(updates_in(accept.value))
+        if amends and self._is_unlinked and self.lease is not None:
             self.timeout(self.lease)
         super().send_accept(accept)
 
@@ -254,8 +255,3 @@ class Heartbeats(SpeedHooks):
         """Tell whether this server votes, respects the master's lease, and has promised nothing."""
         refusal = self.vote_refusal(ProposalID(LOWEST_ORDINARY_NUMBER, self.uid))
         return refusal is not None and refusal.reason is Reason.LEASE and self._may_back_renewal()
-
-
-def _amends(link: Link) -> bool:
-    """Tell whether *link* may change the members or the rules."""
-    return isinstance(link, Updates) and any(u.command[0] == MULTIPAXOS for u in link.updates)

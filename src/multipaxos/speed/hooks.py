@@ -7,10 +7,9 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Message, PeerID
 from multipaxos.chain.effects import Outbox, Save
-from multipaxos.chain.links import DurableState, EarlyVote, Link, Update
+from multipaxos.chain.links import DurableState, EarlyVote, Link, Update, keep_charter
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.speed.transfer import OutgoingSnapshot
@@ -101,10 +100,9 @@ class SpeedHooks(BaseReplicatedValue):
 
     def keys_changed_by(self, updates: Sequence[Update]) -> frozenset[str] | None:
         """Return the keys that *updates* may change; None if they may change anything."""
-        commands = [update.command for update in updates]
-        if not self.machine.is_keyed or any(command[0] == MULTIPAXOS for command in commands):
+        if not (self.machine.is_keyed and keep_charter(updates)):
             return None
-        keys = self.machine.keys_of_all(commands)
+        keys = self.machine.keys_of_all([update.command for update in updates])
         return None if keys is None else frozenset(keys)
 
     def avoids(self, read: Command, changing: frozenset[str] | None) -> bool:

@@ -28,7 +28,17 @@ from composable_paxos import LOWEST, Accept, Accepted, Message, PeerID, Proposal
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind, Reason, Refusal
 from multipaxos.chain.fields import Natural
-from multipaxos.chain.links import EarlyVote, Link, NewMaster, Snapshot, Update, Updates, tag_of
+from multipaxos.chain.links import (
+    EarlyVote,
+    Link,
+    NewMaster,
+    Snapshot,
+    Update,
+    Updates,
+    keep_charter,
+    tag_of,
+    updates_in,
+)
 from multipaxos.chain.messages import ChainMessage, Envelope, Sync
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
@@ -176,12 +186,12 @@ class Pipelining(SpeedHooks):
             return waiting
         if self._is_pausing:
             return ()
-        in_flight = [update for link in links for update in _updates_in(link)]
+        in_flight = [update for link in links for update in updates_in(link)]
         proposed = {update.request_id for update in in_flight}
         rest = [update for update in waiting if update.request_id not in proposed]
         if rest and sum(update.characters for update in in_flight) >= WINDOW_CHARACTERS_MAX:
             return ()
-        return takewhile(_keeps_members, rest)
+        return takewhile(lambda update: update.command[0] != MULTIPAXOS, rest)
 
     @override
     def next_link(self) -> Link | None:
@@ -189,8 +199,7 @@ class Pipelining(SpeedHooks):
         link = super().next_link()
         if not (self.has_open_window and isinstance(link, Updates)):
             return link
-        may_be_followed = all(map(_keeps_members, link.updates))
-        return replace(link, tag=self.draw_tag()) if may_be_followed else link
+        return replace(link, tag=self.draw_tag()) if keep_charter(link.updates) else link
 
     @override
     def draw_tag(self) -> str:
@@ -457,11 +466,3 @@ class Pipelining(SpeedHooks):
         needed = self.quorums.accept_size
         self.round_trip_seconds = nearest[needed - 1] if needed <= len(nearest) else 0.0
         self.has_open_window = self.round_trip_seconds >= DISTANT_SECONDS
-
-
-def _updates_in(link: Link) -> tuple[Update, ...]:
-    return link.updates if isinstance(link, Updates) else ()
-
-
-def _keeps_members(update: Update) -> bool:
-    return update.command[0] != MULTIPAXOS

@@ -7,7 +7,7 @@ from typing_extensions import override
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import Link, NewMaster, Updates
+from multipaxos.chain.links import Link, NewMaster, updates_in
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import MULTIPAXOS, amend
@@ -169,9 +169,9 @@ class MasterLease(BaseReplicatedValue):
         if isinstance(link, NewMaster):
             return link.uid != self.uid
         charter = self.snapshot.charter
-        if charter is None or not isinstance(link, Updates):
+        if charter is None:
             return False
-        for update in link.updates:
+        for update in updates_in(link):
             if update.command[0] == MULTIPAXOS:
                 charter = amend(charter, self.instance, update.command)[0] or charter
         return charter.member(self.uid) is None

@@ -115,7 +115,8 @@ def bug(
     """
     Return a Bug that plugs in where the class of its *culprit* belongs.
 
-    *shortest* holds the steps and the states searched of each counterexample, by invariant.
+    *shortest* holds the steps and the states searched of each counterexample, by invariant. These
+    invariants are what it *breaks*, unless that is given.
     """
     if issubclass(culprit, BaseReplicatedValue):
         fields["mixin"] = culprit
@@ -123,6 +124,7 @@ def bug(
         fields = {"roles": culprit, "model": Model.ROLES, **fields}
     else:
         fields = {"quorums": cast("Any", culprit).of, "model": Model.ROLES, **fields}
+    fields.setdefault("breaks", tuple(shortest or ()))
     examples = tuple(
         Counterexample(breaks=breaks, steps=steps, states=states)
         for breaks, (steps, states) in (shortest or {}).items()

@@ -87,9 +87,7 @@ _WINDOWS = {
 _WINDOW_OF_TWO = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
 
 # Bugs of one kind are looked for in the same way.
-_of_saving = partial(
-    bug, breaks=(SAVED_BEFORE_SENT,), bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)}
-)
+_of_saving = partial(bug, bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)})
 _of_leases = partial(
     bug,
     breaks=(ONE_READER, LINEARIZABLE),
@@ -146,13 +144,7 @@ BUGS_OF_CHAINS = (
         shortest={RESOLVED_MEANS_CHOSEN: (3, 7)},
     ),
     _of_saving("saved-after-sent", SavesAfterSending),
-    bug(
-        "saved-by-halves",
-        SavesHalf,
-        breaks=(APPLIED_ONCE,),
-        bounds={"writes": 1},
-        shortest={APPLIED_ONCE: (5, 7)},
-    ),
+    bug("saved-by-halves", SavesHalf, bounds={"writes": 1}, shortest={APPLIED_ONCE: (5, 7)}),
     _of_saving("vote-saved-later", SavesVotesWithTheirLink),
     _of_saving("prepare-before-save", PreparesBeforeSaving),
     bug(
@@ -175,7 +167,6 @@ BUGS_OF_CHAINS = (
     bug(
         "number-one-twice",
         UsesNumberOneTwice,
-        breaks=(ONE_VALUE_PER_NUMBER,),
         master=True,
         bounds={"proposers": 1, "crashes": 1, "firings": 2},
         shortest={ONE_VALUE_PER_NUMBER: (8, 262)},
@@ -183,7 +174,6 @@ BUGS_OF_CHAINS = (
     bug(
         "number-one-inherited",
         UsesNumberOneOfAnEarlierLife,
-        breaks=(ONE_VALUE_PER_NUMBER,),
         master=True,
         plan={"faults": "cruel"},
         bounds={"writes": 0, "crashes": 1, "firings": 2, "elected": 1},
@@ -192,7 +182,6 @@ BUGS_OF_CHAINS = (
     bug(
         "lease-guards-the-log",
         TrustsItsLeaseForTheLog,
-        breaks=(VALUE_IS_SAFE,),
         master=True,
         # An Accept that leaves before its proposer's vote breaks another rule first.
         plan={"without": ("group-commit",)},
@@ -252,7 +241,6 @@ BUGS_OF_CHAINS = (
     bug(
         "no-second-look",
         ReadsWithoutSecondLook,
-        breaks=(LINEARIZABLE,),
         master=True,
         plan={"faults": "cruel", "seconds": 300.0, "rate": 2.0},
         bounds={"servers": 3, "proposers": 1, "writes": 1, "reads": 1, "firings": 0, "elected": 1},
@@ -262,7 +250,6 @@ BUGS_OF_CHAINS = (
     bug(
         "read-past-a-link",
         ReadsPastTheLinkInFlight,
-        breaks=(LINEARIZABLE,),
         master=True,
         # With brevity the proposer is the first to learn what was chosen, nearly always.
         plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
@@ -273,7 +260,6 @@ BUGS_OF_CHAINS = (
     bug(
         "read-from-anybody",
         ReadsFromAnybody,
-        breaks=(LINEARIZABLE,),
         plan={"faults": "rough", "rate": 4.0},
         bounds={"writes": 1, "reads": 1},
         shortest={LINEARIZABLE: (6, 29)},
@@ -366,7 +352,7 @@ BUGS_OF_CHAINS = (
     _of_heartbeats("grant-not-kept", ForgetsItsGrant),
     _of_heartbeats("grant-despite-promise", GrantsDespitePromise),
     _of_heartbeats("master-helps-rival", HelpsItsRival),
-    _of_heartbeats("renewal-outlives-members", KeepsRenewalForNewMembers),
+    _of_heartbeats("old-quorum-renews", KeepsRenewalForNewMembers),
     bug(
         "seconds-counted-twice",
         CountsSecondsTwice,

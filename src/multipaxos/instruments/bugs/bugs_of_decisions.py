@@ -32,16 +32,10 @@ from multipaxos.instruments.invariants.names import (
 )
 
 BUGS_OF_DECISIONS = (
-    bug(
-        "no-phase-one",
-        SkipsPhaseOne,
-        breaks=(VALUE_IS_SAFE, AGREEMENT),
-        shortest={VALUE_IS_SAFE: (1, 2), AGREEMENT: (4, 33)},
-    ),
+    bug("no-phase-one", SkipsPhaseOne, shortest={VALUE_IS_SAFE: (1, 2), AGREEMENT: (4, 33)}),
     bug(
         "changed-mind",
         ChangesItsMind,
-        breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT),
         plan={"faults": "rough", "rate": 4.0},
         shortest={ONE_VALUE_PER_NUMBER: (8, 2_260), AGREEMENT: (9, 5_192)},
     ),
@@ -55,14 +49,12 @@ BUGS_OF_DECISIONS = (
     bug(
         "own-value",
         KeepsItsOwnValue,
-        breaks=(VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "rough", "rate": 4.0},
         shortest={VALUE_IS_SAFE: (6, 328), AGREEMENT: (8, 2_007)},
     ),
     bug(
         "any-value",
         AdoptsAnyValue,
-        breaks=(VALUE_IS_SAFE,),
         plan={"faults": "cruel", "servers": 5, "rate": 4.0},
         bounds={"rounds": 2},
         shortest={VALUE_IS_SAFE: (9, 74_833)},
@@ -70,44 +62,33 @@ BUGS_OF_DECISIONS = (
     bug(
         "doubled-promise",
         CountsPromisesTwice,
-        breaks=(VALUE_IS_SAFE, AGREEMENT),
         shortest={VALUE_IS_SAFE: (2, 4), AGREEMENT: (6, 839)},
     ),
     bug(
         "silent-promise",
         PromisesWithoutReport,
-        breaks=(VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "rough", "rate": 4.0},
         shortest={VALUE_IS_SAFE: (6, 314), AGREEMENT: (8, 1_741)},
     ),
     bug(
         "forgetful-acceptor",
         PromisesWithoutRecord,
-        breaks=(SAVED_BEFORE_SENT, VALUE_IS_SAFE, AGREEMENT),
         shortest={SAVED_BEFORE_SENT: (1, 2), VALUE_IS_SAFE: (3, 11), AGREEMENT: (8, 2_186)},
     ),
     bug(
         "gullible-acceptor",
         AcceptsAnything,
-        breaks=(PROMISE_KEPT, VALUE_IS_SAFE, AGREEMENT),
         shortest={PROMISE_KEPT: (5, 108), VALUE_IS_SAFE: (6, 403), AGREEMENT: (8, 2_682)},
     ),
-    bug(
-        "promise-left-behind",
-        AcceptsAboveItsPromise,
-        breaks=(ACCEPTED_WITHIN_PROMISE,),
-        shortest={ACCEPTED_WITHIN_PROMISE: (4, 37)},
-    ),
+    bug("promise-left-behind", AcceptsAboveItsPromise, shortest={ACCEPTED_WITHIN_PROMISE: (4, 37)}),
     bug(
         "one-promise-of-three",
         PromisesOfTooFew,
-        breaks=(QUORUMS_INTERSECT, AGREEMENT),
         shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (4, 141)},
     ),
     bug(
         "half-is-enough",
         HalfIsEnough,
-        breaks=(QUORUMS_INTERSECT, AGREEMENT),
         plan={"faults": "rough", "servers": 4},
         bounds={"servers": 4},
         shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (8, 8_385)},
@@ -123,7 +104,6 @@ BUGS_OF_DECISIONS = (
     bug(
         "resolved-at-once",
         ResolvesAtOnce,
-        breaks=(RESOLVED_MEANS_CHOSEN, AGREEMENT),
         shortest={RESOLVED_MEANS_CHOSEN: (3, 11), AGREEMENT: (6, 340)},
     ),
     bug(
@@ -150,7 +130,6 @@ BUGS_OF_DECISIONS = (
     bug(
         "forgotten-promise",
         ForgetsItsPromise,
-        breaks=(PROMISE_KEPT, VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "cruel", "rate": 4.0},
         bounds={"crashes": 1},
         shortest={PROMISE_KEPT: (2, 4), VALUE_IS_SAFE: (4, 57), AGREEMENT: (9, 12_670)},
@@ -158,7 +137,6 @@ BUGS_OF_DECISIONS = (
     bug(
         "forgotten-acceptance",
         ForgetsItsAcceptance,
-        breaks=(SAVED_BEFORE_SENT, VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "cruel", "rate": 4.0},
         bounds={"crashes": 1},
         shortest={SAVED_BEFORE_SENT: (4, 49), VALUE_IS_SAFE: (7, 1_338), AGREEMENT: (9, 8_661)},

@@ -9,7 +9,7 @@ from multipaxos.speed.heartbeats import Heartbeats
 
 class ForgetsItsGrant(Heartbeats):
     """
-    Grants a renewal without starting its wait again.
+    Grants a renewal, but waits no longer.
 
     Mistake: the reply only says "you are still my master". A moment later the old wait ends, and
     this server helps a rival, while the master counts on it for a whole lease.
@@ -46,7 +46,7 @@ class GrantsDespitePromise(Heartbeats):
 
 class HelpsItsRival(Heartbeats):
     """
-    Counts itself for a renewal, but promises rivals.
+    Counts its own grant, but promises rivals.
 
     Mistake: after a link, every server knows of the lease and waits. After a heartbeat only its
     quorum does. The master and a server that missed the heartbeat can elect that server.
@@ -64,7 +64,7 @@ class HelpsItsRival(Heartbeats):
 
 class KeepsRenewalForNewMembers(Heartbeats):
     """
-    Keeps a renewal through a change of members.
+    Keeps a renewal when the members change.
 
     Mistake: a quorum of the old members has granted it. The new members have quorums without any of
     these, which may elect a rival at once.

@@ -9,7 +9,14 @@ from typing_extensions import override
 
 from composable_paxos import Accept, PeerID, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox
-from multipaxos.chain.links import DurableState, NewMaster, RequestID, Updates, tag_of
+from multipaxos.chain.links import (
+    DurableState,
+    Link,
+    NewMaster,
+    RequestID,
+    tag_of,
+    updates_in,
+)
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.instruments.invariants.cluster import ACCEPTED, ACCEPTED_EARLY, VOTES
@@ -299,5 +306,5 @@ class ServiceSteps(Steps):
         )
 
 
-def _commands_in(link: object) -> list[Command]:
-    return [update.command for update in link.updates] if isinstance(link, Updates) else []
+def _commands_in(link: Link) -> list[Command]:
+    return [update.command for update in updates_in(link)]

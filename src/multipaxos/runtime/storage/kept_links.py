@@ -6,9 +6,9 @@ from itertools import chain, islice
 from math import inf
 from typing import TypeAlias
 
-from multipaxos.chain.history import join, listed_max
 from multipaxos.chain.links import DecidedLink
 from multipaxos.runtime.codec import decode_link, encode_link
+from multipaxos.runtime.storage.history import join, listed_max
 
 KeptLink: TypeAlias = tuple[int, bytes]
 """A link's number and text."""

@@ -14,11 +14,11 @@ from hashlib import sha256
 
 from composable_paxos import LOWEST
 from multipaxos.chain.effects import Save
-from multipaxos.chain.history import join, join_all, listed_max
 from multipaxos.chain.links import DecidedLink, DurableState, Link, NewMaster, Updates
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.runtime.codec import decode_link, encode_link
 from multipaxos.runtime.storage.base import DamagedError
+from multipaxos.runtime.storage.history import join, join_all, listed_max
 
 CHECKPOINT_BYTES_MIN = 512 * 1024
 """No checkpoint is written for fewer bytes of links than this: they replay quickly."""

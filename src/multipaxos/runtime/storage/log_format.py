@@ -15,7 +15,6 @@ from immutables import Map
 from msgspec import Raw
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
-from multipaxos.chain.history import replay
 from multipaxos.chain.links import (
     DecidedLink,
     DurableState,
@@ -53,6 +52,7 @@ from multipaxos.runtime.storage.blocks import (
     no_garbage_collection,
     read_block,
 )
+from multipaxos.runtime.storage.history import replay
 from multipaxos.runtime.storage.kept_links import KeptLink, KeptLinks
 from multipaxos.runtime.storage.records import Record
 

@@ -13,7 +13,6 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
-from multipaxos.chain.history import replay
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
 from multipaxos.runtime.codec import decode_snapshot, decode_votes, encode_snapshot, encode_votes
 from multipaxos.runtime.storage.base import (
@@ -29,6 +28,7 @@ from multipaxos.runtime.storage.base import (
 from multipaxos.runtime.storage.blocks import Blocks, entries_of, keys_named
 from multipaxos.runtime.storage.downgrade import remove_notice
 from multipaxos.runtime.storage.file_system import Stamp
+from multipaxos.runtime.storage.history import replay
 from multipaxos.runtime.storage.link_rows import Checkpoint, LinkRows, seal, unseal
 
 SCHEMA = """

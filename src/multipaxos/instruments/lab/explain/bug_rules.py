@@ -68,7 +68,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "grant-not-kept": ("foreign-lease-ended",),
     "grant-despite-promise": ("foreign-lease",),
     "master-helps-rival": ("promise",),
-    "renewal-outlives-members": ("lease-began",),
+    "old-quorum-renews": ("lease-began",),
     "no-retransmission": ("retransmission", "network"),
     "backoff-in-step": ("backoff",),
     "batch-without-timer": ("request",),

@@ -158,7 +158,12 @@ def why_lease_ended(now: EventContext) -> Why:
             "will soon be free to elect another master."
         )
     master = now.server.master
-    who = "another server" if master in (None, now.event.server) else name(master)
+    if master == now.event.server:
+        return "lease-ended", (
+            f"{now.who} gives up its lease before it proposes a successor or other members: those "
+            "that learn of that link first need no longer respect the lease."
+        )
+    who = "another server" if master is None else name(master)
     return "lease-ended", (
         f"{now.who} learns that the chain names {who} as master: its own lease is void, whatever "
         "its timer shows."

@@ -8,25 +8,22 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from multipaxos.chain.ledger import apply_link
-from multipaxos.chain.links import DecidedLink, Link, NewMaster, Snapshot, Updates
+from multipaxos.chain.links import (
+    SHORTHAND,
+    DecidedLink,
+    Link,
+    NewMaster,
+    Snapshot,
+    Updates,
+    renewals_in,
+)
 from multipaxos.machines.charter import version_of_machine
 from multipaxos.machines.state_machine import StateMachine
-
-SHORTHAND = "renewals:"
-"""The prefix of the bid in such a merged link. No server generates a name like it."""
 
 
 def listed_max(history_max: int) -> int:
     """Return how many of the newest links a history of *history_max* lists one by one."""
     return history_max // 2
-
-
-def renewals_in(bid: object) -> int:
-    """Return how many renewals were merged into the link with this *bid*."""
-    if not isinstance(bid, str) or not bid.startswith(SHORTHAND):
-        return 0
-    count = bid.removeprefix(SHORTHAND)
-    return int(count) if count.isascii() and count.isdecimal() else 0
 
 
 def join(before: DecidedLink, after: DecidedLink) -> DecidedLink | None:
