@@ -160,3 +160,22 @@ def test_a_life_that_was_lost_before_counts_as_forgetful_when_it_comes_back() ->
     assert disk.rollback is not None
     disk.rollback.has_run = True
     assert copies.explain(InvariantViolation("I3 PromiseKept", reached - 1, "it voted there"))
+
+
+def test_an_old_copy_of_a_sole_member_counts_as_let_in_with_its_first_vote() -> None:
+    """It needs nobody else, so it breaks a rule before it has saved or sent anything."""
+    run = RandomRun(RunPlan(seed=1, servers=1, faults="none", founded=True, seconds=6.0))
+    cluster, copies = run.cluster, run.nemesis.old_copies
+    copies.take("A")
+
+    def put_back() -> None:
+        cluster.crash("A")
+        assert copies.put_back("A", draw=0)
+        cluster.start("A")
+        cluster.submit("A", ("SET", "again"))
+
+    cluster.time.call_at(5.0, put_back)
+    result = run.play()
+
+    assert result.harm is not None
+    assert result.old_copies == {"missed": 1}

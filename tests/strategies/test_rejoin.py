@@ -608,16 +608,19 @@ def test_the_survivor_of_a_chain_without_a_charter_recovers_too() -> None:
 # ------------------------------------------------------------------------------------- other chains
 
 
-def test_a_server_halts_if_a_quorum_keeps_another_chain() -> None:
-    """It may hold the only copy of what clients were told."""
+@pytest.mark.parametrize("chain_id, halts", [("chain-2", True), (CHAIN, False)])
+def test_a_server_halts_if_a_quorum_keeps_another_chain(chain_id: str, halts: bool) -> None:
+    """It may hold the only copy of what clients were told. But it asks first: news can be late."""
     hand = member()
+    for uid in "BC":
+        assert hand.receive(OtherChain(), sender=uid, instance=9, chain_id="chain-2").halt is None
 
-    first = hand.receive(OtherChain(), sender="B", instance=9, chain_id="chain-2")
-    second = hand.receive(OtherChain(), sender="C", instance=9, chain_id="chain-2")
+    for uid in "BC":
+        tell(hand, uid, at=9, founding=replace(FOUNDING, chain_id=chain_id))
+    halt = hand.timeout(Timer.DOUBT).halt
 
-    assert first.halt is None
-    assert second.halt is not None
-    assert "The other servers keep chain chain-2, at link 9" in second.halt
+    assert (halt is not None) == halts
+    assert halt is None or "The other servers keep chain chain-2, at link 9" in halt
 
 
 def test_a_stale_other_chain_about_the_own_chain_is_ignored() -> None:

@@ -180,3 +180,19 @@ def test_a_former_member_goes_on_asking_the_others_in_its_configuration() -> Non
 
     assert [(one.receiver, type(one.message)) for one in asking.send] == [("C", WhereAreYou)]
     assert Timer.GREETING in asking.timers
+
+
+def test_an_expected_member_whose_file_names_only_a_former_one_is_greeted() -> None:
+    """Only members tell a newcomer about their chain, so nobody would answer it."""
+    cluster = SimulatedCluster("ABC", founders="A", founded=True)
+    cluster.start("A", "B")
+
+    for words in (("REPLACE", "A", "B", "B:1", "B:2"), ("ADD", "C", "C:1", "C:2")):
+        assert cluster.charter is not None
+        change = ("MULTIPAXOS", "MEMBERS", words[0], str(cluster.charter.since), *words[1:])
+        cluster.submit(cluster.charter.voters[0], change)
+        cluster.run_for(3)
+    cluster.start("C")
+    cluster.run_for(3)
+
+    assert cluster.servers["C"].replica.voters == ("B", "C")

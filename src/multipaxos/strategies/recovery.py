@@ -21,8 +21,6 @@ class Recovering(BaseReplicatedValue):
 
     State:
 
-    - *_other_chains*: the foreign chain that each peer last named. If a quorum names the same one,
-      this server halts.
     - *_is_checking_chain*: true while it asks its peers whether its own chain continues.
     - *_rescued*: the updates that it had voted for early, until it proposes them in the new chain.
     """
@@ -31,7 +29,6 @@ class Recovering(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._other_chains: dict[PeerID, str] = {}
         self._is_checking_chain = False
         self._rescued: list[Link] = []
 
@@ -91,7 +88,8 @@ class Recovering(BaseReplicatedValue):
     def timeout_doubt(self) -> None:
         """Evaluate the peers' replies."""
         self._is_checking_chain = False
-        self._consider_succession()
+        if not self._gives_way_to_quorum():
+            self._consider_succession()
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
@@ -99,32 +97,32 @@ class Recovering(BaseReplicatedValue):
         self._is_checking_chain = False
 
     @override
-    def charter_changed(self) -> None:
-        # A name may now stand for another server, or for another life.
-        self._other_chains.clear()
-        super().charter_changed()
-
-    @override
     def receive_other_chain(self, envelope: Envelope) -> None:
         super().receive_other_chain(envelope)
         if envelope.chain_id == self.chain_id:
             return  # A stale message from before this server joined that chain.
-        self._other_chains[envelope.sender] = envelope.chain_id
-        others = [uid for uid, c in self._other_chains.items() if c == envelope.chain_id]
-        if self.quorums.can_decide(others):
-            self.halt(
-                f"The other servers keep chain {envelope.chain_id}, at link {envelope.instance}; "
-                f"this server's state is of chain {self.chain_id}, at link {self.instance}. A "
-                "majority must have lost its state and begun a new chain: this server may hold the "
-                "only copy of values that clients were told are chosen. "
-                f"{_how_to_join(self.uid)}"
-            )
-        elif not self._is_checking_chain:
-            # An operator may have declared the other members lost, including us. Ask who is left.
+        if not self._is_checking_chain:
+            # The news may be stale, or an operator may have declared us lost. Ask who is left.
             self._is_checking_chain = True
             self.whereabouts.clear()
             self.ask_around()
             self.set_timer(Timer.DOUBT, self.settings.rejoin_seconds)
+
+    def _gives_way_to_quorum(self) -> bool:
+        """Halt and return True if a quorum has answered with one other chain."""
+        told = {uid: at.founding.chain_id for uid, at in self.whereabouts.items() if at.founding}
+        for uid, theirs in told.items():
+            others = [each for each in self.peers if told.get(each) == theirs]
+            if self.chain_id not in ("", theirs) and self.quorums.can_decide(others):
+                link = self.whereabouts[uid].may_have_voted_on
+                self.halt(
+                    f"The other servers keep chain {theirs}, at link {link}; this server's state "
+                    f"is of chain {self.chain_id}, at link {self.instance}. A majority must have "
+                    "lost its state and begun a new chain: this server may hold the only copy of "
+                    f"values that clients were told are chosen. {_how_to_join(self.uid)}"
+                )
+                return True
+        return False
 
     def _consider_succession(self) -> None:
         """Halt if another server has recovered this chain and no quorum is left in it."""

@@ -56,11 +56,19 @@ class MeetingStrangers(BaseReplicatedValue):
         self._plan_greeting()
 
     def timeout_greeting(self) -> None:
-        """Let all peers hear of this server, and of its chain."""
-        if self._plan_greeting():
-            self.ask_around()
-        for uid in self._others_to_ask():
+        """Let the others hear of this server, and of its chain."""
+        self._plan_greeting()
+        for uid in (*self._members_to_greet(), *self._others_to_ask()):
             self.ask_where(uid)
+
+    def _members_to_greet(self) -> list[PeerID]:
+        """Return the other members, also expected ones, if their files may not list this server."""
+        charter = self.snapshot.charter
+        if charter is None or not self.is_member or not self.settings.founding_grace_seconds:
+            return []
+        own = charter.member(self.uid)
+        was_added = own is not None and bool(own.peer) and self.votes_from > 0
+        return [member.uid for member in charter.members if member is not own and was_added]
 
     def _others_to_ask(self) -> list[PeerID]:
         """Return the configured servers that may know of members who have replaced its peers."""
@@ -68,16 +76,10 @@ class MeetingStrangers(BaseReplicatedValue):
             return []
         return [uid for uid in self.membership.servers if uid not in (self.uid, *self.voters)]
 
-    def _plan_greeting(self) -> bool:
-        """Set the timer, if this server was admitted later and a peer's files may not list it."""
-        charter = self.snapshot.charter
-        member = None if charter is None else charter.member(self.uid)
-        was_added = member is not None and bool(member.peer) and self.votes_from > 0
-        seconds = self.settings.founding_grace_seconds / GREETINGS
-        is_due = was_added and self.is_member and bool(self.peers) and seconds > 0
-        if is_due or self._others_to_ask():
+    def _plan_greeting(self) -> None:
+        if self._members_to_greet() or self._others_to_ask():
+            seconds = self.settings.founding_grace_seconds / GREETINGS
             self.set_timer(Timer.GREETING, max(seconds, GREETING_SECONDS_MIN))
-        return is_due
 
     # -- listening ---------------------------------------------------------------------------------
 

@@ -415,13 +415,16 @@ class RandomRun:
         Tell whether *replica* is no member, and may have no way to hear of the chain.
 
         Only members tell a newcomer about their chain, so its configuration must list one. A former
-        member may know no address that is still in use, or keep another chain.
+        member may know no address that is still in use, or keep another chain. And an old copy of a
+        sole member has nobody to ask.
         """
         cluster, charter = self.cluster, self.cluster.charter
         if charter is None or replica.uid in charter.voters:
             return False
         if cluster.addresses.are_real or self._keeps_another_chain(replica):
             return True
+        if cluster.servers[replica.uid].disk.is_old_copy and replica.voters == (replica.uid,):
+            return replica.is_member
         reachable = {*cluster.listed_by(replica.uid)} - {*self.nemesis.gone}
         return replica.founding is None and all(charter.member(uid) is None for uid in reachable)
 

@@ -63,6 +63,10 @@ class OldCopies:
 
     def explain(self, violation: InvariantViolation) -> bool:
         """Tell whether *violation* is on a link for which a copy that was let in lacks votes."""
+        acting = self._cluster.servers[self._cluster.acting]
+        rollback = acting.disk.rollback
+        if rollback and acting.up and acting.replica.birth == rollback.birth:
+            rollback.has_run = True  # A sole member votes before it has saved or sent anything.
         return any(loss.rollback.has_run and violation.link in loss.links for loss in self._losses)
 
     def counts(self) -> Counter[str]:
