@@ -91,6 +91,16 @@ def test_the_trace_of_renewals_without_a_link_is_held_to_the_rules(
     assert (verdict.violation, STEPS_ALLOWED in verdict.judged) == (None, True)
 
 
+def test_a_newcomer_to_an_older_chain_breaks_no_rule(tmp_path: Path) -> None:
+    """Its first save is at link 0, which was decided before the traces began."""
+    plan = RunPlan(seed=3104, servers=1, spares=1, founded=True, master=True, seconds=3, rate=2)
+    run = RandomRun(replace(plan, focus="rest", variety=3104, traced=True))
+    run.play()
+    write_trace(tmp_path / "run.ndjson", run.cluster.trace.events)
+
+    assert judge([tmp_path / "run.ndjson"]).violation is None
+
+
 def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None:
     """A dies with its own vote on its disk, and the others adopt that value after its restart."""
     cluster = SimulatedCluster(seed=3)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from multipaxos.instruments.invariants.conformance.source import Line, Source
+from multipaxos.trace.words.values import NOTHING
 
 ENDED = "stopped"
 """
@@ -38,9 +39,11 @@ class Gaps:
     may_know_more: set[str] = field(default_factory=set)
     without_saves: set[str] = field(default_factory=set)
 
-    def begin_at(self, link: int) -> None:
-        """Note that a save tells of *link*."""
-        if self.first_link is None or link < self.first_link:
+    def begin_with(self, saved: Mapping[str, Any]) -> None:
+        """Note the lowest link in a *saved* state. A newcomer's blank one shows no founding."""
+        link = _Newest.of(saved).lowest
+        is_blank = not saved["chain"] and saved["promised"] == NOTHING
+        if not is_blank and (self.first_link is None or link < self.first_link):
             self.first_link = link
 
     def unseen(self, bits: Mapping[str, int], link: int) -> int:
@@ -92,7 +95,7 @@ def _find_of_server(gaps: Gaps, uid: str, lines: Sequence[Line], *, is_older: bo
             has_ended = False
         elif event.kind == "saved":
             newest = _Newest.of(event.fields)
-            gaps.begin_at(newest.lowest)
+            gaps.begin_with(event.fields)
             if gap_from is not None:
                 gaps.ranges.setdefault(uid, []).append((gap_from, newest.highest))
                 gap_from = None
