@@ -307,6 +307,20 @@ def test_under_load_no_link_renews_the_lease() -> None:
     assert (master_of(cluster), cluster.servers[uid].replica.snapshot.master) == (uid, bid)
 
 
+def test_a_change_of_rules_behind_a_write_costs_one_bid_and_no_election() -> None:
+    """The others still respect the lease that the master has given up."""
+    cluster, uid = running_with_master()
+    cluster.run_for(2)
+    since, before = cluster.time.now, max(instances(cluster))
+
+    cluster.submit(uid, ("SET", "x"))
+    cluster.submit(uid, ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "500"))
+    cluster.run_for(3)
+
+    assert (master_of(cluster), instances(cluster)) == (uid, [before + 3] * 3)
+    assert "Prepare" not in messages(cluster, since=since)
+
+
 @pytest.mark.parametrize("without", [SHORTCUTS, "heartbeats"])
 def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: str) -> None:
     """It is never asked for a grant, and its wait never ends."""
