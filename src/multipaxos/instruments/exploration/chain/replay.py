@@ -47,6 +47,8 @@ def _add(network: dict[object, Envelope], played: Played) -> list[object]:
 
 def with_echoes(model: ChainModel, path: Sequence[Action]) -> list[Action]:
     """Return the prologue and *path*, with the echoes that their steps depend on."""
+    if not model.prologue:
+        tuple(model.initial())  # It finds the prologue, if this model has not been explored.
     told: list[tuple[Action, list[object] | None]] = []
     network: dict[object, Envelope] = {}
     processes: list[Process] = []
