@@ -269,6 +269,21 @@ def test_two_lives_do_not_use_the_same_number_for_link_0() -> None:
     assert max(numbers) <= FOUNDING_NUMBERS + 2
 
 
+def test_a_founder_goes_beyond_a_vote_of_an_earlier_life() -> None:
+    """It would not count that server's vote under a lower number, and so wait for ever."""
+    hand = lost()
+    for uid in "BC":
+        tell(hand, uid)
+    hand.value.start_round()
+    stale = ProposalID(hand.value.paxos.proposal_id.number + 7, "C")
+
+    vote = Accepted(acceptor="B", proposal_id=stale, value=FOUNDED)
+    outbox = hand.receive(vote, sender="B", chain_id="")
+
+    assert events(outbox, EventKind.ROUND_LOST)
+    assert hand.value.paxos.proposal_id > stale
+
+
 def test_a_single_server_founds_alone() -> None:
     """It is all servers, unless another one speaks up in time."""
     hand = Hand(compose(PLAIN), servers="A", memoryless=True)

@@ -7,7 +7,7 @@ from zlib import crc32
 
 from typing_extensions import override
 
-from composable_paxos import PeerID, ProposalID
+from composable_paxos import Accepted, Nack, PeerID, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind, Reason, Refusal, literally
 from multipaxos.chain.ledger import charter_of
@@ -289,6 +289,15 @@ class Rejoining(BaseReplicatedValue):
             number = self.paxos.highest_seen.number + skipped
             self.paxos.note_proposal(ProposalID(number, self.uid))
         super().start_round()
+
+    @override
+    def receive_accepted(self, message: Accepted) -> None:
+        number, own = message.proposal_id, self.paxos.proposal_id
+        if self.founding is None and number > own:
+            # The learner will ignore this acceptor's lower numbers. If the vote is of an earlier
+            # life, the present one would accept our round in vain, and never refuse it.
+            self.receive_nack(Nack(acceptor=message.acceptor, proposal_id=own, promised_id=number))
+        super().receive_accepted(message)
 
     @override
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
