@@ -120,9 +120,9 @@ class EtcdTasks(Tasks):
 
     @override
     async def _call(self, value: Any, caller: int) -> None:
-        for key, text, _ in self.entries(caller):
+        for *words, _ in self.entries(caller):
             began = time.monotonic_ns()
-            await value.put(key.encode(), text.encode())
+            await value.put(*(word.encode() if isinstance(word, str) else word for word in words))
             self.note(began, is_read=False, is_right=True)
 
 
