@@ -45,7 +45,7 @@ class Callers(ABC):
     def play(self) -> LoadResult:
         """Connect, let all callers call for the time of the plan, and return what they saw."""
 
-    def entries(self, caller: int) -> Iterator[tuple[str, str, bool]]:
+    def entries(self, caller: int) -> Iterator[tuple[Any, Any, bool]]:
         """Yield keys and values for one *caller*, and whether to read them, until the end."""
         rng = random.Random(self.plan.seed * 1_000_003 + caller)
         while self.is_calling:

@@ -41,7 +41,7 @@ class Page:
 
 def labelled(label: str) -> Text:
     """Return the beginning of a line with this *label*."""
-    return Text.assemble(INDENT, (label.ljust(LABEL_WIDTH), "dim"))
+    return Text.assemble(INDENT, (f"{label} ".ljust(LABEL_WIDTH), "dim"))
 
 
 def aligned(rows: Sequence[Sequence[str]], *, are_numbers: bool = False) -> Iterator[list[str]]:
