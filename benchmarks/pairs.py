@@ -77,6 +77,8 @@ class Clients:
         began, spent = time.monotonic(), self._processor_seconds()
         waits = list(self._waits(began + seconds, self._case.rest_seconds * rests))
         requests = len(waits) * self._case.load.pipeline
+        if not waits:
+            raise RivalError("No request fell into a turn: give it more --seconds.")
         percentiles = quantiles(waits * 2, n=100, method="inclusive")
         return (
             1e3 * percentiles[49],
@@ -124,7 +126,7 @@ def cluster_of(words: str, directory: Path, *, is_distant: bool) -> System:
     """Return the cluster that an argument describes."""
     if words == "floor":
         return Floor(directory, is_distant=is_distant)
-    source, *options = shlex.split(words)
+    source, *options = shlex.split(words) or [""]
     python = options.pop(0) if options and Path(options[0]).is_file() else sys.executable
     if not Path(source, "multipaxos").is_dir():
         raise RivalError(f"There is no package multipaxos in {source}.")

@@ -2,7 +2,7 @@
 What a server counts and measures, in Prometheus' terms; docs/reference/metrics.md lists all of it.
 
 Every server has a registry of its own: a process may hold several. The counts are plain numbers,
-because the library's counters take a lock each time, which adds a tenth to the cost of a write.
+because the library's counters take a lock each time, which slows down every write.
 """
 
 import time

@@ -22,8 +22,7 @@ class TlsConnections(TLSMemoryBIOFactory):
     Wraps each connection of *port* in TLS.
 
     *to_others* is the reply to a client without TLS, in the port's own protocol. If
-    *is_for_anybody* is true, no client certificate is requested. This class depends on the port
-    alone, so the two can run in any process.
+    *is_for_anybody* is true, no client certificate is requested.
     """
 
     def __init__(
