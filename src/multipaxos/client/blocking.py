@@ -3,7 +3,6 @@
 import select
 import socket
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeAlias
@@ -13,6 +12,7 @@ from typing_extensions import override
 from multipaxos.client.lookup import open_in_time
 from multipaxos.client.servers import Endpoint
 from multipaxos.client.shell import RECEIVE_BYTES, Shell
+from multipaxos.system.clock import boot_seconds
 
 Connect: TypeAlias = Callable[[Endpoint, float], socket.socket]
 """Opens a socket to an endpoint within some seconds; OSError if that fails."""
@@ -25,7 +25,7 @@ class BlockingShell(Shell):
         self,
         connect: Connect = socket.create_connection,
         *,
-        seconds: Callable[[], float] = time.monotonic,
+        seconds: Callable[[], float] = boot_seconds,
     ) -> None:
         """Start without a connection."""
         self._connect = open_in_time if connect is socket.create_connection else connect

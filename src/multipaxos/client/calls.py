@@ -2,7 +2,6 @@
 
 import json
 import secrets
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import ceil, inf
@@ -24,6 +23,7 @@ from multipaxos.client.wire import Words, has_bytes, in_bytes, outcome_of, pack,
 from multipaxos.machines.pipelines import expect, expect_value
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.system.clock import boot_seconds
 
 Text: TypeAlias = str | bytes
 """An argument or result. A call with any bytes argument returns bytes."""
@@ -155,8 +155,8 @@ def countdown(timeout: Timeout) -> Callable[[], Timeout]:
     """Return a function that tells what is left of *timeout*, for a call of several requests."""
     if timeout is None:
         return lambda: None
-    deadline = time.monotonic() + check_timeout(timeout)
-    return lambda: max(deadline - time.monotonic(), SECONDS_MIN)
+    deadline = boot_seconds() + check_timeout(timeout)
+    return lambda: max(deadline - boot_seconds(), SECONDS_MIN)
 
 
 def milliseconds(seconds: float) -> str:

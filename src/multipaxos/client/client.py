@@ -30,6 +30,7 @@ from multipaxos.client.servers import (
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import finish
 from multipaxos.client.wire import Request, pack, refusal_of
+from multipaxos.system.clock import boot_seconds
 
 NOT_YET_SECONDS = 0.01
 """The pause before asking again when a server is not ready yet."""
@@ -186,7 +187,7 @@ class Client:
     async def _propose(
         self, command_or_request: tuple[str, ...] | Request, timeout_seconds: float
     ) -> Outcome:
-        deadline = time.monotonic() + timeout_seconds
+        deadline = boot_seconds() + timeout_seconds
         await self._session.meet_first(deadline=deadline)
         if isinstance(command_or_request, Request):
             return await self._session.propose(command_or_request, deadline=deadline)
@@ -198,7 +199,7 @@ class Client:
         return await self._session.propose(request, deadline=deadline)
 
     async def _send(self, command: tuple[str, ...], timeout_seconds: float) -> Request:
-        deadline = time.monotonic() + timeout_seconds
+        deadline = boot_seconds() + timeout_seconds
         await self._session.meet_first(deadline=deadline)
         request = self._session.make_request(command)
         # Do not reuse this connection: its late reply would be taken for the next request's.
@@ -214,15 +215,15 @@ class Client:
 
     def _answer_to(self, packed: bytes, timeout_seconds: float) -> Any:
         """Return the reply to a question, once there is one; RefusedError if that is an error."""
-        deadline = time.monotonic() + timeout_seconds
-        while (reply := self._reply_to(packed, deadline - time.monotonic())) is None:
+        deadline = boot_seconds() + timeout_seconds
+        while (reply := self._reply_to(packed, deadline - boot_seconds())) is None:
             time.sleep(NOT_YET_SECONDS)
         if isinstance(reply, hiredis.ReplyError):
             raise RefusedError(str(reply))
         return reply
 
     def _reply_to(self, packed: bytes, timeout_seconds: float) -> Any:
-        deadline = time.monotonic() + timeout_seconds
+        deadline = boot_seconds() + timeout_seconds
 
         try:
             finish(self._session.meet_first(deadline=deadline))

@@ -2,10 +2,10 @@
 
 import socket
 import threading
-import time
 from typing import Any
 
 from multipaxos.client.servers import Endpoint
+from multipaxos.system.clock import boot_seconds
 
 
 def open_in_time(server: Endpoint, seconds: float) -> socket.socket:
@@ -15,10 +15,10 @@ def open_in_time(server: Endpoint, seconds: float) -> socket.socket:
     The timeout of :func:`socket.create_connection` leaves out the lookup, which takes longest just
     when the network fails.
     """
-    deadline = time.monotonic() + seconds
+    deadline = boot_seconds() + seconds
     addresses = _look_up(server, seconds)
     failure: OSError = TimeoutError()
-    while addresses and (left := deadline - time.monotonic()) > 0:
+    while addresses and (left := deadline - boot_seconds()) > 0:
         share = left / len(addresses)
         try:
             return socket.create_connection((addresses.pop(0), server[1]), share)

@@ -1,7 +1,6 @@
 """A pool lets one client make many requests at a time, each under a separate name."""
 
 import threading
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from random import Random
@@ -11,6 +10,7 @@ from weakref import WeakSet
 from multipaxos.client.servers import Endpoint, Identity, Progress, Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
+from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
@@ -32,7 +32,7 @@ class Pool:
     password: str | None = field(repr=False)
     make_shell: Callable[[], Shell]
     identities: Mapping[Endpoint, Identity] | None = None
-    seconds: Callable[[], float] = time.monotonic
+    seconds: Callable[[], float] = boot_seconds
     progress: Progress = field(default_factory=Progress)
     idle: list[ClientSession] = field(default_factory=list)
     shells: WeakSet[Shell] = field(default_factory=WeakSet)

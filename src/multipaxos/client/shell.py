@@ -5,7 +5,6 @@ The core is written once, as coroutines. With asyncio's shell they suspend as us
 shell blocks instead, so they never suspend, and :func:`finish` runs them without an event loop.
 """
 
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, cast
@@ -15,6 +14,7 @@ import hiredis
 from multipaxos.client.errors import ClosedError, NoReplyError, NotReachableError, ProtocolError
 from multipaxos.client.servers import Endpoint
 from multipaxos.client.tls_errors import why_refused
+from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
@@ -43,7 +43,7 @@ class Shell(ABC):
     *connection*, if any, and whether the shell is closed for good.
     """
 
-    def __init__(self, *, seconds: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, *, seconds: Callable[[], float] = boot_seconds) -> None:
         """Start without a connection."""
         self.seconds = seconds
         self._connection: Any = None

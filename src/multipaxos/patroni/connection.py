@@ -1,13 +1,13 @@
 """Patroni's calls to the servers: one at a time, and each over in time for a primary to demote."""
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 
 from multipaxos.client import NotReachableError, OtherServerError, Value
 from multipaxos.client.calls import Timeout, countdown
+from multipaxos.system.clock import boot_seconds
 
 MARGIN_SHARE = 0.5
 """A leader stops waiting this share of ``retry_timeout`` before its key can expire ..."""
@@ -30,7 +30,7 @@ class Connection:
         self,
         connect: Callable[..., Value],
         retry_seconds: float,
-        seconds: Callable[[], float] = time.monotonic,
+        seconds: Callable[[], float] = boot_seconds,
     ) -> None:
         self.retry_seconds = retry_seconds
         self.leads_until = -inf

@@ -1,7 +1,8 @@
 """
 The real clock: boot time from the operating system.
 
-Boot time cannot be set, and keeps running while the machine is suspended.
+Boot time cannot be set, and keeps running while the machine is suspended, or while a user's test
+has frozen the clocks of ``time``. So every timeout counts boot time.
 """
 
 import secrets
@@ -29,7 +30,7 @@ def choose_clock(platform: str) -> int:
 boot_seconds: Callable[[], float] = (
     partial(time.clock_gettime, choose_clock(sys.platform))
     if hasattr(time, "clock_gettime")
-    else time.monotonic  # For clients on Windows, where this clock counts suspended time.
+    else partial(time.monotonic)  # For clients on Windows, where this clock counts suspended time.
 )
 """Return the seconds since boot, or since some other fixed moment."""
 
