@@ -247,6 +247,7 @@ INTERNAL = frozenset(
         "KEPT_VALUE_MAX",
         "NARROW_MAX",
         "COMPILED_BYTES_MAX",
+        "COST_MAX",
         "DECIDED_LINKS_MAX",
         "DIGESTS_MAX",
         "DIGEST_MAX",

@@ -22,6 +22,7 @@ NAMES = {
         "handover",
         "recover",
         "keygen",
+        "users",
         "backup",
         "inspect",
         "restore",

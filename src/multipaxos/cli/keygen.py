@@ -1,7 +1,6 @@
 """``multipaxos keygen``: create or rotate the key that authenticates a cluster's servers."""
 
 import os
-import stat
 from pathlib import Path
 
 import click
@@ -15,7 +14,7 @@ from multipaxos.cli.parameters import (
     read_config,
     timeout_option,
 )
-from multipaxos.cli.whole_file import whole_file
+from multipaxos.cli.whole_file import write_secret
 from multipaxos.configuration.cluster_key import Keys, make_key, names_of, read_keys, written
 from multipaxos.configuration.config import Config
 
@@ -74,7 +73,7 @@ def keygen(
             raise BadInputError(
                 f"{path} already exists: name a new file, or change its key with --next."
             )
-        _write(path, keys, replaces=False)
+        write_secret(path, written(keys), replaces=False)
         click.echo(f"{path} holds key {names_of(keys)[-1]}. {COPY}.{_what_follows(keys)}")
         return
     with bad_config_refused():
@@ -82,7 +81,7 @@ def keygen(
     if not force:
         _check_servers(path, before, read_config(config_path, password_path), timeout_seconds)
     after = before[-1:] if len(before) > 1 else (*before, make_key())
-    _write(path.resolve(), after, replaces=True)
+    write_secret(path.resolve(), written(after), replaces=True)
     did = "is no longer" if len(before) > 1 else "is now also"
     changed = " and ".join(sorted(set(names_of(before)) ^ set(names_of(after))))
     click.echo(f"{changed} {did} in {path}. {COPY}.{_what_follows(after)}")
@@ -120,13 +119,3 @@ def _check_servers(path: Path, keys: Keys, config: Config, timeout_seconds: floa
             f"without key {newest}. Name the cluster with --config, start the server, or use "
             "--force if it has the key or is gone for good."
         )
-
-
-def _write(path: Path, keys: Keys, *, replaces: bool) -> None:
-    """Write the file at *path*. If it *replaces* one, it keeps that one's owner and permissions."""
-    with whole_file(path, may_replace=replaces, failure=BadInputError) as file:
-        if replaces and hasattr(os, "fchown"):  # On Windows, the folder's permissions apply.
-            old = path.stat()
-            os.fchown(file.fileno(), old.st_uid, old.st_gid)
-            os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
-        file.write(written(keys).encode())

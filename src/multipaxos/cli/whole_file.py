@@ -1,6 +1,7 @@
 """Writes a file atomically: it appears complete and durable, or not at all."""
 
 import os
+import stat
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -37,6 +38,16 @@ def whole_file(
         finally:
             unfinished.unlink(missing_ok=True)
         REAL_FILES.sync_directory(path.parent)
+
+
+def write_secret(path: Path, text: str, *, replaces: bool) -> None:
+    """Write *text* to *path*. If it *replaces* a file, that file's owner and permissions stay."""
+    with whole_file(path, may_replace=replaces, failure=BadInputError) as file:
+        if replaces and hasattr(os, "fchown"):  # On Windows, the folder's permissions apply.
+            old = path.stat()
+            os.fchown(file.fileno(), old.st_uid, old.st_gid)
+            os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
+        file.write(text.encode())
 
 
 def _refuse(path: Path, *, may_replace: bool) -> None:

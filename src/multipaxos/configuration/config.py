@@ -3,6 +3,7 @@ A cluster's servers, addresses and settings: built in, or read from a TOML file.
 
     cluster = "main"
     client_password_file = "password"   # optional: clients must know what is in there
+    users_file = "users.toml"           # optional: named users; see configuration.users
     cluster_key_file = "cluster.key"    # optional: servers seal their messages with it
 
     [servers.A]
@@ -51,6 +52,7 @@ from multipaxos.configuration.toml_values import (
     read_seconds,
     read_table,
 )
+from multipaxos.configuration.users import check_name
 from multipaxos.text_file import TextFileError, read_text, user_path
 
 __all__ = ["Address", "Config", "ConfigError", "ServerConfig", "built_in_config", "load_config"]
@@ -80,7 +82,8 @@ class Config:
     Clients must know *client_password*, unless it is None. *value_bytes_max* limits a value's size,
     as measured by :func:`multipaxos.runtime.codec.value_bytes`. Servers seal their messages with
     the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
-    *path* is the configuration file, if any.
+    Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
+    and means nothing to servers. *path* is the configuration file, if any.
     """
 
     cluster: str
@@ -91,6 +94,8 @@ class Config:
     value_bytes_max: int = VALUE_BYTES_DEFAULT
     cluster_key_file: Path | None = None
     tls: TlsFiles | None = None
+    users_file: Path | None = None
+    client_user: str | None = None
     path: Path | None = field(default=None, compare=False)
 
     def server(self, uid: str) -> ServerConfig:
@@ -164,6 +169,7 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
     read_table(document, "", keys_under(""))
     history = read_table(document.get("history", {}), "history", keys_under("history."))
     limits = read_table(document.get("limits", {}), "limits", keys_under("limits."))
+    user = document.get("client_user")
     return Config(
         cluster=_read_cluster(document),
         servers=_read_servers(document),
@@ -180,6 +186,8 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
         ),
         cluster_key_file=read_path(document, "cluster_key_file", path.parent, "cluster.key"),
         tls=read_tls(document, path.parent),
+        users_file=read_path(document, "users_file", path.parent, "users.toml"),
+        client_user=None if user is None else check_name(user, "client_user"),
         path=path,
     )
 

@@ -20,6 +20,10 @@ KEYS = {
         "none",
         "The password, on one line; blanks beside it are optional. A change needs a restart.",
     ),
+    "client_user": Key(
+        "none", "The user that clients log in as. The password is then that user's own."
+    ),
+    "users_file": Key("none", "The users and their rights. It is reloaded within two seconds."),
     "cluster_key_file": Key("none", "The servers' key. It is reloaded within two seconds."),
     "servers.UID.peer": Key(
         "required", '`"host:port"` for other servers. A uid has letters, digits, `_` or `-`.'

@@ -1,0 +1,51 @@
+"""Slow hashes of passwords: scrypt (RFC 7914), written in the PHC string format."""
+
+import hashlib
+import re
+import secrets
+from base64 import b64decode, b64encode
+from hmac import compare_digest
+
+COST = 15
+"""The binary logarithm of scrypt's N. A hash takes 32 MiB and about a tenth of a second."""
+COST_MAX = 17
+"""A higher cost would take too much of a server's memory."""
+SALT_BYTES = 16
+HASH_BYTES = 32
+PASSWORD_BYTES = 24
+
+_HASH = re.compile(r"\$scrypt\$ln=([1-9][0-9]?),r=8,p=1\$([A-Za-z0-9+/]{22})\$([A-Za-z0-9+/]{43})")
+
+
+def make_password() -> str:
+    """Return a random password that needs no quoting in a URL or a shell."""
+    return secrets.token_hex(PASSWORD_BYTES)
+
+
+def hash_password(password: str, *, cost: int = COST) -> str:
+    """Return a hash of *password* with a new salt."""
+    salt = secrets.token_bytes(SALT_BYTES)
+    parts = salt, _scrypt(password.encode(), salt, cost)
+    written = "$".join(b64encode(part).decode().rstrip("=") for part in parts)
+    return f"$scrypt$ln={cost},r=8,p=1${written}"
+
+
+def is_hash(text: str) -> bool:
+    """Tell whether *text* is a hash that :func:`matches` can check."""
+    found = _HASH.fullmatch(text)
+    return found is not None and int(found[1]) <= COST_MAX
+
+
+def matches(password: bytes, hashed: str) -> bool:
+    """Tell whether *hashed* is a hash of *password*. Other threads run meanwhile."""
+    found = _HASH.fullmatch(hashed)
+    assert found is not None, "hashes are checked when their file is read"
+    salt, wanted = (b64decode(part + "==") for part in found.groups()[1:])
+    return compare_digest(_scrypt(password, salt, int(found[1])), wanted)
+
+
+def _scrypt(password: bytes, salt: bytes, cost: int) -> bytes:
+    memory_max = 2048 * 2**COST_MAX
+    return hashlib.scrypt(
+        password, salt=salt, n=2**cost, r=8, p=1, maxmem=memory_max, dklen=HASH_BYTES
+    )

@@ -1,0 +1,191 @@
+"""
+The users' file, which says who may log in and what each user may do. It is TOML.
+
+    [users.billing]
+    passwords = ["$scrypt$ln=15,r=8,p=1$..."]   # hashes; several while a password is changed
+    certificates = ["billing.example.org"]      # common names of client certificates
+    read = ["shared/*"]                         # key prefixes; "*" stands for all keys
+    write = ["billing/*"]                       # these keys may be read, too
+    admin = false                               # may change members, rules and the master
+"""
+
+import json
+import re
+import tomllib
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, fields
+from hashlib import sha256
+from pathlib import Path
+from typing import TypeAlias
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.password_hash import is_hash
+from multipaxos.configuration.private_file import read_private
+from multipaxos.configuration.toml_values import read_table
+from multipaxos.text_file import decoded
+
+FILE_BYTES_MAX = 2**20
+DIGEST_CHARACTERS = 8
+HEADING = "# Who may use the cluster. Each server needs a copy; see 'multipaxos users --help'.\n"
+
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class User:
+    """
+    How a user logs in, and the user's rights.
+
+    *passwords* are hashes, the newest last, and *certificates* are common names. *read* and *write*
+    are key prefixes; the empty prefix covers all keys.
+    """
+
+    passwords: tuple[str, ...] = field(default=(), repr=False)
+    certificates: tuple[str, ...] = ()
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    admin: bool = False
+
+
+Users: TypeAlias = Mapping[str, User]
+"""Users by name."""
+
+
+def check_name(name: object, key: str) -> str:
+    """Return *name* if it can name a user; otherwise raise a ConfigError that names *key*."""
+    if not (isinstance(name, str) and _NAME.fullmatch(name)):
+        raise ConfigError(
+            f"{key} must be a user's name: 1 to 64 letters, digits, '_', '-', '.' or '@' that "
+            f"begin with a letter, a digit or '_', not {name!r}"
+        )
+    return name
+
+
+def prefix_of(text: str, key: str) -> str:
+    """
+    Return the prefix that *text* stands for, with or without a star at its end.
+
+    >>> prefix_of("jobs/*", "read"), prefix_of("jobs/", "read"), prefix_of("*", "read")
+    ('jobs/', 'jobs/', '')
+    """
+    if not text:  # A shell variable that is not set must not grant all keys.
+        raise ConfigError(f'{key} has an empty prefix: write "*" for all keys')
+    return text.removesuffix("*")
+
+
+def digest_of(users: Users) -> str:
+    """Return a fingerprint of *users* that ignores their order and the file's layout."""
+    return sha256(written(dict(sorted(users.items()))).encode()).hexdigest()[:DIGEST_CHARACTERS]
+
+
+# ------------------------------------------------------------------------------------------ reading
+
+
+def read_users(path: Path, key: str = "users_file") -> Users:
+    """Return the users in the file *path*, or raise a ConfigError that names the setting *key*."""
+    return read_text_and_users(path, key)[1]
+
+
+def read_text_and_users(path: Path, key: str) -> tuple[str, Users]:
+    """Return the text of the file *path*, and its users; errors never show a password."""
+    content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
+    if len(content) > FILE_BYTES_MAX:
+        raise ConfigError(f"{key}: {path} has more than {FILE_BYTES_MAX} bytes")
+    try:
+        text = decoded(content).read()
+        text.encode()
+        return text, parse_users(text)
+    except UnicodeError:
+        raise ConfigError(f"{key}: {path} is not UTF-8, or is cut off") from None
+    except ConfigError as error:
+        raise ConfigError(f"{key}: in {path}: {error}") from error
+
+
+def parse_users(text: str) -> Users:
+    """Return the users in *text*, or raise ConfigError."""
+    try:
+        document = read_table(tomllib.loads(text), "", ["users"])
+    except (ValueError, RecursionError) as error:
+        raise ConfigError(f"this is not TOML: {error}") from error
+    tables = document.get("users")
+    if not isinstance(tables, dict):
+        # A file is empty for a moment while it is copied, and must not revoke everybody then.
+        raise ConfigError("there is no table [users.NAME]: add one with 'multipaxos users'")
+    users = {check_name(name, "NAME"): _read_user(name, table) for name, table in tables.items()}
+    owners: dict[str, str] = {}
+    for name, user in users.items():
+        for certificate in user.certificates:
+            if (owner := owners.setdefault(certificate, name)) != name:
+                raise ConfigError(f"{owner} and {name} both have the certificate {certificate!r}")
+    return users
+
+
+def _read_user(name: str, table: object) -> User:
+    key = f"users.{name}"
+    if not isinstance(table, dict):
+        raise ConfigError(f"{key} must be a table: write [{key}] above its passwords and rights")
+    read_table(table, key, [each.name for each in fields(User)])
+
+    def texts(own: str) -> tuple[str, ...]:
+        found = table.get(own, [])
+        if not (isinstance(found, list) and all(isinstance(each, str) for each in found)):
+            raise ConfigError(f'{key}.{own} must be a list of texts, as in {own} = ["..."]')
+        return tuple(found)
+
+    if not all(map(is_hash, texts("passwords"))):
+        raise ConfigError(f"{key}.passwords must hold hashes that 'multipaxos users' has made")
+    if not isinstance(admin := table.get("admin", False), bool):
+        raise ConfigError(f"{key}.admin must be true or false, not {admin!r}")
+    return User(
+        passwords=texts("passwords"),
+        certificates=texts("certificates"),
+        read=tuple(prefix_of(each, f"{key}.read") for each in texts("read")),
+        write=tuple(prefix_of(each, f"{key}.write") for each in texts("write")),
+        admin=admin,
+    )
+
+
+# ------------------------------------------------------------------------------------------ writing
+
+
+def written(users: Users) -> str:
+    """Return the text of a file with *users*."""
+    tables = [_table(name, user) for name, user in users.items()]
+    return "\n".join([HEADING, *(tables or ["[users]\n"])])
+
+
+def edited(text: str, users: Users, name: str) -> str:
+    """
+    Return *text* changed to hold *users*, which differ from its own only in the user *name*.
+
+    Only that user's lines change, so comments stay. If that fails, the file is written anew.
+    """
+    lines, is_own = list[str](), False
+    table = _table(name, users[name]) if name in users else ""
+    for line in re.findall(r".*\n|.+", text):
+        if line.lstrip().startswith("["):
+            is_own = re.sub(r"""[\s"']|#.*""", "", line) == f"[users.{name}]"
+            if is_own:
+                lines, table = [*lines, table], ""
+        if not is_own or line.lstrip()[:1] in ("", "#"):
+            lines.append(line)
+    changed = f"{''.join(lines).rstrip()}\n\n{table}".rstrip() + "\n"
+    with suppress(ConfigError):
+        if parse_users(changed) == users:
+            return changed
+    return written(users)
+
+
+def _table(name: str, user: User) -> str:
+    values = {
+        "passwords": user.passwords,
+        "certificates": user.certificates,
+        "read": [f"{prefix}*" for prefix in user.read],
+        "write": [f"{prefix}*" for prefix in user.write],
+        "admin": user.admin,
+    }
+    # TOML reads these values as JSON writes them, except for the character DEL.
+    lines = [f"{key} = {json.dumps(one, ensure_ascii=False)}" for key, one in values.items() if one]
+    heading = f'[users."{name}"]' if {".", "@"} & {*name} else f"[users.{name}]"
+    return "\n".join([heading, *lines, ""]).replace("\x7f", r"\u007f")

@@ -1,0 +1,206 @@
+"""``multipaxos users``: the users' file, and the command that edits it."""
+
+import gzip
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from multipaxos.cli import main
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.password import read_password
+from multipaxos.configuration.password_hash import hash_password, matches
+from multipaxos.configuration.users import User, digest_of, parse_users, read_users, written
+
+STORED = """
+[users.ann]
+passwords = [
+  "$scrypt$ln=1,r=8,p=1$bZMzA6BcWRMpZTT2+4izgg$10DkGI54Xhlh+XGFOhYVIuxepTm9ddtWtwK4PrzWJFM",
+]
+certificates = ["ann.example.org"]
+read = ["shared/*"]
+write = ["ann/"]
+admin = true
+"""
+
+
+@pytest.fixture(autouse=True)
+def _cheap_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("multipaxos.cli.users.hash_password", partial(hash_password, cost=1))
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    """Return a file with the user ann."""
+    return saved(tmp_path, STORED.encode())
+
+
+def saved(directory: Path, content: bytes) -> Path:
+    """Return a private file with *content*."""
+    path = directory / "users.toml"
+    path.write_bytes(content)
+    path.chmod(0o640)
+    return path
+
+
+def users(*arguments: object) -> Any:
+    """Run the command."""
+    return CliRunner().invoke(main, ["users", *map(str, arguments)])
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_a_stored_file_opens_however_it_was_saved(
+    tmp_path: Path, encoding: str, newline: str
+) -> None:
+    """Its digest does not depend on that either."""
+    found = read_users(saved(tmp_path, STORED.replace("\n", newline).encode(encoding)))
+
+    (hashed,) = found["ann"].passwords
+    assert found["ann"] == User(
+        passwords=(hashed,),
+        certificates=("ann.example.org",),
+        read=("shared/",),
+        write=("ann/",),
+        admin=True,
+    )
+    assert (matches(b"secret", hashed), matches(b"Secret", hashed)) == (True, False)
+    assert digest_of(found) == "268dbcb6"
+
+
+@pytest.mark.parametrize(
+    "content, cause",
+    [
+        (b"", "there is no table [users.NAME]"),
+        (b"[users.ann", "this is not TOML"),
+        (b"[ann]", "ann is not a known key"),
+        (b"[users]\nann = 'hunter2'", "users.ann must be a table"),
+        (b"[users.ann]\npassword = 'hunter2'", "users.ann.password is not a known key"),
+        (b"[users.ann]\npasswords = ['hunter2']", "must hold hashes"),
+        (b"[users.ann]\npasswords = 'hunter2'", "must be a list of texts"),
+        (STORED.replace("ln=1,", "ln=30,").encode(), "must hold hashes"),
+        (b"[users.ann]\nread = ['']", 'write "*" for all keys'),
+        (b"[users.ann]\nadmin = 'no'", "must be true or false"),
+        (b"[users.'a b']", "must be a user's name"),
+        (b"[users.a]\ncertificates=['x']\n[users.b]\ncertificates=['x']", "a and b both have"),
+        (gzip.compress(STORED.encode(), mtime=0), "is not UTF-8"),
+        (b"#" * (2**20 + 1), "has more than 1048576 bytes"),
+    ],
+    ids=lambda one: one if isinstance(one, str) else "",
+)
+def test_a_bad_file_is_refused_with_its_cause(tmp_path: Path, content: bytes, cause: str) -> None:
+    """The message never shows a password that somebody has written into the file."""
+    with pytest.raises(ConfigError) as refused:
+        read_users(saved(tmp_path, content))
+
+    assert cause in str(refused.value)
+    assert "hunter2" not in str(refused.value)
+
+
+@pytest.mark.parametrize("prefix", ["", "*", 'a"\\b', "é🙂", "\x7f\n\0", "# ]"])
+def test_any_prefix_reads_back_as_it_was_written(prefix: str) -> None:
+    """So does a name with a dot, which TOML would take for a table within a table."""
+    found = {"ann@example.org": User(read=(prefix,))}
+
+    assert parse_users(written(found)) == found
+
+
+def test_the_first_user_makes_a_private_file_without_the_password(tmp_path: Path) -> None:
+    """The password alone goes to standard output."""
+    path = tmp_path / "users.toml"
+
+    done = users(path, "add", "bob", "--write", "bob/", "--read", "*")
+
+    bob, password = read_users(path)["bob"], done.stdout.strip()
+    assert (bob.read, bob.write, bob.admin) == (("",), ("bob/",), False)
+    assert matches(password.encode(), *bob.passwords)
+    assert password not in path.read_text()
+    assert path.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_password_is_changed_in_two_steps(path: Path) -> None:
+    """Between them, both passwords are valid."""
+    new = path.with_name("new")
+
+    users(path, "add-password", "ann", "--password-file", new)
+    old_hash, new_hash = read_users(path)["ann"].passwords
+    again = users(path, "add-password", "ann", "--password-file", new)
+    users(path, "drop-old-passwords", "ann")
+
+    assert matches(b"secret", old_hash)
+    assert matches(read_password(new, "").encode(), new_hash)
+    assert (again.exit_code, "already" in again.stderr) == (2, True)
+    assert read_users(path)["ann"].passwords == (new_hash,)
+
+
+def test_edits_keep_comments_and_permissions(tmp_path: Path) -> None:
+    """Only the lines of the edited user change."""
+    text = (
+        "# Ops\n[users.ann]\n# till May\nread = [\n 'a/',\n]\n\n# Cron\n[users.bob]  # ticket 7\n"
+    )
+    path = saved(tmp_path, text.encode())
+
+    users(path, "grant", "ann", "--write", "w/*", "--admin")
+    users(path, "revoke", "ann", "--read", "a/")
+    users(path, "add", "eve", "--certificate", "eve.example.org")
+
+    assert path.read_text() == (
+        '# Ops\n[users.ann]\nwrite = ["w/*"]\nadmin = true\n# till May\n\n# Cron\n'
+        '[users.bob]  # ticket 7\n\n[users.eve]\ncertificates = ["eve.example.org"]\n'
+    )
+    assert path.stat().st_mode & 0o777 == 0o640
+
+
+def test_the_last_user_can_be_removed(path: Path) -> None:
+    """The file stays valid, so that the servers load it."""
+    users(path, "remove", "ann")
+
+    assert read_users(path) == {}
+
+
+def test_the_list_shows_rights_and_the_digest(path: Path) -> None:
+    """It shows no hash."""
+    assert users(path).stdout.splitlines() == [
+        "user  passwords  certificates     read      write  admin",
+        "ann   1          ann.example.org  shared/*  ann/*  yes",
+        "digest 268dbcb6",
+    ]
+
+
+def test_edits_at_the_same_time_are_all_kept(path: Path) -> None:
+    """A lost edit could bring back a user who was removed."""
+    names = [f"user{number}" for number in range(8)]
+
+    def add(name: str) -> None:
+        main(["users", str(path), "add", name], standalone_mode=False)
+
+    with ThreadPoolExecutor(len(names)) as threads:
+        list(threads.map(add, names))
+
+    assert read_users(path).keys() == {"ann", *names}
+
+
+@pytest.mark.parametrize(
+    "words, cause",
+    [
+        (["add", "ann"], "has a user ann already"),
+        (["add"], "Use 'users FILE'"),
+        (["add", "b b"], "must be a user's name"),
+        (["add", "bob", "--read", ""], "empty prefix"),
+        (["add", "bob", "--read", "\udcff"], "printable UTF-8"),
+        (["add", "bob", "--certificate", "ann.example.org"], "both have the certificate"),
+        (["remove", "bob"], "has no user bob, only ann"),
+        (["remove", "ann", "--admin"], "--admin does not go with remove"),
+        (["grant", "ann"], "Say what to grant"),
+        (["revoke", "ann", "--read", "ann/"], "Nothing was revoked"),
+    ],
+)
+def test_a_bad_edit_changes_nothing(path: Path, words: list[str], cause: str) -> None:
+    """The exit code is 2."""
+    done = users(path, *words)
+
+    assert (done.exit_code, path.read_text()) == (2, STORED)
+    assert cause in done.stderr
