@@ -9,6 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 import types
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -46,6 +47,13 @@ def check_toml(block: Block, directory: Path) -> None:
     path = directory / "cluster.toml"
     path.write_text(block.text, encoding="utf-8")
     assert load_config(path, reads_password=False).servers
+
+
+def check_pyproject(block: Block, _directory: Path) -> None:
+    """Find the distribution of each of its dependencies in the folder that it names."""
+    for wanted in tomllib.loads(block.text)["project"]["dependencies"]:
+        project = ROOT / wanted.partition("#subdirectory=")[2] / "pyproject.toml"
+        assert tomllib.loads(project.read_text("utf-8"))["project"]["name"] == wanted.split()[0]
 
 
 def check_datagram(block: Block, _directory: Path) -> None:
@@ -156,6 +164,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "python embedded": check_live_python,
     "text output embedded": check_python,
     "toml": check_toml,
+    "toml pyproject": check_pyproject,
     "yaml prometheus": check_prometheus,
     "yaml patroni": check_patroni,
     "json datagram": check_datagram,

@@ -1,5 +1,5 @@
 """
-``composable_paxos`` and the client each install alone, from a wheel of their own.
+``composable_paxos`` and the client each install from a wheel of their own: alone, or with the rest.
 
 Everything happens offline: a wheel is built with the build backend that is installed here.
 """
@@ -11,6 +11,7 @@ import tomllib
 import venv
 import zipfile
 from importlib.metadata import distribution
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -55,11 +56,11 @@ print(sorted(loaded - sys.stdlib_module_names))
 """
 
 
-def run(*command: str | Path) -> str:
+def run(*command: str | Path, cwd: Path | None = None) -> str:
     """Run *command* apart from this process's Python settings and return what it printed."""
     environment = {name: text for name, text in os.environ.items() if name != "PYTHONPATH"}
     completed = subprocess.run(
-        command, env=environment, capture_output=True, text=True, check=False, timeout=100
+        command, cwd=cwd, env=environment, capture_output=True, text=True, check=False, timeout=100
     )
     assert completed.returncode == 0, completed.stdout + completed.stderr
     return completed.stdout.strip()
@@ -74,8 +75,8 @@ def read_project(directory: Path) -> dict[str, Any]:
 
 def build(project: Path, wheels: Path) -> Path:
     """Build the wheel of *project* in the empty directory *wheels*, without network access."""
-    pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel")
-    run(*pip, "--no-index", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, project)
+    hatchling = (sys.executable, "-m", "hatchling")
+    run(*hatchling, "build", "--target", "wheel", "--directory", wheels, cwd=project)
     (wheel,) = wheels.iterdir()
     return wheel
 
@@ -84,6 +85,18 @@ def build(project: Path, wheels: Path) -> Path:
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Build the wheel of composable_paxos."""
     return build(STANDALONE, tmp_path_factory.mktemp("wheels"))
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the wheel of the client."""
+    return build(CLIENT, tmp_path_factory.mktemp("wheels"))
+
+
+@pytest.fixture(scope="module")
+def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the wheel of everything."""
+    return build(ROOT, tmp_path_factory.mktemp("wheels"))
 
 
 @pytest.fixture(scope="module")
@@ -98,17 +111,17 @@ def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_wheel_holds_the_typed_source_and_nothing_else(wheel: Path) -> None:
-    """The wheel holds every source file of composable_paxos, its type marker, and its metadata."""
+    """The wheel holds every source file of composable_paxos, its type marker, and its loader."""
     source = ROOT / "src" / "composable_paxos"
     expected = {
-        f"composable_paxos/{path.relative_to(source).as_posix()}"
+        f"composable_paxos-standalone/composable_paxos/{path.relative_to(source).as_posix()}"
         for path in source.rglob("*")
         if path.suffix == ".py" or path.name == "py.typed"
     }
 
     names = {name for name in zipfile.ZipFile(wheel).namelist() if ".dist-info/" not in name}
 
-    assert names == expected
+    assert names == expected | {"composable_paxos.py", "composable-paxos.pth"}
 
 
 def test_every_public_name_is_there(python: Path) -> None:
@@ -127,10 +140,12 @@ def test_importing_it_loads_only_the_standard_library(python: Path) -> None:
 
 
 @pytest.mark.live
-def test_the_client_needs_only_what_it_declares(multipaxos_store: Value, tmp_path: Path) -> None:
+def test_the_client_needs_only_what_it_declares(
+    multipaxos_store: Value, client: Path, tmp_path: Path
+) -> None:
     """With its four dependencies it takes a lock, and says where the server has gone."""
     packages = tmp_path / "packages"
-    zipfile.ZipFile(build(CLIENT, tmp_path)).extractall(packages)
+    zipfile.ZipFile(client).extractall(packages)
     dependencies = read_project(CLIENT)["dependencies"]
     for found in (distribution(wanted.partition(">")[0]) for wanted in dependencies):
         for name in {file.parts[0] for file in found.files or ()} - {"__pycache__"}:
@@ -142,6 +157,26 @@ def test_the_client_needs_only_what_it_declares(multipaxos_store: Value, tmp_pat
     assert len(dependencies) == 4
     assert multipaxos_store.get("holder") == "the wheel"
     assert said == "ReplicatedValue is not in multipaxos-client: install multipaxos"
+
+
+def test_no_two_wheels_own_the_same_file(wheel: Path, client: Path, whole: Path) -> None:
+    """So uninstalling one leaves the others as they were."""
+    for one, other in combinations(map(zipfile.ZipFile, (wheel, client, whole)), 2):
+        assert set(one.namelist()) & set(other.namelist()) == set()
+
+
+def test_the_whole_is_used_while_it_is_installed(client: Path, whole: Path, tmp_path: Path) -> None:
+    """Afterwards the client is, although a folder with bytecode stays behind."""
+    program = "import multipaxos, composable_paxos; print(multipaxos.__path__[0])"
+    command = (sys.executable, "-S", "-c", program)
+    for one in (whole, client):
+        zipfile.ZipFile(one).extractall(tmp_path)
+    assert Path(run(*command, cwd=tmp_path)) == tmp_path / "multipaxos"
+
+    for name in zipfile.ZipFile(whole).namelist():
+        (tmp_path / name).unlink()
+
+    assert Path(run(*command, cwd=tmp_path)) == tmp_path / "multipaxos-standalone" / "multipaxos"
 
 
 @pytest.mark.parametrize("directory", [STANDALONE, CLIENT], ids=lambda path: path.name)

@@ -1,0 +1,27 @@
+"""The plugin is loaded by every run of pytest, also in projects that do not use it."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+TESTS = """
+import sys
+
+def test_without():
+    assert "multipaxos" not in sys.modules
+
+def test_with(multipaxos_store):
+    pass
+"""
+
+
+def test_a_file_of_our_name_fails_only_the_tests_that_need_the_package(tmp_path: Path) -> None:
+    """The others import nothing of the package."""
+    (tmp_path / "multipaxos.py").write_text('"""A homework."""')
+    (tmp_path / "test_it.py").write_text(TESTS)
+
+    command = [sys.executable, "-m", "pytest", "-p", "no:hypothesispytest"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
+    assert "multipaxos.py hides the package multipaxos: rename it" in done.stdout
