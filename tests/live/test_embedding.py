@@ -30,6 +30,7 @@ from multipaxos.configuration.config import Config
 from multipaxos.embedding import NotRunningError, replicated_value
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
 from multipaxos.recipes import AsyncLock
+from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.requests import GATHERED_MAX
 from multipaxos.runtime.options import NotStartedError
 from multipaxos.runtime.ports import StorageError
@@ -522,3 +523,79 @@ def test_loops_that_are_closed_leave_no_descriptors(tmp_path: Path) -> None:
         run(main())
 
     assert len(list(Path("/proc/self/fd").iterdir())) <= before
+
+
+CLOCK_SET_BACK = """
+import asyncio, sys, time
+true_time, back = time.time, [0]
+time.time = lambda: true_time() - back[0]
+from twisted.internet import defer, task
+from multipaxos import ReplicatedValue
+
+async def main(_=None):
+    options = dict(directory=sys.argv[2], master=True, without="hand-over", timeout_seconds=100)
+    values = {uid: ReplicatedValue(uid, sys.argv[1], **options) for uid in "ABC"}
+    for value in values.values():
+        await value.start()
+    while values["A"].server.replica.master is None:
+        await values["A"].set("before")
+    back[0] = 86400
+    await values.pop(values["A"].server.replica.master).stop()
+    for value in values.values():
+        print(await value.set("after"))
+    for value in values.values():
+        await value.stop()
+
+if sys.argv[3] == "asyncio":
+    asyncio.run(main())
+else:
+    task.react(lambda reactor: defer.Deferred.fromCoroutine(main()))
+"""
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "twisted"])
+def test_a_new_master_is_elected_after_the_time_of_day_was_set_back(
+    tmp_path: Path, loop: str
+) -> None:
+    """Twisted's own timers would wait a day."""
+    path = tmp_path / "cluster.toml"
+    write_config(path, config(), SETTINGS)
+
+    command = [sys.executable, "-c", CLOCK_SET_BACK, str(path), str(tmp_path / "state"), loop]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+
+    assert done.stdout == "True\nTrue\n", done.stderr
+
+
+def test_a_bug_outside_the_protocol_stops_the_server_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Here it is in the periodic look at its health, which no request would ever notice."""
+
+    async def main() -> None:
+        reasons: list[str] = []
+        (value,) = servers(tmp_path, "A", on_halt=reasons.append)
+        async with running(value):
+            monkeypatch.setattr(Health, "look", lambda _: 1 / 0)
+            await until(lambda: bool(reasons))
+            assert "there is a bug" in reasons[0]
+            assert "ZeroDivisionError" in caplog.text
+
+    run(main())
+
+
+def test_an_embedded_server_gives_the_warnings_of_any_server(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """For example, that the chain ignores a changed setting."""
+    first = config("A")
+    changed = replace(first, settings=replace(first.settings, sessions_max=77))
+
+    async def main() -> None:
+        for each in (first, changed):
+            async with ReplicatedValue("A", each, directory=tmp_path) as value:
+                await value.wait_until_ready()
+
+    run(main())
+
+    assert "settings.sessions_max is 77" in caplog.text

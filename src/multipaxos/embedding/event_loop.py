@@ -3,10 +3,12 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Generator
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
 
+from multipaxos.embedding.guest_reactor import Alarm, GuestReactor, Host
 from multipaxos.errors import MultipaxosError
 from multipaxos.system.forking import let_go
 
@@ -45,8 +47,8 @@ class EventLoop:
     """
     The *reactor* that a server runs on, and the awaitables that suit its callers.
 
-    Under asyncio, Twisted's sockets and timers run on the asyncio loop, through a dedicated reactor
-    that is never run itself. Otherwise the installed Twisted reactor is used.
+    Under asyncio, Twisted's sockets run on the asyncio loop, through a dedicated reactor that is
+    never run itself. Otherwise they run on the installed Twisted reactor.
     """
 
     def __init__(self, reactor: Any = None) -> None:
@@ -57,14 +59,8 @@ class EventLoop:
         """
         self._loop = _loop_of_this_task() if reactor is None else None
         self._thread = threading.get_ident()
-        if reactor is not None:
-            self.reactor = reactor
-        elif self._loop is not None:
-            self.reactor = _reactor_on(self._loop)
-        else:
-            from twisted.internet import reactor as installed  # noqa: PLC0415 - it installs one
-
-            self.reactor = installed
+        self._host = _twisted_host(reactor) if self._loop is None else _asyncio_host(self._loop)
+        self.reactor = GuestReactor(self._host)
 
     def check_thread(self) -> None:
         """Raise NotRunningError unless called from the event loop's thread."""
@@ -77,7 +73,7 @@ class EventLoop:
     def let_go(self) -> None:
         """Drop the inherited sockets after a fork, if the reactor is dedicated to servers."""
         if self._loop is not None:
-            for one in {*self.reactor.getReaders(), *self.reactor.getWriters()}:
+            for one in {*self._host.reactor.getReaders(), *self._host.reactor.getWriters()}:
                 let_go(one.fileno())
 
     def promise(self) -> Promise[Any]:
@@ -86,7 +82,7 @@ class EventLoop:
 
     def later(self, seconds: float, action: Callable[[], object]) -> Any:
         """Call *action* in *seconds*; return a cancellable handle."""
-        return self.reactor.callLater(seconds, action)
+        return self.reactor.call_program(seconds, action)
 
     async def sleep(self, seconds: float) -> None:
         """Sleep for *seconds*."""
@@ -104,13 +100,27 @@ def _loop_of_this_task() -> asyncio.AbstractEventLoop | None:
     return None if asyncio.current_task() is None else loop
 
 
-def _reactor_on(loop: asyncio.AbstractEventLoop) -> Any:
+def _twisted_host(reactor: Any) -> Host:
+    if reactor is None:
+        from twisted.internet import reactor  # noqa: PLC0415 - it installs one
+
+    def later(seconds: float, action: Callable[[], object]) -> Alarm:
+        # Only a thread can wait regardless of the time of day, which the reactor's timers follow.
+        timer = threading.Timer(seconds, partial(reactor.callFromThread, action))
+        timer.daemon = True
+        timer.start()
+        return timer
+
+    return Host(reactor=reactor, soon=reactor.callFromThread, later=later)
+
+
+def _asyncio_host(loop: asyncio.AbstractEventLoop) -> Host:
     from twisted.internet.asyncioreactor import AsyncioSelectorReactor  # noqa: PLC0415 - optional
 
     close_reactors()
     if loop not in _reactors:
         _reactors[loop] = AsyncioSelectorReactor(loop)
-    return _reactors[loop]
+    return Host(reactor=_reactors[loop], soon=loop.call_soon_threadsafe, later=loop.call_later)
 
 
 def close_reactors() -> None:

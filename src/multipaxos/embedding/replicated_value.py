@@ -2,10 +2,11 @@
 
 import logging
 import os
+import sys
 import warnings
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import Any, Self
@@ -37,18 +38,16 @@ from multipaxos.runtime.building import STORAGES, build_server
 from multipaxos.runtime.codec import value_bytes
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.operations.reachability import why_unreachable
-from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands.own_commands import completed, fault_of
 from multipaxos.runtime.redis.commands.request_reader import limits_for
-from multipaxos.runtime.server import FINISHING_LOOKS, FINISHING_SECONDS_MAX, Server
+from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import default_directory
 from multipaxos.runtime.storage.file_system import HeldError
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import Children, tell_after_fork
 from multipaxos.text_file import user_path
-from multipaxos.trace import FileSink, Sink
 
 _log = logging.getLogger("multipaxos")
 
@@ -185,24 +184,19 @@ class ReplicatedValue(AsyncMethods):
 
     def _start(self, event_loop: EventLoop) -> Server:
         self._event_loop = event_loop
-        with ExitStack() as on_failure:
-            sinks = [on_failure.enter_context(closing(sink)) for sink in self._open_sinks()]
-            server = build_server(
-                self.options,
-                reactor=event_loop.reactor,
-                sinks=sinks,
-                on_halt=self._halted,
-                tell=self._warn,
-            )
-            on_failure.pop_all()
+        server = build_server(
+            self.options, reactor=event_loop.reactor, on_halt=self._halted, tell=self._warn
+        )
+        event_loop.reactor.on_fault = partial(self._report_fault, server)
         try:
             self._children = self._children or Children()
             server.listen()
             trouble = why_unreachable(self.options.config, self.options.uid)
             if trouble is not None:
                 warnings.warn(f"server {self.options.uid}: {trouble}", stacklevel=4)
-            if (warning := why_exposed(self.options)) is not None:
-                self._warn(warning)
+            for caution in server.cautions():
+                if caution != trouble:
+                    self._warn(caution)
             server.change_log.listen(self, self._changed)
             self.server = server
             server.start()
@@ -212,6 +206,11 @@ class ReplicatedValue(AsyncMethods):
             self._forget_children()
             raise
         return server
+
+    def _report_fault(self, server: Server) -> None:
+        _log.exception("server %s: an unexpected error", self.options.uid)
+        if not server.driver.halted:
+            server.halt_for(sys.exception())
 
     def _warn(self, notice: str) -> None:
         notice = with_options(notice, {"--config": self.options.config.path})
@@ -236,7 +235,8 @@ class ReplicatedValue(AsyncMethods):
         """
         Stop the server. Its saved state stays; open requests have an unknown outcome.
 
-        A master first hands over to another server, which takes a second at most.
+        First it finishes the requests that it has, and a master hands over to another server. That
+        takes a second at most.
         """
         server, event_loop = self.server, self._event_loop
         if event_loop is None:
@@ -245,10 +245,9 @@ class ReplicatedValue(AsyncMethods):
         self._waits_until = None
         try:
             if server is not None:
-                server.driver.run(server.replica.prepare_to_stop)
-                for _ in range(FINISHING_LOOKS):
-                    if self.server is server and server.replica.is_handing_over:
-                        await event_loop.sleep(FINISHING_SECONDS_MAX / FINISHING_LOOKS)
+                finished = event_loop.promise()
+                server.finish(lambda: finished.keep(None))
+                await finished
         finally:
             if self.server is server:
                 self._end("it was stopped")
@@ -377,13 +376,6 @@ class ReplicatedValue(AsyncMethods):
         own = Access(self._member_list, lambda command: self.execute(*command), event_loop.sleep)
         patience_seconds = SHARE_FOR_CHECKS * self.timeout_seconds
         return await reconfigure(own, change, force=force, patience_seconds=patience_seconds)
-
-    def _open_sinks(self) -> list[Sink]:
-        path = self.options.trace
-        try:
-            return [] if path is None else [FileSink(path)]
-        except OSError as error:
-            raise NotStartedError(f"cannot write the trace to {path}: {error.strerror}") from error
 
     def _running(self) -> tuple[Server, EventLoop]:
         if self.server is None or self._event_loop is None or self.server.driver.halted:

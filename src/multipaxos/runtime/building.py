@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
@@ -20,7 +21,7 @@ from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.redis.commands.interpreter import TABLE, YIELDING
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
-from multipaxos.trace import Sink, TraceObserver
+from multipaxos.trace import FileSink, Sink, TraceObserver
 
 if TYPE_CHECKING:
     from multipaxos.runtime.monitoring.monitor import Monitor
@@ -37,43 +38,52 @@ def build_server(
     options: ServerOptions,
     *,
     reactor: Any,
-    sinks: Sequence[Sink],
+    sinks: Sequence[Sink] = (),
     on_halt: Callable[[str], None],
     tell: Callable[[str], None] = lambda _: None,
 ) -> Server:
     """
     Return the server that *options* describe, with its state loaded, on *reactor*.
 
-    Trace events go to *sinks*. *on_halt* receives the reason if the server stops by itself, and
-    *tell* receives warnings for the operator. Raises NotStartedError, ConfigError or StorageError.
+    Trace events go to *sinks*, and to the trace file if there is one. *on_halt* receives the reason
+    if the server stops by itself, and *tell* receives warnings for the operator. Raises
+    NotStartedError, ConfigError or StorageError.
     """
     clock = BootTimeClock(reactor)
     machine = _find_machine(options.state, tell)
     certificate = _load_certificate(options, tell)
-    storage = _open_storage(options, machine, tell)
+    with ExitStack() as on_failure:
+        if options.trace is not None:
+            sinks = [*sinks, on_failure.enter_context(closing(_open_trace(options.trace)))]
+        storage = on_failure.enter_context(closing(_open_storage(options, machine, tell)))
+        try:
+            replica = _make_replica(options, machine, storage.load())
+            _give_backup(replica, beginning_path(options.directory, options.uid))
+            if options.is_restored and not replica.memoryless:
+                _refuse_unless_dispensable(replica)
+            server = Server(
+                options,
+                replica=replica,
+                storage=storage,
+                monitor=_make_monitor(options, clock, replica.machine),
+                certificate=certificate,
+                observer=TraceObserver(options.uid, clock.seconds, sinks),
+                clock=clock,
+                reactor=reactor,
+                on_halt=on_halt,
+                tell=tell,
+            )
+        except UnknownVersionError as error:
+            raise NotStartedError(str(error)) from error
+        on_failure.pop_all()
+    return server
+
+
+def _open_trace(path: Path) -> Sink:
     try:
-        replica = _make_replica(options, machine, storage.load())
-        _give_backup(replica, beginning_path(options.directory, options.uid))
-        if options.is_restored and not replica.memoryless:
-            _refuse_unless_dispensable(replica)
-        return Server(
-            options,
-            replica=replica,
-            storage=storage,
-            monitor=_make_monitor(options, clock, replica.machine),
-            certificate=certificate,
-            observer=TraceObserver(options.uid, clock.seconds, sinks),
-            clock=clock,
-            reactor=reactor,
-            on_halt=on_halt,
-            tell=tell,
-        )
-    except UnknownVersionError as error:
-        storage.close()
-        raise NotStartedError(str(error)) from error
-    except BaseException:
-        storage.close()
-        raise
+        return FileSink(path)
+    except OSError as error:
+        raise NotStartedError(f"cannot write the trace to {path}: {error.strerror}") from error
 
 
 def _give_backup(replica: BaseReplicatedValue, path: Path) -> None:

@@ -5,7 +5,6 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any, cast
@@ -23,7 +22,6 @@ from multipaxos.runtime.loop.garbage_collection import Collector
 from multipaxos.runtime.loop.lean_reactor import import_reactor
 from multipaxos.runtime.loop.timers import make_count
 from multipaxos.runtime.node import status
-from multipaxos.runtime.operations.configuration_drift import differences
 from multipaxos.runtime.operations.json_log import (
     MESSAGE,
     JsonConsole,
@@ -32,16 +30,13 @@ from multipaxos.runtime.operations.json_log import (
     speak_json,
 )
 from multipaxos.runtime.operations.log_output import free_output
-from multipaxos.runtime.operations.reachability import why_unreachable
-from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.operations.service_manager import ServiceManager
 from multipaxos.runtime.operations.standard_input import heed_input
-from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
+from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX
 from multipaxos.runtime.server import Server
 from multipaxos.system.memory import OUT_OF_MEMORY, is_out_of_memory, save_addresses
-from multipaxos.trace import ConsoleSink, FileSink, Sink
+from multipaxos.trace import ConsoleSink, Sink
 from multipaxos.trace.colours import WAITS_STYLE
 from multipaxos.trace.console import more_with_verbose, stack_lines
 from multipaxos.trace.routine import WithoutRoutine
@@ -51,8 +46,6 @@ EXIT_HALTED = 1
 EXIT_NOT_STARTED = 2
 EXIT_HALTED_FOR_GOOD = 5
 """The cluster can continue without this server, which must not be restarted unchanged."""
-
-BUG = "there is a bug in the program, shown above; please report it"
 
 
 def run_server(options: ServerOptions) -> int:
@@ -114,7 +107,7 @@ class _Process:
         server = self._server = build_server(
             self.options,
             reactor=self.reactor,
-            sinks=self._open_sinks(),
+            sinks=[] if self.options.is_quiet else [self._console_sink()],
             on_halt=self.halt,
             tell=self._complain,
         )
@@ -122,11 +115,8 @@ class _Process:
             self._introduce(server)
             server.listen()
             self.console.print(Text(f"  listens: {_listens(self.options)}"))
-            for caution in self._cautions(server):
+            for caution in server.cautions():
                 self.console.print(Text(f"  {caution}", style=WAITS_STYLE))
-            if server.port.connections_max < CONNECTIONS_MAX:
-                limit = f"{server.port.connections_max} clients at a time, not {CONNECTIONS_MAX}"
-                self.console.print(Text(f"  the limit of open files allows only {limit}"))
             server.start()
             self.manager.follow(server, self.reactor)
             if self.options.takes_faults:
@@ -206,17 +196,8 @@ class _Process:
         # A program that reads the JSON log filters it by itself.
         return self.options.is_verbose or isinstance(self.console, JsonConsole)
 
-    def _open_sinks(self) -> list[Sink]:
-        console = self.console if self._prints_all else WithoutRoutine(self.console)
-        sinks: list[Sink] = [] if self.options.is_quiet else [console]
-        if self.options.trace is not None:
-            try:
-                sinks.append(FileSink(self.options.trace))
-            except OSError as error:
-                raise NotStartedError(
-                    f"cannot write the trace to {self.options.trace}: {error.strerror}"
-                ) from error
-        return sinks
+    def _console_sink(self) -> Sink:
+        return self.console if self._prints_all else WithoutRoutine(self.console)
 
     def _heed_input(self, server: Server) -> None:
         """Read fault settings from standard input, and exit with the parent."""
@@ -248,33 +229,17 @@ class _Process:
             keys = ", ".join(names_of(server.messenger.seals.keys))
             says(Text(f"  cluster's keys: {keys}"))
 
-    def _cautions(self, server: Server) -> Iterator[str]:
-        """Yield warnings about settings that may be unintended."""
-        options = self.options
-        if options.listen is None:
-            yield from filter(None, [why_unreachable(options.config, options.uid)])
-        yield from filter(None, [why_exposed(options)])
-        for name in KEEPS_UP:
-            if name in options.without:
-                yield f"{name} stays on: without it, this server would fall behind the others"
-        yield from differences(options.config, server.replica.snapshot.charter)
-
     def _watch_log(self, event: LogEvent) -> None:
-        # An unexpected exception may have left an event half done. The server can no longer be
-        # trusted, so it halts.
+        """Halt if Twisted reports an unexpected exception."""
         if event.get("log_level") is not LogLevel.critical:
             return
         # The key is "failure" if the reactor caught the exception, as when reading a socket.
         failure = event.get("log_failure") or event.get("failure")
-        lacks_memory = failure is not None and is_out_of_memory(failure.value)
-        if failure is not None and not lacks_memory:
-            sys.stderr.write("".join(traceback.format_exception(failure.value)))
-        if self._is_ended:
-            return
-        reason = OUT_OF_MEMORY if lacks_memory else BUG
-        if self._server is not None:
-            self._server.halt(reason)
-        self.halt(reason)
+        error = None if failure is None else failure.value
+        if error is not None and not is_out_of_memory(error):
+            sys.stderr.write("".join(traceback.format_exception(error)))
+        if self._server is not None and not self._is_ended:
+            self._server.halt_for(error)
 
 
 def _listens(options: ServerOptions) -> str:

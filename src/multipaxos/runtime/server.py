@@ -1,7 +1,7 @@
 """One server: a node, with its ports for peers, clients and monitors."""
 
 import select
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.error import CannotListenError
@@ -10,7 +10,10 @@ from typing_extensions import override
 from multipaxos.chain.links import Link
 from multipaxos.configuration.config import Address
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.options import NotStartedError, ServerOptions
+from multipaxos.runtime.operations.configuration_drift import differences
+from multipaxos.runtime.operations.reachability import why_unreachable
+from multipaxos.runtime.operations.security_warnings import why_exposed
+from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
 from multipaxos.runtime.peers.messenger import (
     ListenError,
     why_not_listening,
@@ -79,6 +82,20 @@ class Server(Node):
         if is_open_to_epoll and self.options.owns_process and not self.is_plain:
             served = self.monitor.metrics.served if self.monitor else lambda *_: None
             self.port.io_worker = IoWorker(self.port, on_served=served)
+
+    def cautions(self) -> Iterator[str]:
+        """Yield warnings about settings that may be unintended, for whoever starts the server."""
+        options = self.options
+        if options.listen is None:
+            yield from filter(None, [why_unreachable(options.config, options.uid)])
+        yield from filter(None, [why_exposed(options)])
+        for name in KEEPS_UP:
+            if name in options.without:
+                yield f"{name} stays on: without it, this server would fall behind the others"
+        yield from differences(options.config, self.replica.snapshot.charter)
+        if self.port.connections_max < CONNECTIONS_MAX:
+            limit = f"{self.port.connections_max} clients at a time, not {CONNECTIONS_MAX}"
+            yield f"the limit of open files allows only {limit}"
 
     @override
     def start(self) -> None:

@@ -63,8 +63,8 @@ def make_count(reactor: Any, seconds: Callable[[], float] = boot_seconds) -> Non
     """
     Make *reactor* use *seconds* instead of the wall clock. Nothing may be scheduled on it yet.
 
-    Otherwise, setting the wall clock back by an hour would delay every timer by an hour. Use this
-    only in a dedicated server process: an embedding program's reactor is not ours to change.
+    Otherwise, setting the wall clock back by an hour would delay every timer by an hour. An
+    embedding program's reactor is not ours to change, so an embedded server has one of its own.
     """
     if reactor.getDelayedCalls():
         raise RuntimeError("make the clock before anything is scheduled on its reactor")

@@ -153,7 +153,7 @@ class Node:
             on_halt=on_halt,
             on_changes=self.change_log.take,
             on_learned=self.link_learned,
-            on_fault=self._stop_for_fault,
+            on_fault=lambda: self.halt_for(sys.exception()),
             on_charter=self.messenger.follow,
             on_warning=tell,
             worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
@@ -222,9 +222,9 @@ class Node:
             self.observer.stopped()
         self.observer.close()
 
-    def halt(self, reason: str) -> None:
-        """Stop receiving and sending, for a *reason* outside the protocol."""
-        self.driver.stop(reason)
+    def halt_for(self, error: BaseException | None) -> None:
+        """Halt after an unexpected *error*: it may have left an event half done."""
+        self._halt(OUT_OF_MEMORY if is_out_of_memory(error) else FAULT)
 
     def note_save(self, seconds: float) -> None:
         """Count a save that took so many *seconds*."""
@@ -424,8 +424,7 @@ class Node:
             on_lost=self.observer.dropped,
         )
 
-    def _stop_for_fault(self) -> None:
-        reason = OUT_OF_MEMORY if is_out_of_memory(sys.exception()) else FAULT
+    def _halt(self, reason: str) -> None:
         self.driver.stop(reason)
         self.driver.on_halt(reason)
 
@@ -440,8 +439,7 @@ class Node:
         try:
             self.storage.check()
         except StorageError as error:
-            self.driver.stop(str(error))
-            self.driver.on_halt(str(error))
+            self._halt(str(error))
 
     def _look_for_majority(self) -> None:
         self._plan_look()

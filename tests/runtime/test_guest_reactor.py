@@ -1,0 +1,69 @@
+"""The reactor of an embedded server, in a host whose time is virtual."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from twisted.internet.testing import MemoryReactorClock
+
+from multipaxos.embedding.guest_reactor import GuestReactor, Host
+
+
+class Guest:
+    """A guest reactor, its host, and how many faults it has reported."""
+
+    def __init__(self) -> None:
+        self.host: Any = MemoryReactorClock()  # type: ignore[no-untyped-call]
+        host = Host(reactor=self.host, soon=self._soon, later=self.host.callLater)
+        self.reactor = GuestReactor(host, self.host.seconds)
+        self.faults: list[None] = []
+        self.reactor.on_fault = lambda: self.faults.append(None)
+
+    def _soon(self, action: Callable[[], object]) -> None:
+        self.host.callLater(0, action)
+
+
+class BrokenSocket:
+    """A socket whose code has a bug."""
+
+    def doRead(self) -> None:  # noqa: N802 - Twisted's name
+        """Fail."""
+        raise ZeroDivisionError
+
+
+def test_timers_run_when_they_are_due_even_if_they_were_moved() -> None:
+    """The host is woken for the first timer, whenever that was set."""
+    guest = Guest()
+    ran: list[tuple[str, float]] = []
+    calls = {
+        name: guest.reactor.callLater(
+            at, lambda name=name: ran.append((name, guest.host.seconds()))
+        )
+        for name, at in {"late": 5, "sooner": 9, "later": 1, "never": 2, "now": 0}.items()
+    }
+    calls["sooner"].reset(0.5)
+    calls["later"].reset(7)
+    calls["never"].cancel()
+
+    guest.host.pump([0] + [0.5] * 20)
+
+    assert ran == [("now", 0), ("sooner", 0.5), ("late", 5), ("later", 7)]
+    assert not guest.host.getDelayedCalls()
+
+
+@pytest.mark.parametrize("way", ["timer", "thread", "socket"])
+def test_an_exception_in_any_call_of_the_server_is_a_fault(way: str) -> None:
+    """A dedicated process halts for it, so an embedded server must."""
+    guest, broken = Guest(), BrokenSocket()
+
+    if way == "timer":
+        guest.reactor.callLater(1, broken.doRead)
+    elif way == "thread":
+        guest.reactor.callFromThread(broken.doRead)
+    else:
+        guest.reactor.addReader(broken)
+        guest.host.getReaders()[0].doRead()
+        guest.reactor.removeReader(broken)
+    guest.host.advance(1)
+
+    assert (len(guest.faults), guest.host.getReaders()) == (1, [])
