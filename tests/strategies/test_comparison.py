@@ -3,7 +3,17 @@
 from dataclasses import replace
 
 import pytest
-from tests.chain.support import CHARTER, Hand, events, link_of, sent, stored, timers, write
+from tests.chain.support import (
+    CHARTER,
+    MASTER_B,
+    Hand,
+    events,
+    link_of,
+    sent,
+    stored,
+    timers,
+    write,
+)
 from tests.strategies.support import PLAIN, traced
 
 from multipaxos.chain.effects import Outbox, Timer
@@ -46,6 +56,17 @@ def test_a_server_sends_its_digest_periodically() -> None:
     assert sent(first) == [("B", message), ("C", message)]
     assert sent(second) == []
     assert timers(first) == timers(second) == {Timer.COMPARE: hand.settings.compare_seconds}
+
+
+def test_under_a_master_digests_are_sent_at_rest_too() -> None:
+    """No renewal is a link, and a restart may have replayed the links to another state."""
+    hand = Hand(COMPARING, state=stored(snapshot=replace(KNOWN, master=MASTER_B)))
+    hand.start()
+
+    outboxes = hand.timeout(Timer.COMPARE), hand.timeout(Timer.COMPARE)
+
+    message = Sync(votes_from=0, digest=told(hand))
+    assert [sent(outbox) for outbox in outboxes] == [[("B", message), ("C", message)]] * 2
 
 
 def test_equal_digests_cause_nothing() -> None:

@@ -16,12 +16,13 @@ from tests.strategies.support import (
     traced,
 )
 
-from composable_paxos import LOWEST, Accept, Accepted, AcceptorState, Prepare, Promise, ProposalID
+from composable_paxos import LOWEST, Accept, Accepted, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import NewMaster, Snapshot
-from multipaxos.chain.messages import RELEASE, CatchUp, Forward, IAmAt, Sync, WhereAreYou
+from multipaxos.chain.messages import RELEASE, CatchUp, Envelope, Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.network import SimulatedNetwork
 from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.machines.charter import Charter, name_command
@@ -39,11 +40,27 @@ REFUSAL = replace(GRANT, is_granted=False)
 QUESTION = WhereAreYou(birth="birth-of-B", release=RELEASE)
 
 
-def follower(*, birth: str | None = None, acceptor: AcceptorState | None = None) -> Hand:
+def restarted() -> Hand:
     """Return server A at link 5, just started under master B."""
     snapshot = Snapshot(master=MASTER_B, charter=CHARTER)
-    hand = Hand(SERVER, state=stored(instance=5, snapshot=snapshot, birth=birth, acceptor=acceptor))
+    hand = Hand(SERVER, state=stored(instance=5, snapshot=snapshot))
     hand.start()
+    return hand
+
+
+def follower(*, birth: str | None = None) -> Hand:
+    """Return server A at link 5, which has just learned the bid of master B."""
+    snapshot = Snapshot(master=replace(MASTER_B, bid="earlier"), charter=CHARTER)
+    hand = Hand(SERVER, state=stored(instance=4, snapshot=snapshot, birth=birth))
+    hand.start()
+    hand.decide(MASTER_B)
+    return hand
+
+
+def promised() -> Hand:
+    """Return a follower that has promised its master a higher number."""
+    hand = follower()
+    hand.receive(Prepare(proposal_id=ProposalID(2, "B")))
     return hand
 
 
@@ -59,7 +76,8 @@ def test_a_grant_starts_the_wait_again_and_saves_nothing() -> None:
 @pytest.mark.parametrize(
     "hand, request_, instance",
     [
-        pytest.param(follower(acceptor=AcceptorState(promised_id=C2)), REQUEST, 5, id="promised"),
+        pytest.param(promised(), REQUEST, 5, id="promised"),
+        pytest.param(restarted(), REQUEST, 5, id="may have granted it before a restart"),
         pytest.param(follower(birth="another life"), REQUEST, 5, id="no member"),
         pytest.param(follower(), replace(REQUEST, members_since=3), 5, id="other members"),
         pytest.param(follower(), replace(REQUEST, bid="another"), 5, id="another bid"),
@@ -72,6 +90,15 @@ def test_a_renewal_is_refused(hand: Hand, request_: RenewLease, instance: int) -
 
     assert sent(outbox) == [("B", replace(REFUSAL, bid=request_.bid))]
     assert outbox.timers == {}
+
+
+def test_a_request_that_was_granted_is_ignored_when_it_comes_again() -> None:
+    """So is an earlier one. Neither shows that the master still lives."""
+    hand = follower()
+    hand.receive(replace(REQUEST, count=2))
+
+    assert hand.receive(replace(REQUEST, count=2)) == hand.receive(REQUEST) == Outbox()
+    assert sent(hand.receive(replace(REQUEST, count=3))) == [("B", replace(GRANT, count=3))]
 
 
 def test_a_lease_that_was_waited_out_takes_a_link_again() -> None:
@@ -293,6 +320,40 @@ def test_a_cluster_at_rest_writes_nothing(servers: str, down: int) -> None:
 
     assert result_of(read) is None
     assert traced(cluster, "saved", since=since) == traced(cluster, "lease ended") == []
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("seconds_apart", [0.0, 0.3])
+def test_a_recording_of_a_dead_master_holds_up_no_election(
+    monkeypatch: pytest.MonkeyPatch, seconds_apart: float, is_restarted: bool
+) -> None:
+    """All that it ever sent comes again: at once and repeatedly, or slowly and in order."""
+    recorded: list[Envelope] = []
+    send = SimulatedNetwork.send
+
+    def record(network: SimulatedNetwork[Envelope], envelope: Envelope) -> None:
+        recorded.append(envelope)
+        send(network, envelope)
+
+    monkeypatch.setattr(SimulatedNetwork, "send", record)
+    cluster, uid = running_with_master()
+    cluster.submit(uid, ("SET", "x"))
+    cluster.run_for(10)
+    cluster.crash(uid)
+    for other in others(cluster, uid) if is_restarted else ():
+        cluster.crash(other)
+        cluster.start(other)
+    of_the_dead = [envelope for envelope in recorded if envelope.sender == uid]
+
+    write = cluster.submit(others(cluster, uid)[0], ("SET", "y"))
+    for round_ in range(1 if seconds_apart else 10):
+        for kind, receiver in {(type(e.message), e.receiver): None for e in of_the_dead}:
+            alike = (e for e in of_the_dead if (type(e.message), e.receiver) == (kind, receiver))
+            for number, envelope in enumerate(alike):
+                cluster.network.carry(envelope, delay_seconds=round_ / 2 + number * seconds_apart)
+    cluster.run_for(3)
+
+    assert result_of(write) is True
 
 
 def test_under_load_no_link_renews_the_lease() -> None:

@@ -486,8 +486,8 @@ def test_a_server_that_was_away_for_long_fetches_a_large_state(
     cluster.restart("C")
     for n in range(20):
         cluster.submit("A", ("SET", f"new-{n}", "y"))
-        cluster.run_for(0.05)
-    cluster.run_for(1.0)
+        cluster.run_for(0.005)
+    cluster.run_for(2.0)
 
     assert has_all(cluster, keys=80)
     assert len(set(instances(cluster))) == 1

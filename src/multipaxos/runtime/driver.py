@@ -17,6 +17,7 @@ from multipaxos.chain.effects import (
     Changes,
     LocalRead,
     Outbox,
+    Save,
     Timer,
 )
 from multipaxos.chain.events import Event
@@ -281,6 +282,13 @@ class Driver:
         # The values first, the clock afterwards: the process may have been paused in between.
         return found if self.seconds_left(lease) > 0 else {}
 
+    def probe_disk(self) -> None:
+        """Save the unchanged state again, unless a save is running; halt if that fails."""
+        state = self.replica.saved
+        if state is not None and not (self.halted or self.is_saving or self.is_starting):
+            outbox = Outbox(save=Save(state=state))
+            self._write(outbox, partial(self._timed_save, outbox))
+
     def wait_for_save(self) -> None:
         """Return when no save runs in the background."""
         while self._background is not None:
@@ -351,7 +359,13 @@ class Driver:
         if is_slow and self.worker and self._express and not self._express.save_decides:
             self._save_in_background(outbox, self.worker)
             return False
-        return self._write(outbox, partial(self._timed_save, outbox))
+        return self._write_and_report(outbox, partial(self._timed_save, outbox))
+
+    def _write_and_report(self, outbox: Outbox, save: Callable[[], float]) -> bool:
+        is_saved = self._write(outbox, save)
+        if is_saved and self.observer is not None:
+            self.observer.saved(outbox)
+        return is_saved
 
     def _write(self, outbox: Outbox, save: Callable[[], float]) -> bool:
         try:
@@ -365,8 +379,6 @@ class Driver:
         if self.alarm is not None and outbox.save is not None:
             self.alarm.saved(outbox.save.state)
         self.on_saved(self.save_seconds)
-        if self.observer is not None:
-            self.observer.saved(outbox)
         return True
 
     def _timed_save(self, outbox: Outbox) -> float:
@@ -482,7 +494,7 @@ class Driver:
         cancel()
         assert self.worker is not None, "only a worker saves in the background"
         try:
-            if not self._write(outbox, self.worker.wait):
+            if not self._write_and_report(outbox, self.worker.wait):
                 return
             if self.halted:
                 self._report_events(outbox)

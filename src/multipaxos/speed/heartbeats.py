@@ -1,5 +1,5 @@
 """
-Heartbeats: a master renews its lease without a link, so a cluster at rest writes nothing.
+Heartbeats: a master renews its lease without a link, so a cluster at rest decides nothing.
 
 The master asks its peers. One that has promised nothing from the master's link on starts its wait
 for the lease again, and says so. With a quorum of such grants the lease counts from the request.
@@ -8,6 +8,9 @@ Any rival needs a promise from that quorum, and gets none in time: the master re
 trusts the lease, and the others while they wait. They save nothing, because a restarted server
 waits out a whole lease anyway, and one that has lost its disk is no member. Other members make
 other quorums, so the master gives up such a lease before it proposes to change them.
+
+A request counts once, so that copies of a dead master's requests hold up no election. A restarted
+server cannot tell which it has seen, and grants none until the master has made a new bid.
 
 Whenever this does not work, the master bids with a link. The rules are proved in ``spec/``.
 """
@@ -71,7 +74,8 @@ class Heartbeats(SpeedHooks):
     - *_busy_at*: the link that was in flight when the last renewal was due.
 
     State of any server: the bid that it knows to be *_renewed* this way, and the *_rivals* that it
-    has refused since, each with its link.
+    has refused since, each with its link; the newest request that it has *_granted*; and the bid
+    that it found on its disk, *_bid_at_start*.
 
     Invariant (OneReader, I10): while a master trusts its lease, no quorum promises a rival.
     """
@@ -92,6 +96,8 @@ class Heartbeats(SpeedHooks):
         self._busy_at: int | None = None
         self._renewed: NewMaster | None = None
         self._rivals: dict[PeerID, int] = {}
+        self._granted: RenewLease | None = None
+        self._bid_at_start = self.snapshot.master
 
     # -- asking ------------------------------------------------------------------------------------
 
@@ -122,9 +128,10 @@ class Heartbeats(SpeedHooks):
         )
 
     def _may_back_renewal(self) -> bool:
-        """Tell whether the chain names its members, and this server has promised nothing here."""
+        """Tell whether members are named, the bid is new to this run, and nothing is promised."""
         is_free = self.paxos.state.promised_id.number < LOWEST_ORDINARY_NUMBER
-        return is_free and self.snapshot.charter is not None
+        is_new = self.snapshot.master != self._bid_at_start
+        return is_free and is_new and self.snapshot.charter is not None
 
     def _ask_for_grants(self) -> None:
         assert self.snapshot.master is not None
@@ -236,6 +243,8 @@ class Heartbeats(SpeedHooks):
 
     def receive_renew_lease(self, envelope: Envelope, message: RenewLease) -> None:
         """Grant the renewal, or refuse it; and catch up if the master is ahead."""
+        if self._is_repeated(message):
+            return
         master = self.snapshot.master
         is_granted = (
             self._is_following()
@@ -245,11 +254,16 @@ class Heartbeats(SpeedHooks):
             and self.instance <= envelope.instance
         )
         if is_granted:
+            self._granted = message
             self.lease_renewed()
         reply = LeaseRenewed(bid=message.bid, count=message.count, is_granted=is_granted)
         self.send(envelope.sender, reply)
         if self.instance < envelope.instance:
             self.ask_for_help(envelope.sender)
+
+    def _is_repeated(self, request: RenewLease) -> bool:
+        last = self._granted
+        return last is not None and request.bid == last.bid and request.count <= last.count
 
     def _is_following(self) -> bool:
         """Tell whether this server votes, respects the master's lease, and has promised nothing."""

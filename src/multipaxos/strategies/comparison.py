@@ -48,8 +48,9 @@ class Comparison(BaseReplicatedValue):
         self.set_timer(Timer.COMPARE, self.settings.compare_seconds)
 
     def timeout_compare(self) -> None:
-        """Send a digest if links were decided since the last one."""
-        if self._last_sent < self.instance:
+        """Send a digest if links were decided since the last one, or if there is a master."""
+        # A master's cluster may rest for days, in which a server can come back with another state.
+        if self._last_sent < self.instance or self.master is not None:
             self._tell_digest(self.instance)
         self.set_timer(Timer.COMPARE, self.settings.compare_seconds)
 

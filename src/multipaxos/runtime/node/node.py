@@ -42,6 +42,7 @@ from multipaxos.runtime.peers.messenger import (
 from multipaxos.runtime.peers.readiness import Position, why_not_ready
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import Storage, StorageError
+from multipaxos.runtime.storage import LogStorage
 from multipaxos.speed.express import Express
 from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.system.clock import clock_name, wall_milliseconds
@@ -55,7 +56,8 @@ if TYPE_CHECKING:
 
 SILENT_SECONDS = 5.0
 """A monitored server probes at this interval once a member has been silent for this long."""
-
+PROBE_SECONDS = 60.0
+"""A server that has saved nothing for this long saves its state again, to test its disk."""
 
 FAULT = "there is a bug in the program, shown in the log; please report it"
 """The reason that a server gives when an exception stops it."""
@@ -101,6 +103,7 @@ class Node:
         self.tell = tell
         self.is_plain = SHORTCUTS in options.without
         self._saves: Counter[bool] = Counter()
+        self._saved_at = clock.seconds()
         self.replica = replica
         self._long_messages = LongMessages(clock.seconds)
         self.messenger = PeerMessenger(
@@ -229,6 +232,7 @@ class Node:
     def note_save(self, seconds: float) -> None:
         """Count a save that took so many *seconds*."""
         self._saves[seconds > SLOW_SAVE_SECONDS] += 1
+        self._saved_at = self.clock.seconds()
 
     def link_learned(self, link: Link) -> None:
         """React to a decided *link*. Does nothing by default."""
@@ -432,18 +436,21 @@ class Node:
         seconds = max(self.config.settings.retransmit_seconds, self._long_messages.seconds_left())
         self._look = self.reactor.callLater(seconds, self._look_for_majority)
 
-    def _check_files(self) -> None:
-        """Halt if the state's files are gone: an idle server has no save that would notice."""
+    def _check_disk(self) -> None:
+        """Do what saves do on the side, for an idle server: notice lost files and a dead disk."""
         if self.driver.is_saving or self.driver.halted:
             return
         try:
             self.storage.check()
         except StorageError as error:
             self._halt(str(error))
+        has_work = isinstance(self.storage, LogStorage) and self.storage.is_writing_checkpoint
+        if has_work or self.clock.seconds() - self._saved_at >= PROBE_SECONDS:
+            self.driver.probe_disk()
 
     def _look_for_majority(self) -> None:
         self._plan_look()
-        self._check_files()
+        self._check_disk()
         self.health.look()
         if self._majority.look():
             self.majority_lost()

@@ -94,6 +94,11 @@ class LogStorage(FileStorage):
         self._torn_bytes = 0
         self._format = 0
 
+    @property
+    def is_writing_checkpoint(self) -> bool:
+        """Whether the next file is half written: only further saves complete it."""
+        return self._next is not None
+
     @override
     def _open(self) -> Place:
         place = super()._open()
