@@ -2,48 +2,105 @@
 
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from rich.text import Text
 
 from multipaxos.cli.entry import sentence
+from multipaxos.cli.failures import ABOUT_TLS
 from multipaxos.cli.statuses import Found, answered, voters_of
+from multipaxos.client import ClientError, NotReachableError, OtherServerError
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
 
 WIDTH_MIN = 20
+AFTER_LOST_MAJORITY = (
+    "Start the missing servers, or repair the network between them. Meanwhile, 'multipaxos backup "
+    "--stale FILE' saves what a survivor has. If they are gone for good, run 'multipaxos recover'."
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Turnout:
+    """
+    The *voters*, of which so many are *needed*; those that are *missing*, and the *unknown* ones.
+
+    A voter is unknown if it runs but refuses to tell its status, and no other server vouches for
+    it. It may belong to a majority that we cannot see.
+    """
+
+    voters: list[str]
+    needed: int
+    missing: list[str]
+    unknown: list[str]
+
+    @property
+    def spare(self) -> int:
+        """How many more voters may fail, at best; negative if the majority is lost."""
+        return len(self.voters) - len(self.missing) - self.needed
+
+    def __str__(self) -> str:
+        return (
+            f"{self.needed} of {names(self.voters)} must take part, and {names(self.missing)} "
+            f"{'does' if len(self.missing) == 1 else 'do'} not"
+        )
+
+
+def turnout_of(found: Found) -> Turnout | None:
+    """Judge the voters by the statuses *found*; None without a chain, or if not all were asked."""
+    statuses = answered(found)
+    told = [each for each in statuses.values() if each.get("chain")]
+    if not told:
+        return None
+    voters, quorums = voters_of(told)
+    if not found.keys() >= set(voters):
+        return None
+    absent = [
+        uid
+        for uid in voters
+        if not (_serves(statuses[uid]) if uid in statuses else witnesses_of(uid, found))
+    ]
+    unknown = [uid for uid in absent if is_refusal(found[uid])]
+    return Turnout(
+        voters=voters,
+        needed=max(quorums.promise_size, quorums.accept_size),
+        missing=[uid for uid in absent if uid not in unknown],
+        unknown=unknown,
+    )
+
+
+def witnesses_of(uid: str, found: Found) -> list[str]:
+    """Return the servers which report that voter *uid* answers them."""
+    return [other for other, status in answered(found).items() if uid in status.get("hears", ())]
+
+
+def is_refusal(answer: object) -> bool:
+    """Tell whether *answer* is an error that shows a running server, such as a wrong password."""
+    if isinstance(answer, NotReachableError):
+        return any(word in str(answer) for word in ABOUT_TLS)
+    return isinstance(answer, ClientError) and not isinstance(answer, OtherServerError)
 
 
 def alarms_of_cluster(found: Found) -> dict[str, str]:
     """Return the description of each cluster-wide alarm, by name."""
     if split := split_of(found):
         return {"MultipaxosStatesDiffer": split}
-    statuses = answered(found)
-    told = [each for each in statuses.values() if each.get("members")]
-    if not told:
-        return {}
-    voters, quorums = voters_of(told)
-    if not found.keys() >= set(voters):
-        return {}  # Not all voters were asked.
-    needed = max(quorums.promise_size, quorums.accept_size)
-    missing = [uid for uid in voters if not _serves(statuses.get(uid))]
-    rule = (
-        f"{needed} of {_names(voters)} must take part, and {_names(missing)} "
-        f"{'does' if len(missing) == 1 else 'do'} not"
-    )
-    spare = len(voters) - len(missing) - needed
-    if spare < 0:
-        return {"MultipaxosNobodyDecides": f"nothing can be decided: {rule}"}
-    if spare == 0 and missing:
-        return {"MultipaxosNoSpareServer": f"one more failure, and nothing can be decided: {rule}"}
+    turnout = turnout_of(found)
+    if turnout is not None and turnout.spare < 0:
+        return {"MultipaxosNobodyDecides": f"nothing can be decided: {turnout}"}
+    if turnout is not None and turnout.spare == 0 and turnout.missing:
+        said = f"one more failure, and nothing can be decided: {turnout}"
+        return {"MultipaxosNoSpareServer": said}
     return {}
 
 
-def can_decide(found: Found) -> bool:
-    """Tell whether enough voters take part, given the statuses *found* of all servers."""
-    statuses = answered(found)
-    serving = {uid: status for uid, status in statuses.items() if _serves(status)}
-    return bool(serving) and voters_of(serving.values())[1].can_decide(serving)
+def can_decide(found: Found) -> bool | None:
+    """Tell whether enough voters take part, given the statuses of all; None if that is unknown."""
+    turnout = turnout_of(found)
+    if turnout is None or turnout.spare < 0:
+        return None if turnout is None and any(map(is_refusal, found.values())) else False
+    return True if turnout.spare >= len(turnout.unknown) else None
 
 
 def split_of(found: Found) -> str:
@@ -52,35 +109,38 @@ def split_of(found: Found) -> str:
     for uid, status in answered(found).items():
         if status["phase"] == "serving":
             keepers.setdefault(status["chain"], []).append(uid)
-    kept = "; ".join(f"{printable(chain)} at {_names(uids)}" for chain, uids in keepers.items())
+    kept = "; ".join(f"{printable(chain)} at {names(uids)}" for chain, uids in keepers.items())
     return f"the servers keep different chains: {kept}" if len(keepers) > 1 else ""
 
 
 def alarm_lines(found: Found, width: int) -> Iterator[Text]:
     """Yield all alarms and warnings, wrapped to *width*."""
     for said in alarms_of_cluster(found).values():
-        yield from _wrapped(sentence(said), ERROR_STYLE, width)
+        yield from wrapped(sentence(said), ERROR_STYLE, width)
+    turnout = turnout_of(found)
+    if turnout is not None and turnout.unknown:
+        said = f"It is unknown whether these servers take part: {names(turnout.unknown)}."
+        yield from wrapped(said, WAITS_STYLE, width)
     statuses = answered(found)
     for uid, status in statuses.items():
         for said in (status.get("alarms") or {}).values():
-            yield from _wrapped(f"{printable(uid)} {printable(said)}.", WAITS_STYLE, width)
+            yield from wrapped(f"{printable(uid)} {printable(said)}.", WAITS_STYLE, width)
     if faulty := [uid for uid, each in statuses.items() if each.get("fault_layer", "off") != "off"]:
         said = "These servers were started for the lab and may lose messages on purpose"
-        yield from _wrapped(f"{said}: {_names(faulty)}.", WAITS_STYLE, width)
+        yield from wrapped(f"{said}: {names(faulty)}.", WAITS_STYLE, width)
 
 
-def _serves(status: Mapping[str, Any] | None) -> bool:
-    return (
-        status is not None
-        and status["phase"] == "serving"
-        and "MultipaxosServerMissing" not in (status.get("alarms") or {})
-    )
+def _serves(status: Mapping[str, Any]) -> bool:
+    alarms = status.get("alarms") or {}
+    return status["phase"] == "serving" and "MultipaxosServerMissing" not in alarms
 
 
-def _names(uids: Iterable[str]) -> str:
+def names(uids: Iterable[str]) -> str:
+    """Return *uids* as a list in words."""
     return ", ".join(map(printable, uids))
 
 
-def _wrapped(said: str, style: str, width: int) -> Iterator[Text]:
+def wrapped(said: str, style: str, width: int) -> Iterator[Text]:
+    """Yield what is *said* in lines of at most *width* columns."""
     for line in textwrap.wrap(said, max(WIDTH_MIN, width)):
         yield Text(line, style=style)

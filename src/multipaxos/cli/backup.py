@@ -9,14 +9,16 @@ from typing import Any, BinaryIO
 
 import click
 
-from multipaxos.cli.failures import failure_of
+from multipaxos.cli.alarms import AFTER_LOST_MAJORITY, turnout_of
+from multipaxos.cli.failures import NoResultError, failure_of
 from multipaxos.cli.parameters import FILE
 from multipaxos.cli.requests import tell
-from multipaxos.cli.statuses import answered, ask_all
+from multipaxos.cli.statuses import answered, ask_all, ask_everybody, survey
 from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
-from multipaxos.runtime.storage.backup_file import Header, end_line, read_header
+from multipaxos.machines.syntax import SYNTAX
+from multipaxos.runtime.storage.backup_file import POSSIBLY_BEHIND, Header, end_line, read_header
 
 PIPE = Path("-")
 """Stands for standard output, or input."""
@@ -26,8 +28,14 @@ PIPE = Path("-")
 @click.argument("path", metavar="FILE", type=FILE)
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
+@click.option(
+    "--stale",
+    is_flag=True,
+    help="Copy the newest state that any server has, without a majority. The copy is marked as "
+    "possibly behind.",
+)
 @client_options
-def backup(targets: Targets, path: Path, force: bool, quiet: bool) -> None:
+def backup(targets: Targets, path: Path, force: bool, quiet: bool, stale: bool) -> None:
     """
     Copy the state into FILE, or to standard output if that is "-".
 
@@ -39,11 +47,11 @@ def backup(targets: Targets, path: Path, force: bool, quiet: bool) -> None:
     command is invalid.
     """
     if path == PIPE:
-        header, size = _fetch(targets, sys.stdout.buffer)
+        header, size = _fetch(targets, sys.stdout.buffer, stale=stale)
         sys.stdout.buffer.flush()
     else:
         with whole_file(path, may_replace=force) as file:
-            header, size = _fetch(targets, file)
+            header, size = _fetch(targets, file, stale=stale)
     if quiet:
         return
     line = f"done: {in_words(header)}, {size:,} bytes"
@@ -56,16 +64,16 @@ def backup(targets: Targets, path: Path, force: bool, quiet: bool) -> None:
 def in_words(header: Header) -> str:
     """Summarize the backup with this *header*."""
     count = f"{header.entries:,} {'entry' if header.entries == 1 else 'entries'}"
-    return f"link {header.link} of cluster {header.cluster}, the {header.machine} with {count}"
+    link = f"link {header.link}{' (possibly behind)' * header.is_possibly_behind}"
+    return f"{link} of cluster {header.cluster}, the {header.machine} with {count}"
 
 
 def plain(header: Header) -> Mapping[str, Any]:
     """Return *header* as JSON-compatible data."""
-    return {
-        name: getattr(header, name)
-        for name in header.__struct_fields__
-        if name != "multipaxos_backup"
-    }
+    facts = {name: getattr(header, name) for name in header.__struct_fields__}
+    del facts["multipaxos_backup"]
+    rules = {name: value for name, value in header.rules.items() if name != POSSIBLY_BEHIND}
+    return {**facts, "rules": rules, POSSIBLY_BEHIND: header.is_possibly_behind}
 
 
 class _Copy:
@@ -78,9 +86,9 @@ class _Copy:
         self._file = file
         self._checksum = hashlib.sha256()
 
-    def fetch(self, client: Client, timeout_seconds: float) -> None:
+    def fetch(self, client: Client, timeout_seconds: float, *, stale: bool) -> None:
         """Download the backup through *client*, and append the checksum line."""
-        for part in client.backup(timeout_seconds=timeout_seconds):
+        for part in client.backup(stale=stale, timeout_seconds=timeout_seconds):
             self.header = self.header or read_header(part)
             self._checksum.update(part)
             self._write(part)
@@ -98,14 +106,14 @@ class _Copy:
         self.size += self._file.write(part)
 
 
-def _fetch(targets: Targets, file: BinaryIO) -> tuple[Header, int]:
+def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[Header, int]:
     """Write a backup to *file*, trying each server in turn; return its header and size."""
     errors: dict[str, ClientError] = {}
-    for uid, server in _masters_last(targets).items():
+    for uid, server in (_best_survivor if stale else _masters_last)(targets).items():
         copy = _Copy(file)
         try:
             with targets.client(server) as client:
-                copy.fetch(client, targets.timeout_seconds)
+                copy.fetch(client, targets.timeout_seconds, stale=stale)
         except ClientError as error:
             errors[uid] = error
             if not copy.undo():
@@ -114,8 +122,25 @@ def _fetch(targets: Targets, file: BinaryIO) -> tuple[Header, int]:
             assert copy.header is not None, "a backup has a first line"
             return copy.header, copy.size
     first = next(iter(errors.values()))
+    if stale and str(first).endswith(SYNTAX):
+        said = "is too old for --stale: start it with this release, and try again"
+        raise NoResultError("refused", f"No backup was made: {next(iter(errors))} {said}.")
+    turnout = None if stale else turnout_of(survey(targets)[1])
+    if turnout is not None and turnout.spare < 0:
+        said = f"No backup was made, because the majority is lost: {turnout}"
+        raise NoResultError("unreachable", f"{said}. {AFTER_LOST_MAJORITY}") from first
     told = "; ".join(f"{uid}: {error}" for uid, error in errors.items())
     raise failure_of(type(first)(told), is_read=True) from first
+
+
+def _best_survivor(targets: Targets) -> Mapping[str, Server]:
+    """Return the server with the newest state; all *targets* if none has told of a state."""
+    everybody, found = ask_everybody(targets)
+    links = {uid: status["link"] for uid, status in answered(found).items() if status["chain"]}
+    if not links:
+        return targets.servers
+    best = max(links, key=links.__getitem__)
+    return {best: everybody.servers[best]}
 
 
 def _masters_last(targets: Targets) -> Mapping[str, Server]:

@@ -57,6 +57,11 @@ def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield "whole", f"{facts['bytes']:,} bytes"
     yield "taken", facts["taken_at"]
     yield "from", f"cluster {facts['cluster']}, chain {facts['chain']}, link {facts['link']}"
+    if facts["possibly_behind"]:
+        yield (
+            "caution",
+            "possibly behind: taken without a majority, so it may lack writes",
+        )
     yield "state", f"{facts['machine']}, version {facts['version']}"
     yield "entries", f"{facts['entries']:,}{ending}"
     yield "rules", ", ".join(f"{name} {value}" for name, value in facts["rules"].items())

@@ -13,7 +13,7 @@ from multipaxos.cli.requests import check_texts, execute_any, keys_explained, te
 from multipaxos.cli.results import result_lines
 from multipaxos.cli.shell_words import QuotingError, words_of
 from multipaxos.cli.status import print_statuses
-from multipaxos.cli.statuses import answered, ask_all
+from multipaxos.cli.statuses import answered, survey
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.watch import print_changes
 from multipaxos.client import ClientError, Value
@@ -112,7 +112,7 @@ class ShellSession:
 
     def _status(self, arguments: Sequence[str]) -> int:
         _refuse_surplus("status", arguments, 0)
-        found = ask_all(self.targets)
+        _, found = survey(self.targets)
         print_statuses(found, as_json=self.targets.as_json)
         return 0 if answered(found) else EXIT_FAILED
 

@@ -9,13 +9,25 @@ from typing import Any
 import click
 from rich.text import Text
 
-from multipaxos.cli.alarms import alarm_lines, alarms_of_cluster, can_decide, split_of
+from multipaxos.cli.alarms import (
+    AFTER_LOST_MAJORITY,
+    alarm_lines,
+    alarms_of_cluster,
+    can_decide,
+    is_refusal,
+    names,
+    split_of,
+    turnout_of,
+    witnesses_of,
+    wrapped,
+)
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE
+from multipaxos.cli.failures import completed
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
     timeout_option,
 )
-from multipaxos.cli.statuses import Found, answered, ask_all, ask_everybody
+from multipaxos.cli.statuses import Found, answered, ask_all, newest_of, release_of, survey
 from multipaxos.cli.targets import Targets, cluster_options
 from multipaxos.client import ClientError, OtherServerError
 from multipaxos.machines.register import Register
@@ -36,20 +48,22 @@ def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """
     Show each server's newest link, value, master, lease and proposal numbers, or only SERVER's.
 
-    "promised" and "accepted" refer to the link in progress, the one after "link". Any alarms
-    are listed below.
+    "promised" and "accepted" refer to the link in progress, the one after "link". The releases
+    and any alarms are listed below. A server that cannot be asked is judged by what the others hear
+    from it.
 
-    Exit code 0: at least one of these servers answered. Exit code 1: none did, or they keep
-    different chains. Exit code 3, only with --check: too few servers take part to decide anything.
+    Exit code 0: at least one of these servers answered. Exit code 1: none did, they keep different
+    chains, or --check cannot tell. Exit code 3, only with --check: too few servers take part to
+    decide anything.
     """
     if uids:
         targets = targets.only(",".join(uids))
-    found = ask_all(targets) if uids else ask_everybody(targets)[1]
+    found = ask_all(targets) if uids else survey(targets)[1]
     print_statuses(found, as_json=targets.as_json)
     if not answered(found) or split_of(found):
         sys.exit(EXIT_FAILED)
-    if check and not can_decide(ask_everybody(targets)[1] if uids else found):
-        sys.exit(EXIT_NOT_DONE)
+    if check and not (verdict := can_decide(survey(targets)[1] if uids else found)):
+        sys.exit(EXIT_FAILED if verdict is None else EXIT_NOT_DONE)
 
 
 def print_statuses(found: Found, *, as_json: bool) -> None:
@@ -60,24 +74,46 @@ def print_statuses(found: Found, *, as_json: bool) -> None:
     console = open_console()
     for line in lines_of(found, console.width):
         console.print(line)
+    turnout = turnout_of(found)
+    if turnout is not None and turnout.spare < 0:
+        click.echo(completed(AFTER_LOST_MAJORITY))
 
 
 def json_of(found: Found) -> dict[str, dict[str, Any]]:
     """Return the statuses *found* as JSON objects."""
-    of_all = alarms_of_cluster(found)
-    return {uid: _for_programs(answer, of_all) for uid, answer in found.items()}
+    return {uid: _for_programs(uid, found) for uid in found}
 
 
-def _for_programs(answer: dict[str, Any] | ClientError, of_all: dict[str, str]) -> dict[str, Any]:
+def _for_programs(uid: str, found: Found) -> dict[str, Any]:
+    answer = found[uid]
     if isinstance(answer, ClientError):
-        return {"reachable": False, "reason": str(answer)}
-    return {"reachable": True, **answer, "alarms": {**of_all, **(answer.get("alarms") or {})}}
+        return {"reachable": False, "reason": str(answer), "heard_by": witnesses_of(uid, found)}
+    alarms = {**alarms_of_cluster(found), **(answer.get("alarms") or {})}
+    return {"reachable": True, **answer, "release": release_of(answer), "alarms": alarms}
 
 
 def lines_of(found: Found, width: int) -> list[Text]:
     """Return the statuses *found* as a table, or as paragraphs if *width* is too narrow for one."""
     lines = _table(found, width) or list(_paragraphs(found, width))
-    return [*lines, *alarm_lines(found, width)]
+    releases = wrapped(releases_in_words(found), "", width)
+    return [*lines, *releases, *alarm_lines(found, width)]
+
+
+def releases_in_words(found: Found) -> str:
+    """Say which server runs which release, and whether an upgrade is unfinished."""
+    statuses = {uid: each for uid, each in answered(found).items() if "machine_version" in each}
+    if not statuses:
+        return ""
+    runners: dict[str, list[str]] = {}
+    for uid, answer in statuses.items():
+        runners.setdefault(printable(release_of(answer)), []).append(uid)
+    said = f"Release {'; '.join(f'{name} at {names(uids)}' for name, uids in runners.items())}."
+    version = (newest_of(statuses.values()).get("rules") or {}).get("machine_version")
+    if version is None or all(each["machine_version"] <= version for each in statuses.values()):
+        return said
+    holders = [uid for uid, answer in statuses.items() if answer.get("holds_version")]
+    how = f"held at version {version} by {names(holders)}" if holders else f"at version {version}"
+    return f"{said} The chain is {how}: the upgrade is not finished."
 
 
 # -- as a table, where there is room ---------------------------------------------------------------
@@ -194,6 +230,9 @@ def _value(answer: Mapping[str, Any]) -> str:
 def _absence(uid: str, error: ClientError, found: Found) -> tuple[str, str]:
     """Return why *uid* has no status, and the style; a missing non-member is not an error."""
     members = {one["uid"] for each in answered(found).values() for one in each.get("members") or ()}
+    if witnesses := witnesses_of(uid, found):
+        why = f"cannot be asked: {printable(str(error))}"
+        return f"takes part (heard by {names(witnesses)}), but {why}", WAITS_STYLE
     if members and uid not in members:
         return f"not a member, and {_why_not(error)}", WAITS_STYLE
     return _why_not(error), ERROR_STYLE
@@ -201,4 +240,4 @@ def _absence(uid: str, error: ClientError, found: Found) -> tuple[str, str]:
 
 def _why_not(error: ClientError) -> str:
     said = "belongs to another cluster" if isinstance(error, OtherServerError) else "not reachable"
-    return f"{said}: {printable(str(error))}"
+    return f"{'runs, but cannot be asked' if is_refusal(error) else said}: {printable(str(error))}"

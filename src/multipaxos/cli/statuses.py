@@ -2,17 +2,22 @@
 
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeAlias
 
 from composable_paxos import Quorums
 from multipaxos.cli.targets import Server, Targets
-from multipaxos.client import Client, ClientError, Identity
+from multipaxos.client import Client, ClientError, Identity, NotReachableError
 from multipaxos.configuration.address import parse_address
+from multipaxos.machines import MACHINES
 from multipaxos.machines.charter import Rules, quorums_of
 
 Found: TypeAlias = Mapping[str, dict[str, Any] | ClientError]
 """Each server's status by its name, or the error that came instead."""
+
+EARLIER_RELEASES = {2: "0.2.0", 3: "0.3.0", 4: "0.4.0"}
+"""The releases that do not report their number, by their version of the built-in machines."""
 
 
 def answered(found: Found) -> dict[str, dict[str, Any]]:
@@ -20,9 +25,20 @@ def answered(found: Found) -> dict[str, dict[str, Any]]:
     return {uid: each for uid, each in found.items() if not isinstance(each, ClientError)}
 
 
+def newest_of(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
+    """Return the status of the server that knows the most links."""
+    return max(statuses, key=lambda status: int(status["link"]))
+
+
+def release_of(status: Mapping[str, Any]) -> str:
+    """Return the release of the server with this *status*."""
+    version = status.get("machine_version", 0) if status.get("state") in MACHINES else 0
+    return status.get("release") or EARLIER_RELEASES.get(version, "0.4.0 or earlier")
+
+
 def voters_of(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str], Quorums]:
     """Return the voters and their quorums, according to the newest of these *statuses*."""
-    newest = max(statuses, key=lambda status: int(status["link"]))
+    newest = newest_of(statuses)
     if not newest.get("members"):
         voters = sorted({*newest["peers"], newest["uid"]})
         return voters, quorums_of(voters, Rules(sessions_max=1))
@@ -69,3 +85,26 @@ def ask_everybody(targets: Targets) -> tuple[Targets, Found]:
             found[uid] = answer
             targets = replace(targets, servers={**targets.servers, uid: others[uid]})
     return targets, found
+
+
+def survey(targets: Targets) -> tuple[Targets, Found]:
+    """
+    Like :func:`ask_everybody`, but with an entry for every voter.
+
+    A voter that gives no status may still work with the others. In that case the serving servers
+    are asked about it, and their statuses list the voters that each one *hears*.
+    """
+    targets, found = ask_everybody(targets)
+    statuses = answered(found)
+    told = {uid: status for uid, status in statuses.items() if status.get("members")}
+    unasked = [uid for uid in voters_of(told.values())[0] if uid not in statuses] if told else []
+
+    def ask(uid: str) -> None:
+        with suppress(ClientError), targets.client(targets.servers[uid]) as client:
+            told[uid]["hears"] = client.voters_heard(timeout_seconds=targets.timeout_seconds)
+
+    if unasked:
+        with ThreadPoolExecutor(max_workers=len(told)) as threads:
+            list(threads.map(ask, [uid for uid in told if told[uid]["phase"] == "serving"]))
+    unlisted = NotReachableError("no configuration has its address")
+    return targets, {**found, **{uid: unlisted for uid in unasked if uid not in found}}

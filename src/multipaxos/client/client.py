@@ -19,6 +19,8 @@ from multipaxos.client.errors import (
     ProtocolError,
     RefusedError,
 )
+from multipaxos.client.member_list import members_of, read_member_list
+from multipaxos.client.reconfiguration import FIRST_PAUSE_SECONDS, absent_voters
 from multipaxos.client.servers import (
     ID_LENGTH_MAX,
     Endpoint,
@@ -32,6 +34,8 @@ from multipaxos.client.shell import finish
 from multipaxos.client.wire import Request, pack, refusal_of
 from multipaxos.system.clock import boot_seconds
 
+HEARING_SECONDS = 1.0
+"""How long a voter may take to answer its peer."""
 NOT_YET_SECONDS = 0.01
 """The pause before asking again when a server is not ready yet."""
 
@@ -124,20 +128,33 @@ class Client:
         assert isinstance(found, dict), "a status is an object"
         return found
 
+    def voters_heard(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> list[str]:
+        """Let the server ask the voters; return those that answer within a second, and itself."""
+        began = boot_seconds()
+        while True:
+            told = read_member_list(self._ask("MEMBERS", "CHECK", timeout_seconds=timeout_seconds))
+            waited = boot_seconds() - began
+            absent = dict(absent_voters(told, heard_seconds=waited))
+            if not absent or waited >= HEARING_SECONDS:
+                return [one.uid for one in members_of(told) if one.votes and one.uid not in absent]
+            time.sleep(max(FIRST_PAUSE_SECONDS, waited / 2))
+
     def history(self, count: int, *, timeout_seconds: float = TIMEOUT_SECONDS) -> list[HistoryLink]:
         """Return the newest *count* links that the server keeps, oldest first."""
         text = self._ask("HISTORY", count, timeout_seconds=timeout_seconds)
         return [HistoryLink(number=each["link"], holds=each["holds"]) for each in json.loads(text)]
 
-    def backup(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Iterator[bytes]:
+    def backup(
+        self, *, stale: bool = False, timeout_seconds: float = TIMEOUT_SECONDS
+    ) -> Iterator[bytes]:
         """
         Yield the lines of a backup, part by part, without the checksum line.
 
         The backup is one server's state after one link, and includes every write acknowledged
         before the call. *timeout_seconds* applies to each part. Raises RefusedError if the server
-        cannot make one now.
+        cannot make one now. A *stale* backup needs no majority, and is marked as possibly behind.
         """
-        self._answer_to(pack("MULTIPAXOS", "BACKUP"), timeout_seconds)
+        self._answer_to(pack("MULTIPAXOS", "BACKUP", *["STALE"] * stale), timeout_seconds)
         next_part = pack("MULTIPAXOS", "BACKUP", "NEXT")
         while (part := self._answer_to(next_part, timeout_seconds)) != b"":
             yield part

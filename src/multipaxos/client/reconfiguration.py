@@ -132,7 +132,7 @@ def why_unsafe(
     if isinstance(result, Failure):
         raise CommandError(result.text.removeprefix("ERR "))
     assert after is not None, "amend never removes a charter"
-    reasons = dict(_reasons(member_list, heard_seconds))
+    reasons = dict(absent_voters(member_list, heard_seconds))
     for quorums, when in (
         (before.quorums, JUST_NOW),
         (after.quorums, AFTERWARDS),
@@ -164,7 +164,7 @@ async def _check(server: Access, change: Reconfiguration, patience_seconds: floa
         pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
 
 
-def _reasons(member_list: MemberList, heard_seconds: float) -> Generator[tuple[str, str]]:
+def absent_voters(member_list: MemberList, heard_seconds: float) -> Generator[tuple[str, str]]:
     """Yield the members that cannot vote at the moment, and why."""
     newest = max(member.link or 0 for member in member_list.members or ())
     for member in member_list.members or ():

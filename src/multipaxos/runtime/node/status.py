@@ -16,6 +16,7 @@ from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.node.majority import link_at
+from multipaxos.runtime.node.operator_log import release
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.faults import NetworkFaults
 from multipaxos.trace import plain, quoted
@@ -83,6 +84,7 @@ def status(
             "phase": phase(replica),
             "link": replica.instance - 1,
             "state": replica.machine.kind,
+            "release": release(),
             "machine_version": replica.newest_machine.version,
             "value": replica.machine.summary(replica.snapshot.value),
             "has_keys": isinstance(replica.snapshot.value, Map),

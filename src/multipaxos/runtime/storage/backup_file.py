@@ -29,6 +29,8 @@ from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1
 """The version of the file's format. A newer one is refused, never guessed at."""
+POSSIBLY_BEHIND = "possibly_behind"
+"""Marks a stale backup. It stands among the rules, where earlier releases accept any name."""
 HEADER_BYTES_MAX = 4096
 GZIP = b"\x1f\x8b"
 BLOCK_BYTES = 2**20
@@ -70,6 +72,11 @@ class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     rules: dict[str, int]
     time: wire.Integer
     entries: wire.Integer
+
+    @property
+    def is_possibly_behind(self) -> bool:
+        """Whether one server made it without a majority: it may lack acknowledged writes."""
+        return POSSIBLY_BEHIND in self.rules
 
 
 class _Format(msgspec.Struct):

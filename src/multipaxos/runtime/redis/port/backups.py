@@ -14,7 +14,13 @@ from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.replies import not_done
-from multipaxos.runtime.storage.backup_file import FORMAT, Header, entry_lines, header_line
+from multipaxos.runtime.storage.backup_file import (
+    FORMAT,
+    POSSIBLY_BEHIND,
+    Header,
+    entry_lines,
+    header_line,
+)
 from multipaxos.speed.transfer import characters_of_state
 from multipaxos.system.clock import wall_milliseconds
 
@@ -33,13 +39,15 @@ class OutgoingBackup:
     The state after *link* or a later one, for one client.
 
     The server may not have reached that link yet. Once it has, its current state is pinned, which
-    costs memory only for entries that change later. State: the remaining parts, once started.
+    costs memory only for entries that change later. *is_stale* means that no majority has confirmed
+    the link. State: the remaining parts, once started.
     """
 
-    def __init__(self, replica: BaseReplicatedValue, link: int) -> None:
+    def __init__(self, replica: BaseReplicatedValue, link: int, *, is_stale: bool = False) -> None:
         """Start without a pinned state."""
         self._replica = replica
         self._link = link
+        self._is_stale = is_stale
         self._parts: Iterator[bytes] | None = None
 
     def next_part(self) -> bytes | None:
@@ -47,7 +55,7 @@ class OutgoingBackup:
         if self._parts is None:
             if self._replica.instance <= self._link:
                 return None
-            self._parts = parts_of(self._replica)
+            self._parts = parts_of(self._replica, is_stale=self._is_stale)
         return next(self._parts, b"")
 
 
@@ -74,6 +82,14 @@ class BackupSender:
         self._keep(OutgoingBackup(self._port.service.replica, outcome.link))
         return resp.integer(outcome.link)
 
+    def begin_stale(self) -> resp.Reply:
+        """Begin a backup of whatever this server has, without asking the others."""
+        replica = self._port.service.replica
+        if not replica.chain_id:
+            return resp.error("REFUSED this server has no state")
+        self._keep(OutgoingBackup(replica, replica.instance - 1, is_stale=True))
+        return resp.integer(replica.instance - 1)
+
     def next_part(self, encoding: resp.Encoding) -> resp.Reply:
         """Return the reply to ``BACKUP NEXT``."""
         if self.backup is None:
@@ -95,13 +111,14 @@ class BackupSender:
 
 
 def parts_of(
-    replica: BaseReplicatedValue, part_characters: int = PART_CHARACTERS
+    replica: BaseReplicatedValue, part_characters: int = PART_CHARACTERS, *, is_stale: bool = False
 ) -> Iterator[bytes]:
     """Yield a backup of *replica*'s current state in parts, without the final line."""
     snapshot, charter = replica.snapshot, replica.snapshot.charter
     state = snapshot.value
     entries = iter(state.items()) if isinstance(state, Map) else iter([(None, state)])
     taken_at = datetime.fromtimestamp(wall_milliseconds() // 1000, UTC)
+    rules = Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
     yield header_line(
         Header(
             multipaxos_backup=FORMAT,
@@ -111,9 +128,7 @@ def parts_of(
             link=replica.instance - 1,
             machine=replica.machine.kind,
             version=replica.machine.version,
-            rules=asdict(
-                Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
-            ),
+            rules=asdict(rules) | ({POSSIBLY_BEHIND: 1} if is_stale else {}),
             time=replica.time_to_read_at(),
             entries=len(state) if isinstance(state, Map) else 1,
         )

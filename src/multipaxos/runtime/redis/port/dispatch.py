@@ -106,12 +106,15 @@ class Dispatcher:
 
     def _back_up(self, words: tuple[str, ...]) -> None:
         """Reply with a link that a new backup covers, or with the next part."""
-        if words and words[0].upper() != "NEXT":
+        option = words[0].upper() if words else None
+        if option not in (None, "STALE", "NEXT"):
             self._output.send(resp.error(SYNTAX))
-        elif words:
+        elif option == "NEXT":
             self._output.send(self._client.backups.next_part(self._intake.session.encoding))
         elif self._port.backups >= BACKUPS_MAX:
             self._output.send(TOO_MANY_BACKUPS)
+        elif option == "STALE":
+            self._output.send(self._client.backups.begin_stale())
         else:
             self._proposals.submit(LOOK, self._client.backups.begin)
 

@@ -1,0 +1,149 @@
+"""
+The operator's log: what happened to a server and its cluster, but never a key, value or secret.
+
+It goes to the logger ``multipaxos``. A stand-alone server prints that; an embedding program decides
+for itself.
+"""
+
+import logging
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import asdict
+from functools import cache
+from importlib.metadata import PackageNotFoundError, version
+from math import inf
+
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import Charter
+from multipaxos.trace import printable
+
+LOGGER = logging.getLogger("multipaxos")
+SLOW_SAVES_SECONDS = 10.0
+"""Slow saves get at most one line in this time."""
+
+
+@cache
+def release() -> str:
+    """Return the release of this program, such as ``0.5.0``."""
+    try:
+        return version("multipaxos")
+    except PackageNotFoundError:
+        return "unknown"
+
+
+class OperatorLog:
+    """
+    Logs events, and the changes that it finds when it looks at the server.
+
+    It reads no trace events, because creating those would slow every write.
+
+    State: the *chain*, *charter*, *master*, *readiness* and *alarms* as last logged; when a slow
+    save was last logged, and the number of slow saves since.
+    """
+
+    def __init__(self, replica: BaseReplicatedValue, seconds: Callable[[], float]) -> None:
+        """Log for *replica*; the clock *seconds* limits the rate."""
+        self._replica = replica
+        self._seconds = seconds
+        self._chain = ""
+        self._charter: Charter | None = None
+        self._master: str | None = None
+        self._readiness: str | None = None
+        self._alarms: set[str] = set()
+        self._slow_logged_at = -inf
+        self._slow_saves = 0
+
+    def info(self, event: str, text: str, **fields: object) -> None:
+        """Log *text*, whose subject is the server. Programs get the *event* and JSON *fields*."""
+        self._log(logging.INFO, event, text, fields)
+
+    def warning(self, event: str, text: str, **fields: object) -> None:
+        """Like :meth:`info`, for something that may need attention."""
+        self._log(logging.WARNING, event, text, fields)
+
+    def started(self) -> None:
+        """Log the start, and what the server remembers."""
+        self.info("start", f"starts with release {release()}", release=release())
+        if (backup := self._replica.backup) is not None:
+            text = f"will restore a backup of chain {backup.chain_id}"
+            self.info("restore", text, chain=backup.chain_id)
+        self.look_at_chain()
+
+    def look_at_chain(self) -> None:
+        """Log a new chain or master, and changes of the members and rules."""
+        replica = self._replica
+        if replica.founding is not None and replica.chain_id != self._chain:
+            self._chain, before = replica.chain_id, replica.founding.succeeds
+            origin = f", which was restored or recovered from chain {before}" if before else ""
+            self.info("chain", f"keeps chain {self._chain}{origin}", chain=self._chain)
+        old, new = self._charter, replica.snapshot.charter
+        if new is not None and new != old:
+            self._charter = new
+            self._log_members(old, new)
+            self._log_rules(old, new)
+        if replica.master != self._master:
+            instead = f", instead of {self._master}" if self._master else ""
+            self._master = replica.master
+            text = f"the master is {self._master or 'nobody'}{instead}"
+            self.info("master", text, master=self._master)
+
+    def look_at_readiness(self, why_not_ready: str | None) -> None:
+        """Log that the server can decide links, or why not, if that is news."""
+        # Link numbers in the reason change all the time.
+        readiness = re.sub(r"\b\d+\b", "", why_not_ready or "")
+        if readiness == self._readiness:
+            return
+        was_ready, self._readiness = self._readiness == "", readiness
+        if why_not_ready is None:
+            self.info("serving", "takes part in decisions")
+        else:
+            log = self.warning if was_ready else self.info
+            log("not serving", f"does not take part: {why_not_ready}")
+
+    def look_at_alarms(self, alarms: Mapping[str, str]) -> None:
+        """Log which *alarms* began and which ended."""
+        for name in sorted(alarms.keys() - self._alarms):
+            self.warning("alarm", f"{alarms[name]} ({name})", alarm=name)
+        for name in sorted(self._alarms - alarms.keys()):
+            self.info("alarm ended", f"the alarm {name} has ended", alarm=name)
+        self._alarms = set(alarms)
+
+    def saved_slowly(self, seconds: float) -> None:
+        """Log a save that took so many *seconds*, unless another was logged just now."""
+        self._slow_saves += 1
+        if self._seconds() - self._slow_logged_at >= SLOW_SAVES_SECONDS:
+            more = self._slow_saves - 1
+            others = f", and {more} more were slow since the last such line" if more else ""
+            text = f"has a slow disk: a save took {seconds:.1f} s{others}"
+            self.warning("slow disk", text, seconds=round(seconds, 3))
+            self._slow_logged_at, self._slow_saves = self._seconds(), 0
+
+    def _log_members(self, old: Charter | None, new: Charter) -> None:
+        births = {member.uid: member.birth for member in (old or new).members}
+        changes = [f"{uid} was removed" for uid in births if new.member(uid) is None]
+        for member in new.members:
+            before = births.get(member.uid)
+            if before is None:
+                changes.append(f"{member.uid} was added")
+            elif before != member.birth:
+                how = "again, without its earlier votes" if before else "now"
+                changes.append(f"{member.uid} votes {how}")
+        if changes or old is None:
+            text = f"{'; '.join([*changes, new.in_words()])} (link {new.since})"
+            self.info("membership", text, members=list(new.voters), link=new.since)
+
+    def _log_rules(self, old: Charter | None, new: Charter) -> None:
+        rules = asdict(new.rules)
+        if old is None:
+            listed = ", ".join(f"{name} {value}" for name, value in rules.items())
+            self.info("rules", f"the rules are {listed}", rules=rules, link=new.since)
+            return
+        for name, before in asdict(old.rules).items():
+            if before != rules[name]:
+                text = f"the rule {name} changed from {before} to {rules[name]} (link {new.since})"
+                self.info("rules", text, rules=rules, link=new.since)
+
+    def _log(self, level: int, event: str, text: str, fields: Mapping[str, object]) -> None:
+        uid, text = self._replica.uid, printable(text)
+        extra = {"server": uid, "event": event, "text": text, "fields": fields}
+        LOGGER.log(level, "server %s: %s", uid, text, extra=extra)

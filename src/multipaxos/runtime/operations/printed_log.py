@@ -1,0 +1,29 @@
+"""Prints the operator's log of a stand-alone server, with the time of day."""
+
+import logging
+import sys
+from datetime import UTC, datetime
+
+from typing_extensions import override
+
+from multipaxos.runtime.node.operator_log import LOGGER
+from multipaxos.runtime.operations.json_log import MESSAGE, JsonLines
+
+
+def print_log() -> None:
+    """Print the log on standard output from now on, as text or as JSON like the rest."""
+    LOGGER.handlers = [_Printer()]
+    LOGGER.setLevel(logging.INFO)
+    LOGGER.propagate = False
+
+
+class _Printer(logging.Handler):
+    @override
+    def emit(self, record: logging.LogRecord) -> None:
+        level, told = record.levelname.lower(), vars(record)
+        if isinstance(sys.stdout, JsonLines):
+            text = told.get("text") or record.getMessage()
+            sys.stdout.say(told.get("event", MESSAGE), text, level=level, fields=told.get("fields"))
+        else:
+            time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
+            sys.stdout.write(f"{time} {level:<7} {record.getMessage()}\n")
