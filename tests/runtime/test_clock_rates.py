@@ -78,5 +78,3 @@ def test_peers_are_polled_at_intervals() -> None:
             asked.append(second)
 
     assert asked == [30, 60, 90]
-    assert rates.is_time_to_ask(every_seconds=3.0)
-    assert not rates.is_time_to_ask(every_seconds=3.0)

@@ -22,6 +22,7 @@ from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.readiness import why_not_ready
@@ -82,6 +83,7 @@ class Watched:
         self.monitor = Monitor(HTTP, seconds=clock.seconds, machine=self.replica.machine)
         self.watching = self.monitor.watching(Silence())
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
+        self.log = OperatorLog(self.replica, clock.seconds)
         self._saves: Counter[bool] = Counter()
         self.health = Health(self.replica, self._saves, self.messenger.refused, clock.seconds)
         server: Any = self

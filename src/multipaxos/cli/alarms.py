@@ -40,7 +40,8 @@ class Turnout:
         """How many more voters may fail, at best; negative if the majority is lost."""
         return len(self.voters) - len(self.missing) - self.needed
 
-    def __str__(self) -> str:
+    def in_words(self) -> str:
+        """Say how many voters are needed, and which are missing."""
         return (
             f"{self.needed} of {names(self.voters)} must take part, and {names(self.missing)} "
             f"{'does' if len(self.missing) == 1 else 'do'} not"
@@ -50,7 +51,7 @@ class Turnout:
 def turnout_of(found: Found) -> Turnout | None:
     """Judge the voters by the statuses *found*; None without a chain, or if not all were asked."""
     statuses = answered(found)
-    told = [each for each in statuses.values() if each.get("chain")]
+    told = [s for s in statuses.values() if s.get("members") or (s.get("chain") and "peers" in s)]
     if not told:
         return None
     voters, quorums = voters_of(told)
@@ -88,9 +89,9 @@ def alarms_of_cluster(found: Found) -> dict[str, str]:
         return {"MultipaxosStatesDiffer": split}
     turnout = turnout_of(found)
     if turnout is not None and turnout.spare < 0:
-        return {"MultipaxosNobodyDecides": f"nothing can be decided: {turnout}"}
+        return {"MultipaxosNobodyDecides": f"nothing can be decided: {turnout.in_words()}"}
     if turnout is not None and turnout.spare == 0 and turnout.missing:
-        said = f"one more failure, and nothing can be decided: {turnout}"
+        said = f"one more failure, and nothing can be decided: {turnout.in_words()}"
         return {"MultipaxosNoSpareServer": said}
     return {}
 

@@ -127,7 +127,7 @@ def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[Header, in
         raise NoResultError("refused", f"No backup was made: {next(iter(errors))} {said}.")
     turnout = None if stale else turnout_of(survey(targets)[1])
     if turnout is not None and turnout.spare < 0:
-        said = f"No backup was made, because the majority is lost: {turnout}"
+        said = f"No backup was made, because the majority is lost: {turnout.in_words()}"
         raise NoResultError("unreachable", f"{said}. {AFTER_LOST_MAJORITY}") from first
     told = "; ".join(f"{uid}: {error}" for uid, error in errors.items())
     raise failure_of(type(first)(told), is_read=True) from first

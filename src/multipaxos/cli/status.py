@@ -46,11 +46,10 @@ VALUE_WIDTH_MIN = 10
 @cluster_options(timeout=timeout_option(default=2.0))
 def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """
-    Show each server's newest link, value, master, lease and proposal numbers, or only SERVER's.
+    Show each server's link, value, master, lease, proposal numbers and release, or only SERVER's.
 
-    "promised" and "accepted" refer to the link in progress, the one after "link". The releases
-    and any alarms are listed below. A server that cannot be asked is judged by what the others hear
-    from it.
+    "promised" and "accepted" refer to the link in progress, the one after "link". Any alarms
+    are listed below. A server that cannot be asked is judged by what the others hear from it.
 
     Exit code 0: at least one of these servers answered. Exit code 1: none did, they keep different
     chains, or --check cannot tell. Exit code 3, only with --check: too few servers take part to
@@ -94,36 +93,48 @@ def _for_programs(uid: str, found: Found) -> dict[str, Any]:
 
 def lines_of(found: Found, width: int) -> list[Text]:
     """Return the statuses *found* as a table, or as paragraphs if *width* is too narrow for one."""
-    lines = _table(found, width) or list(_paragraphs(found, width))
-    releases = wrapped(releases_in_words(found), "", width)
-    return [*lines, *releases, *alarm_lines(found, width)]
+    lines = _table(found, width, shows_release=True) or [
+        *(_table(found, width, shows_release=False) or _paragraphs(found, width)),
+        *wrapped(releases_in_words(found), "", width),
+    ]
+    upgrade = wrapped(_unfinished_upgrade(found), WAITS_STYLE, width)
+    return [*lines, *upgrade, *alarm_lines(found, width)]
 
 
 def releases_in_words(found: Found) -> str:
-    """Say which server runs which release, and whether an upgrade is unfinished."""
-    statuses = {uid: each for uid, each in answered(found).items() if "machine_version" in each}
+    """Say which server runs which release."""
+    runners: dict[str, list[str]] = {}
+    for uid, answer in answered(found).items():
+        runners.setdefault(printable(release_of(answer)), []).append(uid)
+    said = "; ".join(f"{release} at {names(uids)}" for release, uids in runners.items())
+    return said and f"Release {said}."
+
+
+def _unfinished_upgrade(found: Found) -> str:
+    """Say so if a server has a newer state machine than the chain uses."""
+    statuses = {uid: each for uid, each in answered(found).items() if each.get("rules")}
     if not statuses:
         return ""
-    runners: dict[str, list[str]] = {}
-    for uid, answer in statuses.items():
-        runners.setdefault(printable(release_of(answer)), []).append(uid)
-    said = f"Release {'; '.join(f'{name} at {names(uids)}' for name, uids in runners.items())}."
-    version = (newest_of(statuses.values()).get("rules") or {}).get("machine_version")
-    if version is None or all(each["machine_version"] <= version for each in statuses.values()):
-        return said
+    version = newest_of(statuses.values())["rules"].get("machine_version", 1)
+    if all(each.get("machine_version", 1) <= version for each in statuses.values()):
+        return ""
     holders = [uid for uid, answer in statuses.items() if answer.get("holds_version")]
     how = f"held at version {version} by {names(holders)}" if holders else f"at version {version}"
-    return f"{said} The chain is {how}: the upgrade is not finished."
+    return f"The chain is {how}: the upgrade is not finished."
 
 
 # -- as a table, where there is room ---------------------------------------------------------------
 
 
-def _table(found: Found, width: int) -> list[Text]:
+def _table(found: Found, width: int, *, shows_release: bool) -> list[Text]:
     """Return the lines of a table; none if it does not fit into *width* columns."""
     rows = {uid: [_name(uid), *_cells(answer)] for uid, answer in answered(found).items()}
     titles = [Text(title, style="bold") for title in COLUMNS]
     titles[COLUMNS.index("value")] = Text(_kind(found), style="bold")
+    if shows_release:
+        titles.append(Text("release", style="bold"))
+        for uid, answer in answered(found).items():
+            rows[uid].append(Text(printable(release_of(answer))))
     columns = zip(titles, *rows.values(), strict=True)
     widths = [max(each.cell_len for each in column) for column in columns]
     value = COLUMNS.index("value")

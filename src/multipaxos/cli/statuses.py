@@ -33,7 +33,7 @@ def newest_of(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
 def release_of(status: Mapping[str, Any]) -> str:
     """Return the release of the server with this *status*."""
     version = status.get("machine_version", 0) if status.get("state") in MACHINES else 0
-    return status.get("release") or EARLIER_RELEASES.get(version, "0.4.0 or earlier")
+    return status.get("release") or EARLIER_RELEASES.get(version, "<0.5.0")
 
 
 def voters_of(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str], Quorums]:

@@ -22,6 +22,7 @@ from multipaxos.runtime.loop.garbage_collection import Collector
 from multipaxos.runtime.loop.lean_reactor import import_reactor
 from multipaxos.runtime.loop.timers import make_count
 from multipaxos.runtime.node import status
+from multipaxos.runtime.node.operator_log import LOGGER
 from multipaxos.runtime.operations.json_log import (
     MESSAGE,
     JsonConsole,
@@ -30,6 +31,7 @@ from multipaxos.runtime.operations.json_log import (
     speak_json,
 )
 from multipaxos.runtime.operations.log_output import free_output
+from multipaxos.runtime.operations.printed_log import print_log
 from multipaxos.runtime.operations.service_manager import ServiceManager
 from multipaxos.runtime.operations.standard_input import heed_input
 from multipaxos.runtime.options import NotStartedError, ServerOptions
@@ -60,6 +62,7 @@ def run_server(options: ServerOptions) -> int:
         speak_json(options.uid)
     else:
         free_output()
+    print_log()
     process = _Process(options)
     process.end_at_signals()
     process.manager.begin()
@@ -205,7 +208,7 @@ class _Process:
         heed_input(self.reactor, take, self._complain, lambda: self._end_with_parent(server))
 
     def _complain(self, sentence: str) -> None:
-        sys.stderr.write(f"Server {self.options.uid}: {sentence}\n")
+        LOGGER.warning("server %s: %s", self.options.uid, sentence)
 
     def _end_with_parent(self, server: Server) -> None:
         if not (self._is_ended or server.driver.halted):

@@ -135,6 +135,7 @@ class Server(Node):
 
     @override
     def link_learned(self, link: Link) -> None:
+        super().link_learned(link)
         self.port.scripts.learn(link)
 
     @override

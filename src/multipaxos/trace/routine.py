@@ -56,7 +56,7 @@ class WithoutRoutine:
         if message["type"] in ("Sync", "Probe", "Probed", "RenewLease", "LeaseRenewed"):
             return True
         if message["type"] in ("WhereAreYou", "IAmAt"):
-            return self._respected is not None  # A master keeps asking those that grant nothing.
+            return instance > 0  # Members keep asking those that are silent.
         # Only the master has number 1. A round with any other number is an election.
         if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":
             return False

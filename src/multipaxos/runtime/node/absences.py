@@ -59,9 +59,9 @@ class Absences:
         for uid in sorted(gone - self._gone):
             heard_at = self._last_heard.get(uid)
             since = "never heard" if heard_at is None else f"last heard {now - heard_at:.0f} s ago"
-            self._log.warning("peer gone", f"{uid} does not answer, {since}", peer=uid)
+            self._log.alert("peer gone", f"{uid} does not answer, {since}", peer=uid)
         for uid in sorted(self._gone.intersection(peers) - gone):
-            self._log.info("peer back", f"{uid} answers again", peer=uid)
+            self._log.note("peer back", f"{uid} answers again", peer=uid)
         self._gone = gone
         return [uid for uid in peers if looks[uid] >= QUIET_LOOKS]
 

@@ -50,10 +50,10 @@ class ClockRates:
         self._marks: dict[str, deque[Mark]] = {}
         self._last_reading: dict[str, float] = {}
 
-    def is_time_to_ask(self, *, every_seconds: float = ASK_SECONDS) -> bool:
+    def is_time_to_ask(self) -> bool:
         """Return whether it is time to ask the peers; if so, assume that the caller does."""
         now = self._seconds()
-        is_time = now - self._asked_at >= every_seconds
+        is_time = now - self._asked_at >= ASK_SECONDS
         if is_time:
             self._asked_at = now
         return is_time

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Chosen, DecidedLink, Link
+from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS, own_messages
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
+from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.driver import Driver, Observer
@@ -23,11 +24,12 @@ from multipaxos.runtime.loop.save_thread import SaveThread
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node import status
+from multipaxos.runtime.node.absences import Absences
 from multipaxos.runtime.node.alarms import alarms_of
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.clock_rates import ASK_SECONDS
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, Majority
+from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.role import Role, role_of
 from multipaxos.runtime.node.status import Addresses
@@ -54,10 +56,10 @@ if TYPE_CHECKING:
     from multipaxos.runtime.tls.certificate import ServerCertificate
 
 
-SILENT_SECONDS = 5.0
-"""A monitored server probes at this interval once a member has been silent for this long."""
 PROBE_SECONDS = 60.0
 """A server that has saved nothing for this long saves its state again, to test its disk."""
+LOOKS_PER_ALARM = 10
+"""Alarms are logged less often than the rest, because they ask the file system."""
 
 FAULT = "there is a bug in the program, shown in the log; please report it"
 """The reason that a server gives when an exception stops it."""
@@ -105,6 +107,7 @@ class Node:
         self._saves: Counter[bool] = Counter()
         self._saved_at = clock.seconds()
         self.replica = replica
+        self.log = OperatorLog(replica, clock.seconds)
         self._long_messages = LongMessages(clock.seconds)
         self.messenger = PeerMessenger(
             self.config,
@@ -122,7 +125,7 @@ class Node:
         self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.faulty = self._make_faulty() if options.takes_faults else None
-        self._is_monitored = watching is not None
+        is_watched = watching is not None or options.is_managed
         self.certificate = certificate
         # Protocol events take time to create, and most servers have no observer.
         if watching is None and observer.sinks:
@@ -157,7 +160,7 @@ class Node:
             on_changes=self.change_log.take,
             on_learned=self.link_learned,
             on_fault=lambda: self.halt_for(sys.exception()),
-            on_charter=self.messenger.follow,
+            on_charter=self._charter_changed,
             on_warning=tell,
             worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
             on_idle=self.requests.hand_over,
@@ -173,14 +176,15 @@ class Node:
             ),
         )
         observer.began = lambda: self.driver.event_began
-        is_watched = self._is_monitored or options.is_managed
         self._majority = Majority(
             self.replica,
             self.last_heard,
             clock.seconds,
             ask_around=self._ask_around if is_watched else None,
         )
+        self._absences = Absences(replica, self.last_heard, clock.seconds, self.log)
         self._look: Any = None
+        self._looks = 0
         self._started_at: float | None = None
 
     def start(self) -> None:
@@ -201,6 +205,7 @@ class Node:
             },
         )
         self.observer.started(memory=self.replica.saved is not None)
+        self.log.started()
         self.driver.start()
         self.key_watch.start()
         self._plan_look()
@@ -223,6 +228,10 @@ class Node:
         self.storage.close()
         if is_running:
             self.observer.stopped()
+            self.log.note("stop", f"stops after link {self.instance - 1}")
+        elif self._started_at is not None:
+            self.log.alert("halt", f"has halted by itself, after link {self.instance - 1}")
+        self._started_at = None
         self.observer.close()
 
     def halt_for(self, error: BaseException | None) -> None:
@@ -231,11 +240,16 @@ class Node:
 
     def note_save(self, seconds: float) -> None:
         """Count a save that took so many *seconds*."""
-        self._saves[seconds > SLOW_SAVE_SECONDS] += 1
         self._saved_at = self.clock.seconds()
+        is_slow = seconds > SLOW_SAVE_SECONDS
+        self._saves[is_slow] += 1
+        if is_slow:
+            self.log.saved_slowly(seconds)
 
     def link_learned(self, link: Link) -> None:
-        """React to a decided *link*. Does nothing by default."""
+        """React to a decided *link*."""
+        if type(link) is NewMaster:
+            self.log.look_at_chain()
 
     def majority_lost(self) -> None:
         """React when nothing can be decided any more. Does nothing by default."""
@@ -411,7 +425,8 @@ class Node:
 
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
-        return why_not_ready(self.replica, self._majority.waits_for(), self.first_heard_at)
+        silent = self._majority.waits_for() or self._absences.missed()
+        return why_not_ready(self.replica, silent, self.first_heard_at)
 
     def take_faults(self, line: bytes) -> None:
         """Inject the network faults in *line*, or raise FaultLineError. Needs *takes_faults*."""
@@ -454,17 +469,22 @@ class Node:
         self.health.look()
         if self._majority.look():
             self.majority_lost()
-        elif self.health.clocks.is_time_to_ask(
-            every_seconds=SILENT_SECONDS if self._somebody_is_silent() else ASK_SECONDS
-        ):
+        elif self.health.clocks.is_time_to_ask():
             self._ask_around()
+        for uid in self._absences.look():
+            self.driver.run(self.replica.ask_where, uid)
+        self._log_changes()
 
-    def _somebody_is_silent(self) -> bool:
-        # In an idle cluster, a live peer is as silent as a dead one.
-        return self._is_monitored and any(
-            seconds is None or seconds > SILENT_SECONDS
-            for seconds in self.silence_seconds().values()
-        )
+    def _log_changes(self) -> None:
+        self.log.look_at_chain()
+        self.log.look_at_readiness(self.why_not_ready())
+        if self._looks % LOOKS_PER_ALARM == 0:
+            self.log.look_at_alarms(self.alarms())
+        self._looks += 1
+
+    def _charter_changed(self, charter: Charter) -> None:
+        self.messenger.follow(charter)
+        self.log.look_at_chain()
 
     def _receive(self, envelopes: Sequence[Envelope]) -> None:
         now = self.clock.seconds()

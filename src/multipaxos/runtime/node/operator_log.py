@@ -53,20 +53,20 @@ class OperatorLog:
         self._slow_logged_at = -inf
         self._slow_saves = 0
 
-    def info(self, event: str, text: str, **fields: object) -> None:
+    def note(self, event: str, text: str, **fields: object) -> None:
         """Log *text*, whose subject is the server. Programs get the *event* and JSON *fields*."""
         self._log(logging.INFO, event, text, fields)
 
-    def warning(self, event: str, text: str, **fields: object) -> None:
-        """Like :meth:`info`, for something that may need attention."""
+    def alert(self, event: str, text: str, **fields: object) -> None:
+        """Like :meth:`note`, for something that may need attention."""
         self._log(logging.WARNING, event, text, fields)
 
     def started(self) -> None:
         """Log the start, and what the server remembers."""
-        self.info("start", f"starts with release {release()}", release=release())
+        self.note("start", f"starts with release {release()}", release=release())
         if (backup := self._replica.backup) is not None:
             text = f"will restore a backup of chain {backup.chain_id}"
-            self.info("restore", text, chain=backup.chain_id)
+            self.note("restore", text, chain=backup.chain_id)
         self.look_at_chain()
 
     def look_at_chain(self) -> None:
@@ -75,7 +75,7 @@ class OperatorLog:
         if replica.founding is not None and replica.chain_id != self._chain:
             self._chain, before = replica.chain_id, replica.founding.succeeds
             origin = f", which was restored or recovered from chain {before}" if before else ""
-            self.info("chain", f"keeps chain {self._chain}{origin}", chain=self._chain)
+            self.note("chain", f"keeps chain {self._chain}{origin}", chain=self._chain)
         old, new = self._charter, replica.snapshot.charter
         if new is not None and new != old:
             self._charter = new
@@ -85,7 +85,7 @@ class OperatorLog:
             instead = f", instead of {self._master}" if self._master else ""
             self._master = replica.master
             text = f"the master is {self._master or 'nobody'}{instead}"
-            self.info("master", text, master=self._master)
+            self.note("master", text, master=self._master)
 
     def look_at_readiness(self, why_not_ready: str | None) -> None:
         """Log that the server can decide links, or why not, if that is news."""
@@ -95,18 +95,19 @@ class OperatorLog:
             return
         was_ready, self._readiness = self._readiness == "", readiness
         if why_not_ready is None:
-            self.info("serving", "takes part in decisions")
+            self.note("serving", "takes part in decisions")
         else:
-            log = self.warning if was_ready else self.info
+            log = self.alert if was_ready else self.note
             log("not serving", f"does not take part: {why_not_ready}")
 
     def look_at_alarms(self, alarms: Mapping[str, str]) -> None:
-        """Log which *alarms* began and which ended."""
-        for name in sorted(alarms.keys() - self._alarms):
-            self.warning("alarm", f"{alarms[name]} ({name})", alarm=name)
-        for name in sorted(self._alarms - alarms.keys()):
-            self.info("alarm ended", f"the alarm {name} has ended", alarm=name)
-        self._alarms = set(alarms)
+        """Log which *alarms* began and which ended; readiness has its own lines."""
+        names = alarms.keys() - {"MultipaxosServerMissing"}
+        for name in sorted(names - self._alarms):
+            self.alert("alarm", f"{alarms[name]} ({name})", alarm=name)
+        for name in sorted(self._alarms - names):
+            self.note("alarm ended", f"the alarm {name} has ended", alarm=name)
+        self._alarms = names
 
     def saved_slowly(self, seconds: float) -> None:
         """Log a save that took so many *seconds*, unless another was logged just now."""
@@ -115,7 +116,7 @@ class OperatorLog:
             more = self._slow_saves - 1
             others = f", and {more} more were slow since the last such line" if more else ""
             text = f"has a slow disk: a save took {seconds:.1f} s{others}"
-            self.warning("slow disk", text, seconds=round(seconds, 3))
+            self.alert("slow disk", text, seconds=round(seconds, 3))
             self._slow_logged_at, self._slow_saves = self._seconds(), 0
 
     def _log_members(self, old: Charter | None, new: Charter) -> None:
@@ -130,18 +131,18 @@ class OperatorLog:
                 changes.append(f"{member.uid} votes {how}")
         if changes or old is None:
             text = f"{'; '.join([*changes, new.in_words()])} (link {new.since})"
-            self.info("membership", text, members=list(new.voters), link=new.since)
+            self.note("membership", text, members=list(new.voters), link=new.since)
 
     def _log_rules(self, old: Charter | None, new: Charter) -> None:
         rules = asdict(new.rules)
         if old is None:
             listed = ", ".join(f"{name} {value}" for name, value in rules.items())
-            self.info("rules", f"the rules are {listed}", rules=rules, link=new.since)
+            self.note("rules", f"the rules are {listed}", rules=rules, link=new.since)
             return
         for name, before in asdict(old.rules).items():
             if before != rules[name]:
                 text = f"the rule {name} changed from {before} to {rules[name]} (link {new.since})"
-                self.info("rules", text, rules=rules, link=new.since)
+                self.note("rules", text, rules=rules, link=new.since)
 
     def _log(self, level: int, event: str, text: str, fields: Mapping[str, object]) -> None:
         uid, text = self._replica.uid, printable(text)

@@ -8,10 +8,11 @@ from typing_extensions import override
 
 from multipaxos.runtime.node.operator_log import LOGGER
 from multipaxos.runtime.operations.json_log import MESSAGE, JsonLines
+from multipaxos.trace.words.values import capitalized
 
 
 def print_log() -> None:
-    """Print the log on standard output from now on, as text or as JSON like the rest."""
+    """Print the log from now on, as text or as JSON like the rest."""
     LOGGER.handlers = [_Printer()]
     LOGGER.setLevel(logging.INFO)
     LOGGER.propagate = False
@@ -21,9 +22,12 @@ class _Printer(logging.Handler):
     @override
     def emit(self, record: logging.LogRecord) -> None:
         level, told = record.levelname.lower(), vars(record)
-        if isinstance(sys.stdout, JsonLines):
-            text = told.get("text") or record.getMessage()
-            sys.stdout.say(told.get("event", MESSAGE), text, level=level, fields=told.get("fields"))
+        # Complaints in prose have no event, and may span lines.
+        stream = sys.stdout if "event" in told else sys.stderr
+        message = capitalized(record.getMessage())
+        if isinstance(stream, JsonLines):
+            text = told.get("text", message)
+            stream.say(told.get("event", MESSAGE), text, level=level, fields=told.get("fields"))
         else:
             time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
-            sys.stdout.write(f"{time} {level:<7} {record.getMessage()}\n")
+            stream.write(f"{time} {level:<7} {message}\n")
