@@ -105,7 +105,8 @@ def releases_in_words(found: Found) -> str:
     """Say which server runs which release."""
     runners: dict[str, list[str]] = {}
     for uid, answer in answered(found).items():
-        runners.setdefault(printable(release_of(answer)), []).append(uid)
+        if release := release_of(answer):
+            runners.setdefault(printable(release), []).append(uid)
     said = "; ".join(f"{release} at {names(uids)}" for release, uids in runners.items())
     return said and f"Release {said}."
 
@@ -131,10 +132,10 @@ def _table(found: Found, width: int, *, shows_release: bool) -> list[Text]:
     rows = {uid: [_name(uid), *_cells(answer)] for uid, answer in answered(found).items()}
     titles = [Text(title, style="bold") for title in COLUMNS]
     titles[COLUMNS.index("value")] = Text(_kind(found), style="bold")
-    if shows_release:
+    if shows_release and releases_in_words(found):
         titles.append(Text("release", style="bold"))
         for uid, answer in answered(found).items():
-            rows[uid].append(Text(printable(release_of(answer))))
+            rows[uid].append(Text(printable(release_of(answer) or "-")))
     columns = zip(titles, *rows.values(), strict=True)
     widths = [max(each.cell_len for each in column) for column in columns]
     value = COLUMNS.index("value")

@@ -31,9 +31,9 @@ def newest_of(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
 
 
 def release_of(status: Mapping[str, Any]) -> str:
-    """Return the release of the server with this *status*."""
+    """Return the release of the server with this *status*; empty if that does not show it."""
     version = status.get("machine_version", 0) if status.get("state") in MACHINES else 0
-    return status.get("release") or EARLIER_RELEASES.get(version, "<0.5.0")
+    return status.get("release") or EARLIER_RELEASES.get(version, "")
 
 
 def voters_of(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str], Quorums]:
