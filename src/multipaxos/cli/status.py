@@ -134,8 +134,8 @@ def _table(found: Found, width: int, *, shows_release: bool) -> list[Text]:
     titles[COLUMNS.index("value")] = Text(_kind(found), style="bold")
     if shows_release and releases_in_words(found):
         titles.append(Text("release", style="bold"))
-        for uid, answer in answered(found).items():
-            rows[uid].append(Text(printable(release_of(answer) or "-")))
+        for uid, each in answered(found).items():
+            rows[uid].append(Text(printable(release_of(each) or "-")))
     columns = zip(titles, *rows.values(), strict=True)
     widths = [max(each.cell_len for each in column) for column in columns]
     value = COLUMNS.index("value")
