@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 import yaml
+from click.testing import CliRunner
 from tests.tls.certificates import Authority
 
 from multipaxos import BlockingReplicatedValue
+from multipaxos.cli import main
 from multipaxos.instruments.cli import processes
 from multipaxos.patroni.section import read_section
 
@@ -54,7 +56,7 @@ def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
     assert "and 0 of them are lost" in done.stdout
 
 
-def test_patronictl_reaches_a_secured_server(tmp_path: Path) -> None:
+def test_patronictl_and_our_commands_reach_a_secured_server(tmp_path: Path) -> None:
     """One section gives the server its key, password and TLS; a wrong password is a sentence."""
     authority = Authority(tmp_path)
     authority.issue("server")
@@ -82,6 +84,8 @@ def test_patronictl_reaches_a_secured_server(tmp_path: Path) -> None:
         server.set("/service/s/members/pg1", '{"conn_url": "postgres://127.0.0.1:1/postgres"}')
         for one in (embedded, external):
             assert [row["Member"] for row in json.loads(members(one).stdout)] == ["pg1"]
+            ours = ["get", "/service/s/members/pg1", "--config", str(tmp_path / "ctl.yml")]
+            assert "conn_url" in CliRunner().invoke(main, ours).output
         refused = members({**external, "password": "wrong"})
 
     assert refused.returncode == 1

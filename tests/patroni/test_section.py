@@ -9,7 +9,8 @@ import yaml
 from tests.docs.documents import all_blocks
 
 from multipaxos import ConfigError
-from multipaxos.patroni.section import read_section
+from multipaxos.configuration.config import load_config
+from multipaxos.patroni.section import check_host, read_section
 
 SERVERS = "servers: {pg1: {peer: '127.0.0.1:1', client: '127.0.0.1:2'}}"
 
@@ -45,7 +46,6 @@ def test_patronictl_needs_no_server_of_its_own() -> None:
 
     config = read_section(yaml.safe_load(text)).config
 
-    assert config is not None
     assert (config.cluster, config.client_password) == ("patroni", "secret")
 
 
@@ -63,10 +63,64 @@ def test_patronis_validator_checks_the_section(tmp_path: Path) -> None:
         return [line for line in done.stderr.splitlines() if not line.startswith("postgresql.")]
 
     del settings["multipaxos"]["cluster_key_file"]
+    settings["multipaxos"]["data_dir"] = "state"
     assert complaints() == []
-    settings["multipaxos"]["sever"] = "pg1"
+    settings["name"] = "pg4"
     (complaint,) = complaints()
-    assert "sever" in complaint
+    assert "no server 'pg4', only pg1, pg2, pg3. List it" in complaint
+
+
+@pytest.mark.parametrize(
+    "keys, reason",
+    [
+        ("data_dir: state, cluster_key_file: missing.key", "missing.key"),
+        ("data_dir: file/state", "cannot create files in .*file"),
+        ("data_dir: postgresql/state", "outside postgresql.data_dir"),
+    ],
+)
+def test_the_validator_names_what_the_host_lacks(
+    keys: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A file that it accepts must not end Patroni a moment later."""
+    monkeypatch.chdir(tmp_path)
+    Path("file").touch()
+
+    with pytest.raises(ConfigError, match=reason):
+        check_host(read_section(yaml.safe_load(f"{{{SERVERS}, {keys}}}")), "postgresql")
+
+
+@pytest.mark.parametrize("name", ["patroni.yml", "no-suffix", "."])
+def test_patronis_yaml_is_a_configuration(name: str, tmp_path: Path) -> None:
+    """As one file, or as a directory in which later files override earlier ones."""
+    text = f"scope: main\nmultipaxos:\n  {SERVERS}\n  password: secret\n"
+    for each in ("patroni.yml", "no-suffix"):
+        (tmp_path / each).write_text(text)
+    (tmp_path / "00.yaml").write_text("multipaxos: {password: old, data_dir: x}")
+
+    config = load_config(tmp_path / name)
+
+    assert (list(config.servers), config.client_password) == (["pg1"], "secret")
+    assert config.path == tmp_path / name
+
+
+@pytest.mark.parametrize(
+    "text, reason",
+    [
+        ("etcd3: {hosts: a}", "needs a section multipaxos"),
+        ("a: 1\npassword: secret: x", "patroni.yml: it is not valid YAML at line 2$"),
+        ("multipaxos: {hosts: 'a:1'}", "hosts is not enough here"),
+        ("multipaxos: {config: patroni.yml}", "patroni.yml is not TOML"),
+    ],
+)
+def test_a_yaml_that_describes_no_cluster_is_refused(
+    text: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The sentence shows no line of the file, which is full of passwords."""
+    monkeypatch.chdir(tmp_path)
+    Path("patroni.yml").write_text(text)
+
+    with pytest.raises(ConfigError, match=reason):
+        load_config("patroni.yml")
 
 
 def test_other_programs_do_not_notice() -> None:

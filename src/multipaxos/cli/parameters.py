@@ -25,6 +25,7 @@ from multipaxos.configuration.config import (
     ServerConfig,
     built_in_config,
     load_config,
+    load_servers_or_hosts,
 )
 from multipaxos.configuration.password import read_password
 from multipaxos.machines import UnknownMachineError, find_machine
@@ -271,7 +272,8 @@ config_option = file_option(
     "--config",
     "config_path",
     type=FilePath(what="file"),
-    help="The cluster's configuration, as TOML. Default: servers A, B and C on this machine.",
+    help="The cluster's configuration, as TOML, or Patroni's YAML. Default: servers A, B and C on "
+    "this machine.",
 )
 json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
@@ -304,21 +306,24 @@ def state_directory(config: Config, named: Path | None) -> Path:
     """Return the directory for the state of *config*'s servers: the *named* one, if any."""
     if named is not None:
         return named
+    if config.patroni is not None and config.patroni.directory is not None:
+        return config.patroni.directory
     from multipaxos.configuration.state_directory import default_directory
 
     with bad_config_refused():
         return default_directory(config.cluster)
 
 
-def read_config(path: Path | None, password_path: Path | None = None) -> Config:
+def read_config(
+    path: Path | None, password_path: Path | None = None, *, takes_hosts: bool = False
+) -> Config:
     """Return the configuration in the file *path*, or the built-in one; *password_path* wins."""
+    load = load_servers_or_hosts if takes_hosts else load_config
     with bad_config_refused():
         config = (
-            built_in_config()
-            if path is None
-            else load_config(path, reads_password=password_path is None)
+            built_in_config() if path is None else load(path, reads_password=password_path is None)
         )
-        config = replace(config, tls=files_of_client(config.tls))
+        config = replace(config, tls=files_of_client(config.tls, config.patroni))
         if password_path is None:
             return config
         return replace(config, client_password=read_password(password_path, "--password-file"))

@@ -165,7 +165,9 @@ def cluster_options(*, timeout: Callable[[F], F], has_json: bool = True) -> Call
             **own: Any,
         ) -> Any:
             with errors_told(as_json=as_json):
-                config = read_config(config_path, password_path)
+                config = read_config(config_path, password_path, takes_hosts=True)
+                if via is None and config.patroni is not None:
+                    via = config.patroni.hosts
                 if via is not None:
                     addresses = read_via(via)
                     config = as_addresses_say(config, addresses, keeps_password=bool(password_path))

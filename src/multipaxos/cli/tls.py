@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 import click
 
+from multipaxos.configuration.patroni import PatroniSection
 from multipaxos.configuration.tls_files import TlsFiles
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -53,8 +54,10 @@ def tls_options(file: click.ParamType[Any]) -> Callable[[F], F]:
     return add
 
 
-def files_of_client(configured: TlsFiles | None) -> TlsFiles | None:
-    """Return this command's TLS files; its options override the *configured* ones."""
+def files_of_client(
+    configured: TlsFiles | None, patroni: PatroniSection | None = None
+) -> TlsFiles | None:
+    """Return this command's TLS files; options, or else *patroni*, override the *configured*."""
     context = click.get_current_context(silent=True)
     given = None if context is None else context.meta.get(GIVEN)
     if given is None:
@@ -63,6 +66,8 @@ def files_of_client(configured: TlsFiles | None) -> TlsFiles | None:
         # No server asks for a certificate, and the servers' own may not be on this machine.
         configured = replace(configured, certificate_file=None, key_file=None)
     named = {name: path for name, path in given.items() if path is not None}
+    if patroni is not None and not named:
+        named = dict(patroni.tls_files)
     if "certificate_file" in named:
         named.setdefault("key_file", None)
     return replace(configured or TlsFiles(), **named) if named else configured

@@ -27,9 +27,9 @@ A cluster's servers, addresses and settings: built in, or read from a TOML file.
 """
 
 import tomllib
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass, field, fields
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, fields, replace
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -44,6 +44,7 @@ from multipaxos.configuration.limits import (
     is_uid,
 )
 from multipaxos.configuration.password import read_password
+from multipaxos.configuration.patroni import PatroniSection, is_yaml, section_in, texts_in
 from multipaxos.configuration.tls_files import TlsFiles, read_tls
 from multipaxos.configuration.toml_values import (
     read_integer,
@@ -83,7 +84,8 @@ class Config:
     as measured by :func:`multipaxos.runtime.codec.value_bytes`. Servers seal their messages with
     the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
     Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
-    and means nothing to servers. *path* is the configuration file, if any.
+    and means nothing to servers. *path* is the configuration file, if any, and *patroni* is our
+    section if that is Patroni's.
     """
 
     cluster: str
@@ -97,6 +99,7 @@ class Config:
     users_file: Path | None = None
     client_user: str | None = None
     path: Path | None = field(default=None, compare=False)
+    patroni: PatroniSection | None = field(default=None, compare=False, repr=False)
 
     def server(self, uid: str) -> ServerConfig:
         """Return the server *uid*, or raise a ConfigError that lists the known servers."""
@@ -145,11 +148,49 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
     """
     Return the cluster that the TOML file *path* describes; ConfigError says what is wrong.
 
-    If *reads_password* is false, the password file need not exist.
+    *path* may also be Patroni's YAML. If *reads_password* is false, the password file need not
+    exist.
     """
+    config = load_servers_or_hosts(path, reads_password=reads_password)
+    if not config.servers:
+        raise ConfigError(f"in {path}: hosts is not enough here: name the servers' configuration")
+    return config
+
+
+def load_servers_or_hosts(path: Path | str, *, reads_password: bool) -> Config:
+    """Like :func:`load_config`, but also take a section of Patroni that has only *hosts*."""
+    file = user_path(path)
+    with _errors_named(path):
+        if not (texts := texts_in(file)):
+            texts = [read_text(file)]
+            try:
+                return read_config(tomllib.loads(texts[0]), file, reads_password=reads_password)
+            except tomllib.TOMLDecodeError:
+                if not is_yaml(file, texts[0]):
+                    raise
+        return config_of(section_in(*texts), file, reads_password=reads_password)
+
+
+def config_of(section: PatroniSection, path: Path | None, *, reads_password: bool) -> Config:
+    """Return the cluster that *section* of the file *path* describes; no servers for *hosts*."""
+    reads = reads_password and section.password is None
+    if section.hosts is not None:
+        config = Config(cluster="patroni", servers={}, path=path)
+    elif section.config_file is not None:
+        file = user_path(section.config_file)
+        with _errors_named(section.config_file):
+            config = read_config(tomllib.loads(read_text(file)), file, reads_password=reads)
+    else:
+        config = read_config(section.document, Path.cwd() / "patroni.yml", reads_password=reads)
+        config = replace(config, path=path)
+    password = section.password or config.client_password
+    return replace(config, client_password=password, patroni=section)
+
+
+@contextmanager
+def _errors_named(path: Path | str) -> Iterator[None]:
     try:
-        file = user_path(path)
-        return read_config(tomllib.loads(read_text(file)), file, reads_password=reads_password)
+        yield
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     except TextFileError as error:

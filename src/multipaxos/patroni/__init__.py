@@ -10,6 +10,7 @@ Reading order: ``section`` (the YAML), ``connection`` (deadlines), ``multipaxos`
 
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any
@@ -45,13 +46,17 @@ def _add_section(validator: Any) -> None:
     for choice, cases in validator.schema.validator.items():
         if isinstance(choice, validator.Or) and "etcd" in choice.args:
             choice.args = tuple(dict.fromkeys((*choice.args, NAME)))
-            cases._schema[NAME] = _validate  # noqa: SLF001 - Patroni has no other way
+            cases._schema[NAME] = partial(_validate, validator.schema)  # noqa: SLF001 - no other way
 
 
-def _validate(section: object) -> None:
-    from multipaxos.patroni.section import read_section  # noqa: PLC0415 - only if there is one
+def _validate(schema: Any, section: object) -> None:
+    """Check *section* as a start would; *schema* holds the rest of the file meanwhile."""
+    from multipaxos.patroni.section import check_host, read_section  # noqa: PLC0415 - if in use
 
-    read_section(section)
+    if isinstance(section, dict):
+        section = section | {"name": schema.data.get("name", "")}
+    postgresql = schema.data.get("postgresql")
+    check_host(read_section(section), postgresql and postgresql.get("data_dir"))
 
 
 _ADDITIONS: dict[str, Callable[[Any], None]] = {

@@ -1,93 +1,90 @@
-"""The section ``multipaxos`` of Patroni's YAML: where the servers are, and which one runs here."""
+"""What our section means for one Patroni: how it connects, and which server it runs."""
 
-import json
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+import os
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from multipaxos.client import BadArgumentError, Value, connect
 from multipaxos.client.blocking import BlockingShell
-from multipaxos.client.cluster import Where, pool_for
-from multipaxos.configuration.config import Config, ConfigError, load_config, read_config
-from multipaxos.configuration.keys import keys_under
-from multipaxos.configuration.toml_values import read_table
-
-PLACES = ("hosts", "servers", "config")
-"""The three ways to say where the servers are."""
-TEXTS = ("config", "data_dir", "server", "password", "cacert", "cert", "key")
-PATRONIS = ("namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout")
-"""Patroni copies these keys into the section."""
+from multipaxos.client.cluster import pool_for
+from multipaxos.configuration.cluster_key import read_keys
+from multipaxos.configuration.config import Config, ConfigError, config_of
+from multipaxos.configuration.patroni import TLS_FILES, PatroniSection, parse_section
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Section:
     """
-    What the section says. *connect* takes ``timeout_seconds``, and returns a client.
+    *connect* takes ``timeout_seconds``, and returns a client. Our commands can read *path*.
 
     With a *directory*, Patroni runs server *uid* of *config* itself, and keeps its state there.
     """
 
     connect: Callable[..., Value]
-    config: Config | None
+    config: Config
     uid: str
-    directory: str | None
+    directory: Path | None
+    path: Path | None
 
 
 def read_section(section: Any) -> Section:
     """Return what *section* says; ConfigError says what is wrong with it."""
-    if not isinstance(section, Mapping) or sum(place in section for place in PLACES) != 1:
-        raise ConfigError(f"the section needs exactly one of {', '.join(PLACES)}")
-    own = {key: value for key, value in section.items() if key not in PATRONIS}
-    read_table(own, "", ("hosts", *TEXTS, *(keys_under("") if "servers" in own else ())))
-    for key in TEXTS:
-        if key in own and not (isinstance(own[key], str) and own[key]):
-            raise ConfigError(f"{key} must be a text: put it in quotes")
-    config = _config_in(own)
-    if config is None and "data_dir" in own:
-        raise ConfigError("data_dir runs a server here, which needs servers or config, not hosts")
-    if "server" in own and "data_dir" not in own:
-        raise ConfigError("server needs data_dir, the directory for its state")
-    uid = str(own.get("server", section.get("name", "")))
-    if config is not None and "data_dir" in own and uid and not section.get("patronictl"):
-        config.server(uid)
+    parsed, path = parse_section(section), _patronis_file()
+    config = config_of(parsed, path, reads_password=True)
+    uid = str(section.get("server", section.get("name", "")))
+    if parsed.directory and uid and uid not in config.servers and not section.get("patronictl"):
+        raise ConfigError(
+            f"the cluster has no server {uid!r}, only {', '.join(config.servers)}. List it among "
+            "the servers; or say with server which of them runs here; or leave out data_dir, and "
+            "this Patroni runs none"
+        )
     return Section(
-        connect=_connector(config or _hosts_in(own), own),
+        connect=_connector(parsed, config),
         config=config,
         uid=uid,
-        directory=own.get("data_dir"),
+        directory=parsed.directory,
+        path=path or config.path,
     )
 
 
-def _config_in(own: Mapping[str, Any]) -> Config | None:
-    if "hosts" in own:
-        return None
-    has_password = "password" in own
-    if "config" in own:
-        config = load_config(own["config"], reads_password=not has_password)
-    else:
-        # As in TOML, all keys become texts. Paths are relative to the working directory.
-        document = json.loads(json.dumps({k: own[k] for k in own if k not in TEXTS}, default=str))
-        document.setdefault("cluster", "patroni")
-        config = read_config(document, Path.cwd() / "patroni.yml", reads_password=not has_password)
-        config = replace(config, path=None)
-    return replace(config, client_password=own["password"]) if has_password else config
+def check_host(section: Section, postgresql_directory: str | None) -> None:
+    """Raise ConfigError if this host lacks something that the embedded server needs to start."""
+    if section.directory is None:
+        return
+    if find_spec("multipaxos.embedding") is None:
+        raise ConfigError("data_dir runs a server here: install multipaxos, not only its client")
+    if section.config.cluster_key_file is not None:
+        read_keys(section.config.cluster_key_file)
+    directory = section.directory.resolve()
+    existing = next(filter(os.path.exists, (directory, *directory.parents)))
+    if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
+        raise ConfigError(f"data_dir: this user cannot create files in {existing}")
+    if postgresql_directory and directory.is_relative_to(Path(postgresql_directory).resolve()):
+        raise ConfigError("data_dir must be outside postgresql.data_dir, which Patroni may replace")
 
 
-def _hosts_in(own: Mapping[str, Any]) -> str:
-    hosts = own["hosts"]
-    if not isinstance(hosts, str | list):
-        raise ConfigError(f"hosts must be a list of host:port, not {hosts!r}")
-    return hosts if isinstance(hosts, str) else ", ".join(map(str, hosts))
+def _patronis_file() -> Path | None:
+    """Return the argument of the command ``patroni``, if this is that program."""
+    is_patroni = "patroni" in (Path(sys.argv[0]).name, Path(sys.argv[0]).parent.name)
+    return Path(sys.argv[-1]).absolute() if is_patroni and sys.argv[1:] else None
 
 
-def _connector(where: Where, own: Mapping[str, Any]) -> Callable[..., Value]:
-    password, files = own.get("password"), (own.get("cacert"), own.get("cert"), own.get("key"))
+def _connector(section: PatroniSection, config: Config) -> Callable[..., Value]:
+    where = config if section.hosts is None else section.hosts
+    ca, certificate, key = map(section.tls_files.get, TLS_FILES.values())
     try:
         # This checks the arguments, and connects to nobody.
         pool_for(
-            where, lambda _: BlockingShell(), name="patroni", password=password, tls_files=files
+            where,
+            lambda _: BlockingShell(),
+            name="patroni",
+            password=section.password,
+            tls_files=(ca, certificate, key),
         )
     except BadArgumentError as error:
         raise ConfigError(str(error)) from error
@@ -95,8 +92,8 @@ def _connector(where: Where, own: Mapping[str, Any]) -> Callable[..., Value]:
         connect,
         where,
         name="patroni",
-        password=password,
-        tls_ca_file=files[0],
-        tls_certificate_file=files[1],
-        tls_key_file=files[2],
+        password=section.password,
+        tls_ca_file=ca,
+        tls_certificate_file=certificate,
+        tls_key_file=key,
     )
