@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.docs.documents import ROOT, read
+from tests.docs.documents import ROOT, documents, read
 from tests.docs.wire import messages
 
 from multipaxos.moved import new_name
@@ -91,3 +91,19 @@ def test_an_argument_that_was_renamed_has_both_names(keyword: str) -> None:
     datagram = messages()["prepare"].encode()
 
     assert decode_envelope(**{keyword: datagram}) == decode_envelope(datagram)
+
+
+def test_the_manual_tells_users_to_import_only_what_is_public() -> None:
+    """Whatever it shows is promised, so the page must say so."""
+    imports = re.compile(
+        r"^from ((?:multipaxos|composable_paxos)[\w.]*) import (.+)$", re.MULTILINE
+    )
+    shown = {
+        (module, name)
+        for document in documents()
+        for module, names in imports.findall(read(document))
+        for name in re.findall(r"\w+", names)
+    }
+
+    assert len(shown) > 20
+    assert {(module, name) for module, name in shown if name not in PAGE.get(module, ())} == set()
