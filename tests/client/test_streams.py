@@ -1,6 +1,7 @@
 """Many watches of one client share a few connections, and each still gets exactly its changes."""
 
 import asyncio
+import gc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
@@ -126,3 +127,38 @@ def test_threads_read_for_each_other() -> None:
             assert {type(each.exception()) for each in closed} == {ClosedError}
             assert {"".join(change.value for change in each.result()) for each in others} == {"xy"}
     cluster.end()
+
+
+def test_dropped_watches_leave_nothing_in_a_shared_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A program may watch another key for each job, and never close a watch."""
+    monkeypatch.setattr(streams, "NARROW_MAX", 0)
+
+    async def main(_: SocketCluster, value: AsyncValue) -> None:
+        async with value.watch(prefix="job/"):
+            for number in range(50):
+                await value.watch(f"job/{number}").__aenter__()
+            gc.collect()
+
+            (stream,) = value._pool.streams  # noqa: SLF001 - to see what it keeps
+            assert list(stream.members) == [None]
+
+    run(main, Dictionary())
+
+
+def test_a_dropped_watch_closes_its_connection_under_asyncio() -> None:
+    """Older Pythons leave a StreamWriter open that nobody closed, and newer ones warn."""
+
+    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+        watch = await value.watch("key").__aenter__()
+        await value.set("key", "x")
+        await anext(watch)
+        assert cluster.watchers == 1
+
+        del watch
+        gc.collect()
+
+        async with asyncio.timeout(60):
+            while cluster.watchers:  # noqa: ASYNC110 - the other end is a thread
+                await asyncio.sleep(0.001)
+
+    run(main, Dictionary())

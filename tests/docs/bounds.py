@@ -71,6 +71,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "limit allows. Idle ones close after <runtime.redis.port.connection.IDLE_SECONDS_MAX> "
             "s."
         ),
+        "Connections of one Python store for its requests: <client.pool.SESSIONS_MAX>.",
         (
             "Metrics connections: <runtime.monitoring.http_port.CONNECTIONS_MAX>. Idle ones close "
             "after <runtime.monitoring.http_port.IDLE_SECONDS_MAX> s."

@@ -110,14 +110,14 @@ def refuse_count(what: str, takes: str, arguments: tuple[str, ...]) -> BadInputE
 # ------------------------------------------------------------------------------------------ to tell
 
 
-def tell(targets: Targets, line: str, *, done: str, **fields: Any) -> None:
+def tell(targets: Targets, line: str | bytes, *, done: str, **fields: Any) -> None:
     """
-    Print *line*, or *fields* as JSON.
+    Print *line*, or *fields* as JSON. Bytes get no newline.
 
     *done* says what was done, for the error message if printing fails.
     """
     try:
-        click.echo(json.dumps(fields) if targets.as_json else line)
+        click.echo(json.dumps(fields) if targets.as_json else line, nl=isinstance(line, str))
     except OSError as error:
         raise OutputLostError(f"{done}. This", error) from error
 

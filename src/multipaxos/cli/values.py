@@ -22,6 +22,7 @@ from multipaxos.cli.requests import (
 from multipaxos.cli.results import plain_lines, result_lines
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client.calls import compare_and_set_command
+from multipaxos.client.wire import in_bytes
 from multipaxos.machines.values import result_to_plain
 
 
@@ -56,13 +57,15 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
 @click.command(cls=ClientCommand, short_help="Read the value, or the value of a key.")
 @click.argument("key", required=False)
 @click.option("--stale", is_flag=True, help="Read what one server has, even if it is out of date.")
+@click.option("--raw", is_flag=True, help="Print the exact bytes, without a newline.")
 @client_options
-def get(targets: Targets, key: str | None, stale: bool) -> None:
+def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
     """
     Read the value of KEY, or the one without a key.
 
     The read is linearizable: it sees every value that was chosen before it began. Control
-    characters are printed as escapes; --json prints the exact value.
+    characters are printed as escapes, and so are bytes that are not UTF-8; --raw and --json print
+    the exact value.
 
     With --stale, one server answers from its own state, without asking the others. That works
     without a majority, but the value may be out of date. Standard error says which server answered,
@@ -71,27 +74,30 @@ def get(targets: Targets, key: str | None, stale: bool) -> None:
     Exit code 0: the value was read, or there is none, which a message on standard error says. Exit
     code 1: no server answered in time.
     """
+    if raw and targets.as_json:
+        raise BadInputError("--raw and --json exclude each other: use one of them.")
     keys = () if key is None else (key,)
     if not stale:
         chosen = ask(targets, key, "GET", *keys, is_read=True)
-        _print(targets, link=chosen.link, key=key, value=chosen.result)
+        _print(targets, raw, link=chosen.link, key=key, value=chosen.result)
         return
     with asking(targets, *keys, key=key, is_read=True) as value:
         found = value.stale_get(*keys)
     server = targets.name_of(found.server)
-    _print(targets, link=found.link, key=key, value=found.value, stale=True, server=server)
+    _print(targets, raw, link=found.link, key=key, value=found.value, stale=True, server=server)
     if not targets.as_json:
         what = f"read from server {server}, as of link {found.link}"
         click.echo(f"stale: {what}; a newer value may exist", err=True)
 
 
-def _print(targets: Targets, **fields: Any) -> None:
+def _print(targets: Targets, raw: bool, **fields: Any) -> None:
     value = fields["value"]
     if value is None and not targets.as_json:
         absent = "no value has been set yet" if fields["key"] is None else None
         click.echo(absent or f"there is no key {shortened(fields['key'])}", err=True)
         return
-    tell(targets, "\n".join(plain_lines(value)), done="The value was read", **fields)
+    shown = in_bytes(value) if raw and isinstance(value, str) else "\n".join(plain_lines(value))
+    tell(targets, shown, done="The value was read", **fields)
 
 
 @click.command(cls=ClientCommand, short_help="Set the value if the current one is as expected.")

@@ -75,6 +75,6 @@ class AsyncCoalescer(Coalescer[AsyncCaller]):
         carrier.add_done_callback(lambda _: self._end_request(group, callers))
 
     async def _carrying(self, group: Group[AsyncCaller], callers: Sequence[AsyncCaller]) -> None:
-        await self._pool.run(carry, callers)
+        await carry(self._pool, callers)
         # Answered callers may call again before this task is done, and so share the next request.
         group.is_gathering = True

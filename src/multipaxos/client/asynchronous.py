@@ -29,6 +29,13 @@ class AsyncShell(Shell):
         """Start without a connection."""
         super().__init__()
         self._connect = connect
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def __del__(self) -> None:
+        """Close the connection of a watch that nobody closed. Any thread may collect it."""
+        if self._connection is not None and self._loop is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._loop.call_soon_threadsafe(self.disconnect)
 
     @override
     def after_fork(self) -> None:
@@ -57,6 +64,7 @@ class AsyncShell(Shell):
 
     @override
     async def _dial(self, server: Endpoint, seconds: float) -> Streams:
+        self._loop = asyncio.get_running_loop()
         async with asyncio.timeout(seconds):
             return await self._connect(server)
 

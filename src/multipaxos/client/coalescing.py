@@ -190,17 +190,17 @@ def can_share(command: Command) -> bool:
     return not (has_get or name in SOLITARY)
 
 
-async def carry(session: ClientSession, callers: Sequence[Caller]) -> None:
+async def carry(pool: Pool, callers: Sequence[Caller]) -> None:
     """Send the commands of all *callers* in one request, and give each its outcome."""
     # The oldest caller has the earliest deadline, and the others are close to it.
     deadline = callers[0].deadline
     answers: Sequence[Answer]
     try:
-        outcome = await session.execute(_together(callers), deadline=deadline)
+        outcome = await pool.run(ClientSession.execute, _together(callers), deadline=deadline)
     except ClientError as error:
         answers = [error] * len(callers)
     else:
-        answers = _answers(outcome, len(callers), is_late=session.seconds() >= deadline)
+        answers = _answers(outcome, len(callers), is_late=pool.seconds() >= deadline)
     for caller, answer in zip(callers, answers, strict=True):
         caller.tell(answer)
 

@@ -128,7 +128,7 @@ def from_json(key: str, text: str) -> Any:
     """Return the value that *text* stands for; a ValueError names its *key*."""
     try:
         return json.loads(text)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise ValueError(f"the key {key!r} does not hold JSON: {error}") from None
 
 

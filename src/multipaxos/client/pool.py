@@ -3,10 +3,12 @@
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from heapq import heappop, heappush
 from random import Random
 from typing import Any, TypeVar
 from weakref import WeakSet
 
+from multipaxos.client.errors import ClosedError, NotReachableError
 from multipaxos.client.servers import Endpoint, Identity, Progress, Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
@@ -15,6 +17,19 @@ from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
 
+SESSIONS_MAX = 100
+"""The most requests in flight, and so connections for them. macOS allows a process 256 files."""
+
+
+@dataclass(slots=True, order=True)
+class _Waiter:
+    """A call that waits for a *session*. The earliest *deadline*, perhaps a lease's, goes first."""
+
+    deadline: float
+    event: Any = field(compare=False)
+    session: ClientSession | None = field(default=None, compare=False)
+    has_left: bool = field(default=False, compare=False)
+
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
 class Pool:
@@ -22,9 +37,12 @@ class Pool:
     The sessions of one client, which threads may share.
 
     Each name has at most one request in flight, because the chain remembers only the newest request
-    of each name. State: the *idle* sessions, the last used one at the end; the *shells* in use,
-    held weakly so that an abandoned watch disappears, like the *streams* of the watches; whether
-    the client is closed.
+    of each name.
+
+    State: the *sessions* for requests, and the *idle* ones, the last used at the end; a heap of
+    *waiters* for one; the *shells* in use; the *streams* of the watches; whether the client is
+    closed. The sets are weak, so that an abandoned watch disappears, and so does a session that an
+    exception from a signal handler has dropped.
     """
 
     name: str
@@ -34,6 +52,8 @@ class Pool:
     identities: Mapping[Endpoint, Identity] | None = None
     seconds: Callable[[], float] = boot_seconds
     progress: Progress = field(default_factory=Progress)
+    sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
+    waiters: list[_Waiter] = field(default_factory=list)
     idle: list[ClientSession] = field(default_factory=list)
     shells: WeakSet[Shell] = field(default_factory=WeakSet)
     streams: WeakSet[Any] = field(default_factory=WeakSet)
@@ -46,29 +66,70 @@ class Pool:
 
     def after_fork(self) -> None:
         """
-        Replace the lock, which another thread of the parent may hold.
+        Forget the calls of the parent, and replace the lock, which one of them may hold.
 
         Sessions and shells handle forks themselves.
         """
         self.lock = threading.RLock()
+        self.sessions, self.waiters = WeakSet(self.idle), []
 
-    async def run(self, work: Callable[..., Awaitable[A]], *arguments: object, **named: float) -> A:
+    async def run(
+        self, work: Callable[..., Awaitable[A]], *arguments: object, deadline: float
+    ) -> A:
         """
         Call *work* with a session and these arguments: the last used session, if it is idle.
 
         A program that makes one request at a time thus keeps one name, whose newer requests cancel
-        its older ones.
+        its older ones. Raises NotReachableError if all sessions stay busy until the *deadline*.
         """
         with self.lock:
             session = self.idle.pop() if self.idle else None
-        session = session or self.make()
+        session = session or await self._find_session(deadline)
         try:
-            return await work(session, *arguments, **named)
+            return await work(session, *arguments, deadline=deadline)
         finally:
             # Even after an exception: a name may continue after any outcome (see ClientSession),
             # and a connection that still owes a reply is not used again (see ClientSession.ask).
-            with self.lock:
-                self.idle.append(session)
+            self._release(session)
+
+    async def _find_session(self, deadline: float) -> ClientSession:
+        with self.lock:
+            if self.idle:
+                return self.idle.pop()
+            if len(self.sessions) < SESSIONS_MAX:
+                self.sessions.add(session := self.make())
+                return session
+            shell = next(iter(self.sessions)).shell
+            waiter = _Waiter(deadline, shell.new_event())
+            heappush(self.waiters, waiter)
+        try:
+            if not self.is_closed:
+                await shell.wait(waiter.event, deadline - self.seconds())
+        except BaseException:
+            if (unused := self._leave(waiter)) is not None:
+                self._release(unused)
+            raise
+        if (given := self._leave(waiter)) is not None:
+            return given
+        if self.is_closed:
+            raise ClosedError("this client is closed")
+        raise NotReachableError(
+            f"all {SESSIONS_MAX} connections of this client were busy with other calls"
+        )
+
+    def _leave(self, waiter: _Waiter) -> ClientSession | None:
+        with self.lock:
+            waiter.has_left = True
+            return waiter.session
+
+    def _release(self, session: ClientSession) -> None:
+        with self.lock:
+            while self.waiters:
+                if not (waiter := heappop(self.waiters)).has_left:
+                    waiter.session = session
+                    waiter.event.set()
+                    return
+            self.idle.append(session)
 
     def make(self) -> ClientSession:
         """Return a new session that ends with this client."""
@@ -103,5 +164,7 @@ class Pool:
         with self.lock:
             self.is_closed = True
             shells = tuple(self.shells)
+            while self.waiters:
+                heappop(self.waiters).event.set()
         for shell in shells:
             shell.close()

@@ -8,13 +8,13 @@ No thread or task reads in the background. A caller that waits for a change read
 its members, and the others wait until it wakes them.
 """
 
-from collections import defaultdict, deque
+from collections import deque
 from contextlib import suppress
 from itertools import takewhile
 from math import inf
 from os.path import commonprefix
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 from multipaxos.client.calls import Text, as_texts
 from multipaxos.client.errors import ClosedError
@@ -43,7 +43,8 @@ class Stream:
     def __init__(self, pool: Pool, target: Target, position: Position, *, is_wide: bool) -> None:
         """Begin after *position*, without members or a connection."""
         self.pool, self.is_wide = pool, is_wide
-        self.members = defaultdict[str | None, WeakSet[Subscription]](WeakSet)
+        # Only its members keep a key's set alive, so a watch that is dropped leaves nothing here.
+        self.members = WeakValueDictionary[str | None, WeakSet[Subscription]]()
         self.newcomers: WeakSet[Subscription] = WeakSet()
         self._start(target, position)
         self.after_fork()
@@ -75,19 +76,18 @@ class Stream:
             self.newcomers.add(one)
             self.interrupt()
             return
-        self.members[one.target.key].add(one)
+        one.fellows = self.members.setdefault(one.target.key, WeakSet())
+        one.fellows.add(one)
         newer = takewhile(lambda each: each[0] > one.position, reversed(self.recent))
         for position, change in reversed([*newer]):
             one.offer(position, change)
 
     def remove(self, one: "Subscription") -> None:
         """Let *one* go on elsewhere; close the connection if nobody is left."""
-        members = self.members[one.target.key]
-        if one in members:
+        fellows, one.fellows = one.fellows, None
+        if fellows is not None:
             one.position = max(one.position, self.position)
-            members.remove(one)
-        if not members:
-            self.members.pop(one.target.key, None)
+            fellows.remove(one)
         self.newcomers.discard(one)
         one.stream = None
         self.wake(one)
@@ -160,7 +160,8 @@ class Subscription:
     A watch's share of the streams of *pool*.
 
     State: its *target*; the *changes* that it has not taken yet, and a *position* up to which it
-    has all; its *stream*; whether it must be *alone* on its next one; whether it is closed.
+    has all; its *stream*, and the *fellows* there that watch the same key; whether it must be
+    *alone* on its next stream; whether it is closed.
     """
 
     def __init__(self, pool: Pool, link: int, key: Text | None, prefix: Text | None) -> None:
@@ -174,6 +175,7 @@ class Subscription:
         self.position = Position(pool.progress.setbacks, link, END_OF_LINK)
         self.changes: deque[Change] = deque()
         self.stream: Stream | None = None
+        self.fellows: WeakSet[Subscription] | None = None
         self.is_alone = self._is_closed = False
         self._pool = pool
         with pool.lock:

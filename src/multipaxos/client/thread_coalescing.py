@@ -68,7 +68,7 @@ class ThreadCoalescer(Coalescer[ThreadCaller]):
                 break
         if caller.companions:
             try:
-                await self._pool.run(carry, caller.companions)
+                await carry(self._pool, caller.companions)
             finally:
                 self._end_request(group, caller.companions)
         return caller.answer

@@ -44,7 +44,16 @@ def pack(*arguments: str | bytes | int) -> bytes:
     """Return a request's bytes."""
     # Its type hint declares one argument, but it takes any number.
     pack_command: Any = hiredis.pack_command
-    words = [w.encode(errors="surrogateescape") if isinstance(w, str) else w for w in arguments]
+    # It gets only bytes. To format a number it would call repr, which runs signal handlers, and it
+    # crashes if one of them raises.
+    words = [
+        w.encode(errors="surrogateescape")
+        if isinstance(w, str)
+        else b"%d" % w
+        if isinstance(w, int)
+        else w
+        for w in arguments
+    ]
     packed: bytes = pack_command(tuple(words))
     return packed
 

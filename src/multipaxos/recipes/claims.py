@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from math import isfinite
 from typing import Literal, NamedTuple
 
 from multipaxos.machines.holds import READERS
@@ -43,6 +44,8 @@ def claims_in(texts: Mapping[str, str]) -> list[Claim]:
 
 
 def _who(text: str) -> tuple[str, float | None]:
-    with suppress(ValueError, KeyError, TypeError):
-        return holder_in(text) or "", float(json.loads(text)["since"])
+    # Any client may have written the text.
+    with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
+        if isfinite(since := float(json.loads(text)["since"])):
+            return holder_in(text) or "", since
     return holder_in(text) or "", None

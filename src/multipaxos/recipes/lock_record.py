@@ -54,7 +54,7 @@ def parse_record(text: str | None) -> LockRecord:
     """Parse *text*, where None means a free lock. Raises ValueError."""
     if text is None:
         return LockRecord()
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         match json.loads(text):
             case {
                 "token": int(token),

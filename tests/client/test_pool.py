@@ -1,0 +1,129 @@
+"""However many calls a client has, it opens a bounded number of connections."""
+
+import asyncio
+import gc
+from concurrent.futures import ThreadPoolExecutor
+
+import hiredis
+import pytest
+from tests.client.cluster import A, SocketCluster
+from tests.client.test_async_value import run
+
+from multipaxos import AsyncValue, ClosedError, NotReachableError, connect
+from multipaxos.client import pool
+from multipaxos.client.pool import Pool
+from multipaxos.client.session import ClientSession
+from multipaxos.client.wire import pack
+from multipaxos.machines.dictionary import Dictionary
+
+
+@pytest.fixture(autouse=True)
+def _few_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "SESSIONS_MAX", 2)
+
+
+def pool_of(value: AsyncValue) -> Pool:
+    """Return the pool."""
+    return value._pool  # noqa: SLF001 - to see what it keeps
+
+
+async def occupy(value: AsyncValue) -> tuple[asyncio.Event, asyncio.Future[list[None]]]:
+    """Keep all sessions busy until the returned event is set."""
+    done = asyncio.Event()
+
+    async def hold(_: ClientSession, **__: float) -> None:
+        await done.wait()
+
+    holders = asyncio.gather(*(pool_of(value).run(hold, deadline=0) for _ in range(2)))
+    await asyncio.sleep(0)
+    return done, holders
+
+
+def test_a_crowd_of_tasks_shares_the_connections() -> None:
+    """A call with a timeout of its own shares no request."""
+
+    async def main(_: SocketCluster, value: AsyncValue) -> None:
+        calls = [value.call("INCR", "n", timeout_seconds=100) for _ in range(50)]
+
+        assert sorted(await asyncio.gather(*calls)) == list(range(1, 51))
+        assert len(pool_of(value).shells) == 2
+
+    run(main, Dictionary())
+
+
+def test_a_crowd_of_threads_shares_the_connections() -> None:
+    """The same for the blocking client."""
+    cluster = SocketCluster(A, machine=Dictionary())
+    with connect("a:1", open_socket=cluster.connect) as value, ThreadPoolExecutor(10) as threads:
+        calls = [threads.submit(value.call, "INCR", "n", timeout_seconds=100) for _ in range(50)]
+
+        assert sorted(call.result() for call in calls) == list(range(1, 51))
+        assert len(value._pool.shells) <= 2  # noqa: SLF001 - to see what it keeps
+    cluster.end()
+
+
+def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -> None:
+    """So the renewal of a short lease does not wait behind a crowd."""
+
+    async def main(_: SocketCluster, value: AsyncValue) -> None:
+        order: list[float] = []
+
+        async def note(_: ClientSession, *, deadline: float) -> None:
+            order.append(deadline - now)
+
+        done, holders = await occupy(value)
+        now = int(pool_of(value).seconds())
+        calls = {
+            seconds: asyncio.create_task(pool_of(value).run(note, deadline=now + seconds))
+            for seconds in (400, 300, 100, 200)
+        }
+        await asyncio.sleep(0)
+        done.set()
+        await asyncio.sleep(0)
+        calls[100].cancel()  # It has just been given a session.
+        await asyncio.gather(holders, *calls.values(), return_exceptions=True)
+
+        assert order == [200, 300, 400]
+        assert len(pool_of(value).idle) == 2
+
+    run(main)
+
+
+def test_a_call_that_waits_in_vain_was_certainly_not_sent() -> None:
+    """Its timeout ends, or the client is closed."""
+
+    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+        done, holders = await occupy(value)
+
+        with pytest.raises(NotReachableError, match="all 2 connections"):
+            await value.set("x", timeout_seconds=0.001)
+        waiting = asyncio.create_task(value.set("x", timeout_seconds=100))
+        await asyncio.sleep(0)
+        await value.close()
+        with pytest.raises(ClosedError):
+            await waiting
+
+        assert cluster.servers[A].proposals() == []
+        done.set()
+        await holders
+
+    run(main)
+
+
+def test_a_session_that_an_interrupt_has_dropped_frees_its_place() -> None:
+    """Ctrl+C may strike between any two steps of the pool."""
+
+    async def main(_: SocketCluster, value: AsyncValue) -> None:
+        for number in range(5):
+            await value.set(str(number))
+            pool_of(value).idle.pop().shell.close()
+            gc.collect()
+
+    run(main)
+
+
+def test_hiredis_gets_no_number_to_format(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would crash the interpreter if a signal handler raised meanwhile."""
+    monkeypatch.setattr(hiredis, "pack_command", b" ".join)
+
+    assert pack("SET", b"k", 7) == b"SET k 7"
