@@ -110,6 +110,8 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # A rollout can be undone until "multipaxos upgrade finish".
+            - {name: MULTIPAXOS_HOLD_VERSION, value: "1"}
           ports:
             - {name: peer, containerPort: 7101}
             - {name: peer-udp, containerPort: 7101, protocol: UDP}

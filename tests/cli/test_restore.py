@@ -1,5 +1,6 @@
 """What ``multipaxos restore`` refuses, before any server runs."""
 
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from tests.runtime.test_backup_file import SMALL, backup_of
 from multipaxos.cli import main
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
+from multipaxos.runtime.storage.backup_file import end_line
 
 
 @pytest.fixture
@@ -54,6 +56,19 @@ def test_a_broken_backup_leaves_nothing_behind(
 
     assert refused.exit_code == 1
     assert refused.output.startswith(f"{backup} cannot be used: it is ")
+    assert list((tmp_path / "state").iterdir()) == []
+
+
+def test_a_backup_of_a_later_release_is_refused(config: Path, tmp_path: Path) -> None:
+    """Otherwise the operator would find out only when the server does not start."""
+    *lines, _ = backup_of(SMALL).replace(b'"version":2', b'"version":99').splitlines(keepends=True)
+    backup = tmp_path / "monday"
+    backup.write_bytes(b"".join([*lines, end_line(sha256(b"".join(lines)).hexdigest())]))
+
+    refused = restore(config, backup, "B")
+
+    assert refused.exit_code == 1
+    assert "it holds version 99 of the state machine dictionary" in refused.output
     assert list((tmp_path / "state").iterdir()) == []
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from multipaxos.cli.alarms import can_decide
 from multipaxos.cli.status import json_of, lines_of
-from multipaxos.client import ClientError, NotReachableError, OtherServerError
+from multipaxos.client import AuthenticationError, ClientError, NotReachableError, OtherServerError
 
 SERVES: dict[str, Any] = {
     "chain": "9c61",
@@ -152,6 +152,52 @@ def test_a_lost_quorum_is_an_alarm() -> None:
     assert lines[4:] == [
         "Nothing can be decided: 2 of A, B, C must take part, and A, C do not.",
         "A does not take part: it is alone.",
+    ]
+    assert shown(120, A=cut_off, B=DEAD, C=DEAD)[4].endswith("and B, C do not.")
+
+
+LOCKED = AuthenticationError("the password is wrong")
+
+
+def test_a_server_that_cannot_be_asked_takes_part_if_another_hears_it() -> None:
+    """Halfway through a change of password, the cluster works."""
+    witness = {**OF_THREE, "hears": ["A", "B", "C"]}
+
+    lines = shown(120, A=witness, B=LOCKED, C=DEAD)
+
+    assert lines[2:] == [
+        "B       takes part (heard by A), but cannot be asked: the password is wrong",
+        f"C       takes part (heard by A), but cannot be asked: {DEAD}",
+    ]
+    assert can_decide({"A": witness, "B": LOCKED, "C": DEAD}) is True
+    assert json_of({"A": witness, "B": LOCKED, "C": DEAD})["B"]["heard_by"] == ["A"]
+
+
+def test_status_does_not_guess_about_servers_that_run_and_that_nobody_hears() -> None:
+    """They may be a majority on the other side of a partition."""
+    alone = {**OF_THREE, "hears": ["A"]}
+
+    lines = shown(120, A=alone, B=LOCKED, C=LOCKED)
+
+    assert lines[3:] == [
+        "C       runs, but cannot be asked: the password is wrong",
+        "It is unknown whether these servers take part: B, C.",
+    ]
+    assert can_decide({"A": alone, "B": LOCKED, "C": LOCKED}) is None
+    assert can_decide({"A": LOCKED, "B": LOCKED, "C": LOCKED}) is None
+
+
+def test_each_release_is_shown_and_so_is_a_held_upgrade() -> None:
+    """An earlier release does not tell its number, but its machine gives it away."""
+    old = {**OF_THREE, "machine_version": 4, "rules": {"machine_version": 4}}
+    new = {**old, "machine_version": 5, "release": "0.5.0", "holds_version": True}
+
+    wide, narrow = shown(120, A=new, B=old, C=old), shown(80, A=new, B=old, C=old)
+
+    assert [line.split()[-1] for line in wide[:4]] == ["release", "0.5.0", "0.4.0", "0.4.0"]
+    assert narrow[4:] == [
+        "Release 0.5.0 at A; 0.4.0 at B, C.",
+        "The chain is held at version 4 by A: the upgrade is not finished.",
     ]
 
 

@@ -584,6 +584,22 @@ def test_a_bug_outside_the_protocol_stops_the_server_too(
     run(main())
 
 
+def test_an_embedded_server_keeps_the_operators_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It goes through ``logging``, with the name of each event."""
+    caplog.set_level("INFO", "multipaxos")
+
+    async def main() -> None:
+        async with ReplicatedValue("A", config("A"), directory=tmp_path) as value:
+            await value.wait_until_ready()
+
+    run(main())
+
+    events = {vars(record).get("event") for record in caplog.records}
+    assert events >= {"start", "chain", "membership", "rules", "stop"}
+
+
 def test_an_embedded_server_gives_the_warnings_of_any_server(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -15,6 +15,7 @@ from tests.chain.support import CHARTER, Hand, stored
 from typing_extensions import override
 
 from multipaxos.chain.links import Snapshot
+from multipaxos.composition import compose
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
@@ -182,6 +183,18 @@ def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) 
     expected = Snapshot(value=Dictionary().upgraded(SMALL), forgotten_before=10**15, time=8_000_000)
     assert found.snapshot == expected
     assert read_beginning(tmp_path / "B.backup", Dictionary()) is None
+
+
+def test_a_held_chain_is_restored_in_the_version_of_its_backup() -> None:
+    """So a disaster does not make an upgrade final."""
+    *lines, _ = backup_of(SMALL).replace(b'"version":2', b'"version":3').splitlines(keepends=True)
+    text = b"".join([*lines, end_line(hashlib.sha256(b"".join(lines)).hexdigest())])
+    hand = Hand(compose(("rejoin",)), memoryless=True, machine=Dictionary())
+
+    reader = BackupReader(io.BytesIO(text))
+    hand.value.backup = beginning_of(reader, Dictionary(), now_microseconds=0, is_held=True)
+
+    assert hand.value.first_rules().machine_version == 3
 
 
 def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:

@@ -666,6 +666,21 @@ def test_a_backup_is_a_snapshot_at_one_link() -> None:
     assert end == b"$0\r\n\r\n"
 
 
+def test_a_stale_backup_needs_no_majority_and_is_marked() -> None:
+    """A server without a state has nothing to copy."""
+    service = Service()
+    connection, transport = service.connect()
+
+    service.replica = Hand(memoryless=True).value
+    connection.dataReceived(request("MULTIPAXOS", "BACKUP", "STALE"))
+    assert transport.take() == b"-REFUSED this server has no state\r\n"
+
+    service.replica = Hand().value
+    connection.dataReceived(request("MULTIPAXOS", "BACKUP", "STALE"))
+    connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
+    assert b'"possibly_behind":1' in transport.take()
+
+
 def test_open_backups_are_limited_and_abandoned_ones_are_released() -> None:
     """Each holds a state in memory."""
     service = Service()

@@ -7,9 +7,9 @@ from tests.chain.support import CHARTER, FOUNDING, Hand, stored
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Founding, Snapshot
-from multipaxos.chain.messages import RELEASE, IAmAt
+from multipaxos.chain.messages import RELEASE, IAmAt, WhereAreYou
 from multipaxos.composition import compose, strategy_names
-from multipaxos.machines.charter import Charter, Member, Rules, amend
+from multipaxos.machines.charter import Charter, Member, Rules, amend, quota_mib_of
 from multipaxos.machines.state_machine import Failure
 
 SERVER = compose(strategy_names(master=False))
@@ -39,6 +39,14 @@ def report(hand: Hand, founding: Founding | None = FOUNDING, **releases: int) ->
             release=release,
         )
         hand.receive(message, sender=uid, chain_id="")
+
+
+def release_told(hand: Hand, chain_id: str) -> int:
+    """Return the release that the server reports to a peer in the chain *chain_id*."""
+    question = WhereAreYou(birth="b", release=RELEASE)
+    (reply,) = hand.receive(question, sender="B", chain_id=chain_id).send
+    assert isinstance(reply.message, IAmAt)
+    return reply.message.release
 
 
 def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> None:
@@ -77,6 +85,40 @@ def test_one_older_member_holds_the_upgrade_back() -> None:
     report(hand, B=RELEASE, C=2)
 
     assert hand.value.paxos.wish is None
+
+
+def test_a_server_that_holds_the_version_proposes_no_switch() -> None:
+    """After the operator's own switch, the remaining steps follow."""
+    hand = member()
+    hand.value.holds_version = True
+
+    report(hand, B=RELEASE, C=RELEASE)
+    assert hand.value.paxos.wish is None
+
+    hand = member(replace(SECOND, rules=replace(SECOND_RULES, machine_version=RELEASE)))
+    hand.value.holds_version = True
+    report(hand, B=RELEASE, C=RELEASE)
+    hand.decide(hand.value.paxos.wish)
+    assert quota_mib_of(hand.value.snapshot.charter) == 2048
+
+
+@pytest.mark.parametrize("holds, release", [(True, 3), (False, RELEASE)])
+def test_one_server_can_hold_the_version_for_all(holds: bool, release: int) -> None:
+    """It tells the others the release that the chain needs, and they wait for it."""
+    charter = replace(SECOND, rules=replace(SECOND_RULES, machine_version=3))
+    hand = Hand(SERVER, state=stored(instance=7, snapshot=Snapshot(charter=charter)))
+    hand.value.holds_version = holds
+
+    assert release_told(hand, FOUNDING.chain_id) == release
+
+
+def test_a_server_that_lost_its_disk_still_holds_the_version() -> None:
+    """It does not know the chain's version yet. A new chain is not held back."""
+    hand = Hand(SERVER, memoryless=True)
+    hand.value.holds_version = True
+
+    assert release_told(hand, FOUNDING.chain_id) == 2
+    assert release_told(hand, "") == RELEASE
 
 
 def test_an_old_report_does_not_count() -> None:

@@ -7,6 +7,7 @@ from multipaxos.chain.events import Reason, Refusal
 from multipaxos.chain.links import Backup, Founders, Founding, Link
 from multipaxos.chain.messages import (
     CHARTER_RELEASE,
+    CLOCK_RELEASE,
     QUOTA_RELEASE,
     RELEASE,
     Envelope,
@@ -15,7 +16,7 @@ from multipaxos.chain.messages import (
     WhereAreYou,
 )
 from multipaxos.chain.request_queue import RequestQueue
-from multipaxos.machines.charter import QUOTA_MIB_DEFAULT, Rules
+from multipaxos.machines.charter import QUOTA_MIB_DEFAULT, Rules, version_of_machine
 from multipaxos.machines.state_machine import THIRD_VERSION
 
 
@@ -25,6 +26,7 @@ class JoiningHooks(RequestQueue):
 
     *whereabouts*: the position that each peer has reported since this server's birth. The runtime
     sets *backup*, the state to found a chain with, and *wall_microseconds*, the time of a recovery.
+    It also sets *holds_version* if the operator wants to be able to go back to an earlier release.
     """
 
     def __init__(self, **arguments: Any) -> None:
@@ -32,6 +34,7 @@ class JoiningHooks(RequestQueue):
         self.whereabouts: dict[PeerID, IAmAt] = {}
         self.backup: Backup | None = None
         self.wall_microseconds = 0
+        self.holds_version = False
 
     # -- where the others are ----------------------------------------------------------------------
 
@@ -51,6 +54,17 @@ class JoiningHooks(RequestQueue):
         """Record a peer's position, unless it answers an earlier life of this server."""
         if message.asked_in == self.birth:
             self.whereabouts[envelope.sender] = message
+
+    def release_for(self, chain_id: str) -> int:
+        """
+        Return the release whose links this server agrees to in the chain *chain_id*, if any.
+
+        A server that holds the version poses as the oldest release that can run the chain. An
+        upgrade waits for the oldest member, so one such server is enough to hold it back.
+        """
+        if not (self.holds_version and chain_id and self.newest_machine.is_built_in):
+            return RELEASE
+        return max(CLOCK_RELEASE, version_of_machine(self.snapshot.charter))
 
     def waits_for(self) -> tuple[PeerID, ...]:
         """Return the peers that have not replied while this server knows no chain."""

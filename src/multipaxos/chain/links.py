@@ -257,7 +257,8 @@ class Backup:
 
     The new chain continues at *instance*, far above the old links, so clients never see a link
     number twice. It remembers *sessions_max* clients, and none of the old ones. *quota_mib* is 0
-    if the old chain had no quota.
+    if the old chain had no quota. The state is in the newest version of its machine, unless the
+    chain is *held at* an earlier one.
     """
 
     chain_id: str
@@ -265,6 +266,7 @@ class Backup:
     sessions_max: int
     snapshot: Snapshot
     quota_mib: int = 0
+    held_at: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,6 +19,7 @@ NAMES = {
         "history",
         "members",
         "rules",
+        "upgrade",
         "handover",
         "recover",
         "keygen",

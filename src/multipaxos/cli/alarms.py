@@ -57,18 +57,15 @@ def turnout_of(found: Found) -> Turnout | None:
     voters, quorums = voters_of(told)
     if not found.keys() >= set(voters):
         return None
-    absent = [
-        uid
-        for uid in voters
-        if not (_serves(statuses[uid]) if uid in statuses else witnesses_of(uid, found))
-    ]
-    unknown = [uid for uid in absent if is_refusal(found[uid])]
-    return Turnout(
-        voters=voters,
-        needed=max(quorums.promise_size, quorums.accept_size),
-        missing=[uid for uid in absent if uid not in unknown],
-        unknown=unknown,
-    )
+    needed = max(quorums.promise_size, quorums.accept_size)
+    unheard = [uid for uid in voters if uid not in statuses and not witnesses_of(uid, found)]
+    unknown = [uid for uid in unheard if is_refusal(found[uid])]
+    missing = {*unheard} - {*unknown}
+    missing |= {uid for uid in voters if uid in statuses and statuses[uid]["phase"] != "serving"}
+    if len(voters) - len(missing) >= needed:
+        # Otherwise the survivors are not to blame for being cut off.
+        missing |= {uid for uid in voters if uid in statuses and _is_cut_off(statuses[uid])}
+    return Turnout(voters=voters, needed=needed, missing=sorted(missing), unknown=unknown)
 
 
 def witnesses_of(uid: str, found: Found) -> list[str]:
@@ -131,9 +128,8 @@ def alarm_lines(found: Found, width: int) -> Iterator[Text]:
         yield from wrapped(f"{said}: {names(faulty)}.", WAITS_STYLE, width)
 
 
-def _serves(status: Mapping[str, Any]) -> bool:
-    alarms = status.get("alarms") or {}
-    return status["phase"] == "serving" and "MultipaxosServerMissing" not in alarms
+def _is_cut_off(status: Mapping[str, Any]) -> bool:
+    return "MultipaxosServerMissing" in (status.get("alarms") or {})
 
 
 def names(uids: Iterable[str]) -> str:

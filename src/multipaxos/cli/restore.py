@@ -9,12 +9,13 @@ from typing import IO
 import click
 
 from multipaxos.cli.backup import PIPE, in_words
-from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.entry import BadInputError, refusing
 from multipaxos.cli.inspect import reading
 from multipaxos.cli.parameters import (
     FILE,
     config_option,
     data_option,
+    machine_option,
     password_option,
     read_config,
     server_of,
@@ -24,8 +25,10 @@ from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.configuration.config import Config
-from multipaxos.runtime.operations.restore import beginning_path
+from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
+from multipaxos.runtime.operations.restore import beginning_path, check_machine
 from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage.backup_file import Header
 from multipaxos.runtime.storage.base import SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
 
@@ -36,6 +39,10 @@ ASKING_SECONDS = 2.0
 @click.argument("path", metavar="FILE", type=FILE)
 @click.argument("uid", metavar="SERVER")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
+@machine_option(
+    help="Your own package.module:Class, to check that it can run the backup. A built-in machine "
+    "is always checked."
+)
 @data_option
 @password_option
 @config_option
@@ -43,6 +50,7 @@ def restore(
     path: Path,
     uid: str,
     quiet: bool,
+    state: str | None,
     directory: Path | None,
     password_path: Path | None,
     config_path: Path | None,
@@ -55,8 +63,8 @@ def restore(
     a new chain with that state, and SERVER sends it to the others. A cluster that has data is never
     changed.
 
-    Exit code 0: start the servers now. Exit code 1: the backup is damaged. Exit code 2: the servers
-    already have a state, or the command is invalid.
+    Exit code 0: start the servers now. Exit code 1: the backup is damaged, or this release cannot
+    run it. Exit code 2: the servers already have a state, or the command is invalid.
     """
     config = read_config(config_path, password_path)
     server_of(config, uid)
@@ -69,6 +77,7 @@ def restore(
     with whole_file(beginning_path(directory, uid), may_replace=True) as file:
         _copy(path, file)
         with reading(Path(file.name), given=path) as reader:
+            _check_runs(reader.header, state)
             for _ in reader.entries():
                 pass
         if os.geteuid() == 0:
@@ -81,6 +90,13 @@ def restore(
             f"the backup's state machine, {reader.header.machine}: {uid} with --state-dir "
             f"{directory}, the others without state."
         )
+
+
+def _check_runs(header: Header, state: str | None) -> None:
+    """Raise BackupError if the machine named *state*, or the built-in one, cannot run a backup."""
+    if state is not None or header.machine in MACHINES:
+        with refusing(UnknownMachineError):
+            check_machine(header, find_machine(state or header.machine))
 
 
 def _copy(path: Path, file: IO[bytes]) -> None:

@@ -97,7 +97,7 @@ def lines_of(found: Found, width: int) -> list[Text]:
         *(_table(found, width, shows_release=False) or _paragraphs(found, width)),
         *wrapped(releases_in_words(found), "", width),
     ]
-    upgrade = wrapped(_unfinished_upgrade(found), WAITS_STYLE, width)
+    upgrade = wrapped(unfinished_upgrade(found), WAITS_STYLE, width)
     return [*lines, *upgrade, *alarm_lines(found, width)]
 
 
@@ -111,7 +111,7 @@ def releases_in_words(found: Found) -> str:
     return said and f"Release {said}."
 
 
-def _unfinished_upgrade(found: Found) -> str:
+def unfinished_upgrade(found: Found) -> str:
     """Say so if a server has a newer state machine than the chain uses."""
     statuses = {uid: each for uid, each in answered(found).items() if each.get("rules")}
     if not statuses:

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Mapping
 
 _COMMAND = re.compile(
-    r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status)\b[^']*(?=')"
+    r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status|upgrade)\b[^']*(?=')"
 )
 
 

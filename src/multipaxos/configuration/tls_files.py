@@ -5,8 +5,7 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Self
 
-from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.toml_values import read_path, read_table
+from multipaxos.configuration.toml_values import read_boolean, read_path, read_table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,9 +47,7 @@ def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None
     if "tls" not in document:
         return None
     table = read_table(document["tls"], "tls", KEYS)
-    is_https = table.get(HTTPS, False)
-    if not isinstance(is_https, bool):
-        raise ConfigError(f"tls.{HTTPS} must be true or false, not {is_https!r}")
+    is_https = read_boolean(table.get(HTTPS, False), f"tls.{HTTPS}")
     keys = [key for key in table if key != HTTPS]
     files: dict[str, Any] = {
         key: read_path(table, f"tls.{key}", directory, "ca.crt") for key in keys

@@ -33,6 +33,13 @@ def read_path(table: Mapping[str, object], key: str, directory: Path, example: s
     return user_path(name, directory)
 
 
+def read_boolean(value: object, key: str) -> bool:
+    """Return *value*, true or false."""
+    if not isinstance(value, bool):
+        raise ConfigError(f"{key} must be true or false, not {value!r}")
+    return value
+
+
 def read_integer(value: object, key: str, *, minimum: int, maximum: int = 10**9) -> int:
     """Return *value*, a whole number from *minimum* to *maximum*."""
     if not isinstance(value, int) or isinstance(value, bool) or not minimum <= value <= maximum:

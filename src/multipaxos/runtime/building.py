@@ -58,6 +58,7 @@ def build_server(
         storage = on_failure.enter_context(closing(_open_storage(options, machine, tell)))
         try:
             replica = _make_replica(options, machine, storage.load())
+            replica.holds_version = options.holds_version
             _give_backup(replica, beginning_path(options.directory, options.uid))
             if options.is_restored and not replica.memoryless:
                 _refuse_unless_dispensable(replica)
@@ -89,7 +90,7 @@ def _open_trace(path: Path) -> Sink:
 def _give_backup(replica: BaseReplicatedValue, path: Path) -> None:
     """Seed a new chain with the backup at *path*, if any; delete it if the chain is founded."""
     if replica.founding is None:
-        replica.backup = read_beginning(path, replica.newest_machine)
+        replica.backup = read_beginning(path, replica.newest_machine, is_held=replica.holds_version)
     else:
         path.unlink(missing_ok=True)
 

@@ -1,5 +1,6 @@
 """A server's start-up options."""
 
+import os
 import socket
 from dataclasses import dataclass, replace
 from functools import cache
@@ -14,6 +15,10 @@ from multipaxos.runtime.storage.base import SUFFIXES, kind_in
 
 KEEPS_UP = ("sync",)
 """Strategies that stay on: without them, a server whose vote is needed could lag forever."""
+
+HOLD_VARIABLE = "MULTIPAXOS_HOLD_VERSION"
+"""Overrides ``hold_version``. Releases up to 0.4.0 refuse that key, but ignore the variable."""
+ANSWERS = {"1": True, "true": True, "yes": True, "0": False, "false": False, "no": False}
 
 ALL_ADDRESSES = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - only if the user asks for it
 
@@ -102,6 +107,14 @@ class ServerOptions:
     def is_https(self) -> bool:
         """Whether metrics are served over TLS."""
         return self.config.tls is not None and self.config.tls.https
+
+    @property
+    def holds_version(self) -> bool:
+        """Whether the server holds the chain at its version. Raises NotStartedError."""
+        said = os.environ.get(HOLD_VARIABLE, "").strip().lower()
+        if said and said not in ANSWERS:
+            raise NotStartedError(f"{HOLD_VARIABLE} must be 1 or 0, not {said!r}")
+        return ANSWERS.get(said, False)
 
     @property
     def strategies(self) -> tuple[str, ...]:

@@ -17,7 +17,6 @@ from multipaxos.chain.messages import (
     CHARTER_RELEASE,
     CLOCK_RELEASE,
     PACKING_RELEASE,
-    RELEASE,
     VOTERS_RELEASE,
     CatchUp,
     Envelope,
@@ -148,6 +147,7 @@ class Rejoining(BaseReplicatedValue):
         if self.is_outsider and not envelope.chain_id:
             return  # Its state may be stale: only members tell newcomers about their chain.
         is_on_other_chain = self.chain_id and envelope.chain_id not in ("", self.chain_id)
+        release = self.release_for(self.chain_id or envelope.chain_id)
         names_voters = is_on_other_chain and message.release >= VOTERS_RELEASE
         self.send(
             envelope.sender,
@@ -160,7 +160,7 @@ class Rejoining(BaseReplicatedValue):
                 founders=(),
                 founding=self.founding,
                 # An older version would not understand the rest.
-                release=RELEASE if message.release else 0,
+                release=release if message.release else 0,
                 has_backup=self.backup is not None and message.release >= BACKUP_RELEASE,
                 clock=round(self.now, 6) if message.release >= CLOCK_RELEASE else None,
                 voters=self.voters if names_voters else (),
@@ -258,7 +258,8 @@ class Rejoining(BaseReplicatedValue):
         rules = super().first_rules()
         if self.founding is None and self.backup is not None:
             quota_mib = self.backup.quota_mib or rules.quota_mib
-            return replace(rules, sessions_max=self.backup.sessions_max, quota_mib=quota_mib)
+            rules = replace(rules, sessions_max=self.backup.sessions_max, quota_mib=quota_mib)
+            return replace(rules, machine_version=self.backup.held_at or rules.machine_version)
         return rules
 
     @override

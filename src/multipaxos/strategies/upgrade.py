@@ -7,7 +7,7 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import RequestID, Update
-from multipaxos.chain.messages import CHARTER_RELEASE, QUOTA_RELEASE, RELEASE, Envelope, IAmAt
+from multipaxos.chain.messages import CHARTER_RELEASE, QUOTA_RELEASE, Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import begin_command, first_quota_command, version_command
@@ -21,7 +21,7 @@ class Upgrading(BaseReplicatedValue):
     Each step takes one link. A chain of the first release records its members and rules, which
     each server took from its own configuration. A built-in state machine switches to the newest
     version that all have, and the chain gets a quota. Older servers would not understand these
-    links, so each waits until the last of them is upgraded.
+    links, so each waits until the last of them is upgraded, and while any server holds the version.
 
     *_releases*: the release that each peer has reported since it was last asked. An earlier report
     does not count, because that server may have been downgraded since.
@@ -84,7 +84,8 @@ class Upgrading(BaseReplicatedValue):
     def _next_step(self) -> Command | None:
         """Return the next step; None if some server might not understand it."""
         charter = self.snapshot.charter
-        release = min((self._releases.get(uid, 0) for uid in self.peers), default=RELEASE)
+        releases = [self._releases.get(uid, 0) for uid in self.peers]
+        release = min([self.release_for(self.chain_id), *releases])
         if charter is None:
             is_known = release >= CHARTER_RELEASE
             return begin_command(self.newborn(), self.first_rules()) if is_known else None

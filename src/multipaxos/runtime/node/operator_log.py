@@ -63,7 +63,8 @@ class OperatorLog:
 
     def started(self) -> None:
         """Log the start, and what the server remembers."""
-        self.note("start", f"starts with release {release()}", release=release())
+        holding = ", and holds the chain at its version" * self._replica.holds_version
+        self.note("start", f"starts with release {release()}{holding}", release=release())
         if (backup := self._replica.backup) is not None:
             text = f"will restore a backup of chain {backup.chain_id}"
             self.note("restore", text, chain=backup.chain_id)

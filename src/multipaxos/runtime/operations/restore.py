@@ -10,7 +10,7 @@ from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.succession import first_link_after
 from multipaxos.machines.quota import ENTRY_BYTES, MIB
-from multipaxos.machines.state_machine import State, StateMachine
+from multipaxos.machines.state_machine import THIRD_VERSION, State, StateMachine
 from multipaxos.machines.values import freeze
 from multipaxos.runtime.options import NotStartedError
 from multipaxos.runtime.storage.backup_file import (
@@ -29,23 +29,32 @@ def beginning_path(directory: Path, uid: str) -> Path:
     return directory / f"{uid}.backup"
 
 
-def read_beginning(path: Path, machine: StateMachine) -> Backup | None:
+def read_beginning(path: Path, machine: StateMachine, *, is_held: bool = False) -> Backup | None:
     """Return the backup at *path* for servers with *machine*; None if there is none."""
     if not os.path.lexists(path):
         return None
     try:
         with open_backup(path) as reader:
-            return beginning_of(reader, machine, 1000 * wall_milliseconds())
+            return beginning_of(reader, machine, 1000 * wall_milliseconds(), is_held=is_held)
     except (BackupError, OSError) as error:
         raise NotStartedError(
             f"{path} cannot be used: {error}. Without that file, the server begins without data"
         ) from error
 
 
-def beginning_of(reader: BackupReader, machine: StateMachine, now_microseconds: int) -> Backup:
-    """Return the initial state of a chain with *machine* that is restored now; BackupError."""
+def beginning_of(
+    reader: BackupReader, machine: StateMachine, now_microseconds: int, *, is_held: bool = False
+) -> Backup:
+    """
+    Return the initial state of a chain with *machine* that is restored now; BackupError.
+
+    A chain that *is held* stays at the backup's version, unless that is too old for a quota.
+    """
     header = reader.header
-    _check_machine(header, machine)
+    check_machine(header, machine)
+    is_held = is_held and machine.is_built_in and header.version >= THIRD_VERSION
+    if is_held:
+        machine = machine.of_version(header.version)
     state = state_of(_entries_that_fit(reader))
     for version in range(header.version + 1, machine.version + 1):
         state = machine.of_version(version).upgraded(state)
@@ -55,6 +64,7 @@ def beginning_of(reader: BackupReader, machine: StateMachine, now_microseconds: 
         instance=instance,
         sessions_max=header.rules.get("sessions_max", Settings().sessions_max),
         quota_mib=header.rules.get("quota_mib", 0),
+        held_at=header.version if is_held else None,
         # A retry of an older request gets an unknown outcome: the old chain may have applied it,
         # before or after the backup.
         snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),
@@ -80,7 +90,8 @@ def state_of(entries: Iterable[Line]) -> State:
     return found.finish()
 
 
-def _check_machine(header: Header, machine: StateMachine) -> None:
+def check_machine(header: Header, machine: StateMachine) -> None:
+    """Raise BackupError unless *machine* can run the backup with this *header*."""
     if header.machine != machine.kind:
         raise BackupError(
             f"it holds the state machine {header.machine}, and this server was started with "
@@ -89,5 +100,5 @@ def _check_machine(header: Header, machine: StateMachine) -> None:
     if header.version > machine.version:
         raise BackupError(
             f"it holds version {header.version} of the state machine {header.machine}, and this "
-            f"program has only version {machine.version}: use a newer one"
+            f"program has only version {machine.version}: use a newer release"
         )
