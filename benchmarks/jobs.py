@@ -34,8 +34,7 @@ from multipaxos.instruments.cli.processes import (
     write_config,
 )
 from multipaxos.recipes import Lock
-from multipaxos.recipes.leases import Hold, Leases
-from multipaxos.recipes.periods import PERIOD
+from multipaxos.recipes.periods import PERIOD, Period
 
 FORMS = ("command", "python")
 HOSTS = 3
@@ -54,7 +53,7 @@ for i in $(seq {STEPS_MAX}); do
 done &
 wait
 """
-"""It ignores SIGTERM, and does its work in a child."""
+"""It ignores SIGTERM, and does its work in a child. A fault hits both, as a process group."""
 
 FORKS = multiprocessing.get_context("fork")
 
@@ -62,17 +61,16 @@ FORKS = multiprocessing.get_context("fork")
 def start(form: str, name: str, store: Value) -> None:
     """Be one start of the job; what it says goes to a file."""
     os.dup2(os.open(f"{name}.said", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())
-    new_hold = Leases.new_hold
+    bid = Period.__init__
 
-    def noting_period(leases: Leases, key: str, **options: Any) -> Hold:
-        if PERIOD in key:  # The library reads the clock, so only it knows the period.
-            Path(f"{name}.period").write_text(key.partition(PERIOD)[2])
-        return new_hold(leases, key, **options)
+    def noting_period(period: Period, *arguments: Any) -> None:
+        bid(period, *arguments)  # The library reads the clock, so only it knows the period.
+        Path(f"{name}.period").write_text(period.key.partition(PERIOD)[2])
 
-    Leases.new_hold = noting_period  # type: ignore[method-assign, assignment]
+    Period.__init__ = noting_period  # type: ignore[method-assign, assignment]
     if form == "command":
         options = ["--config=cluster.toml", "--period=1", f"--lease={LEASE_SECONDS}", "--timeout=5"]
-        lock_command([form, *options, f"--name={name}", "--", "sh", "-c", JOB, name])
+        lock_command([form, *options, f"--name={name}", "--", "setsid", "sh", "-c", JOB, name])
     lock = Lock(store, key=form, name=name, lease_seconds=LEASE_SECONDS)
 
     def job(token: int) -> None:

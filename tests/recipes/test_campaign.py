@@ -13,6 +13,7 @@ FIRST_SEEDS = {
     "endless-lease": 1,
     "impatient-standby": 19,
     "silent-loss": 34,
+    "period-first": 1,
     "no-line": 2,
     "lease-from-ring": 56,
     "flushed-lock": 13,

@@ -2,8 +2,11 @@
 
 import logging
 from collections.abc import Callable
+from datetime import datetime
 from functools import partial
+from itertools import groupby
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from tests.recipes.stage import Call, Stage
@@ -22,7 +25,7 @@ from multipaxos.recipes import (
 )
 from multipaxos.recipes.claims import claims_in
 from multipaxos.recipes.lock_record import LockRecord
-from multipaxos.recipes.periods import LATE_SECONDS_MAX
+from multipaxos.recipes.periods import LATE_SECONDS_MAX, bounds
 
 WAITS: list[Callable[[Any], Any]] = [
     lambda program: AsyncLock(program, key="k").acquire,
@@ -104,6 +107,134 @@ def test_a_period_that_finds_the_last_run_still_going_is_logged_and_stays_open(
     assert "the job 'job' is skipped" in caplog.text
     stage.wait(2)
     assert stage.finish(host(stage, period_seconds=5))
+
+
+def lose_answers(stage: Stage, mark: str) -> None:
+    """Cut off the newest program as soon as a period gets this *mark*."""
+    program = stage.programs[-1]
+
+    def cut_off() -> None:
+        if f'"{mark}"' in str(stage.feed.texts.get("job#period/0")):
+            program.cut_off_until = stage.now + 100
+
+    stage.feed.listeners[cut_off] = None
+
+
+def test_period_and_lock_are_taken_in_one_write(stage: Stage) -> None:
+    """Also by a host that has waited."""
+    hold(stage, 2, AsyncLock)
+    stage.wait(0.5)
+
+    assert stage.finish(host(stage, period_seconds=60, timeout_seconds=None))
+
+    taken = next(change for change in stage.feed.changes if change.key == "job#period/0")
+    assert any(c.key == "job" and c.value and c.link == taken.link for c in stage.feed.changes)
+
+
+def test_a_host_that_is_killed_while_it_waits_leaves_the_period_open(stage: Stage) -> None:
+    """The next host runs the job."""
+    hold(stage, 2, AsyncLock)
+    stage.wait(0.5)
+    host(stage, period_seconds=60, timeout_seconds=None)
+    stage.wait(1)
+
+    stage.programs[-1].die()
+
+    assert stage.finish(host(stage, period_seconds=60, timeout_seconds=None))
+
+
+def test_a_retry_runs_the_job_although_the_failed_attempt_has_taken_the_period(
+    stage: Stage,
+) -> None:
+    """The answer to that write was lost. The retry comes at once."""
+    first = host(stage, period_seconds=60)
+    lose_answers(stage, "taken")
+    with pytest.raises(ClientError):
+        stage.finish(first)
+
+    assert stage.finish(host(stage, period_seconds=60))
+
+
+def test_a_period_that_is_used_up_without_its_job_is_never_passed_over_in_silence(
+    stage: Stage, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The answer to the last write before the job was lost. Nobody can know that it has not run."""
+    first = host(stage, period_seconds=60)
+    lose_answers(stage, "begun")
+    with pytest.raises(ClientError):
+        stage.finish(first)
+    assert "has not begun, but its period may be used up" in caplog.text
+    stage.wait(5)
+
+    assert stage.finish(host(stage, period_seconds=60)) is False
+
+    assert "may not have run: program-1 took the period" in caplog.text
+
+
+@pytest.mark.parametrize("timeout_seconds", [0, 30, None])
+def test_hosts_that_lose_a_period_to_a_rival_return_at_once_and_say_nothing(
+    stage: Stage, timeout_seconds: float | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    """They do not wait for its job to end."""
+    hosts = [host(stage, 9, period_seconds=60, timeout_seconds=timeout_seconds) for _ in range(4)]
+    stage.wait(1)
+
+    assert [call.result for call in hosts].count(False) == 3
+    assert sorted(map(stage.finish, hosts)) == [False, False, False, True]
+    assert stage.finish(host(stage, period_seconds=60)) is False
+    assert not caplog.records
+    assert stage.call("KEYS", "*") == ("job#period/0",)
+
+
+def test_a_host_may_wait_for_longer_than_its_period(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It has seen all along that nobody ran the job. It leaves the later period open."""
+    monkeypatch.setattr("multipaxos.recipes.periods.LATE_SECONDS_MAX", 6)
+    hold(stage, 15, AsyncLock)
+    stage.wait(0.5)
+
+    assert stage.finish(host(stage, period_seconds=5, timeout_seconds=None))
+
+    assert stage.call("KEYS", "*") == ("job#period/0",)
+
+
+def test_a_period_is_shared_with_release_0_4(stage: Stage) -> None:
+    """That release takes the period with this command, before it asks for the lock."""
+    text = '{"holder": "old", "since": "2", "hold": "5f"}'
+    assert stage.finish(host(stage, period_seconds=5))
+    assert stage.call("SET", "job#period/0", text, "NX", "GET", "PX", "240000") is not None
+    assert stage.call("SET", "job#period/5", text, "NX", "GET", "PX", "240000") is None
+    stage.wait(3)
+
+    assert stage.finish(host(stage, period_seconds=5)) is False
+
+
+@pytest.mark.parametrize(
+    "zone", ["Europe/London", "America/Havana", "America/Santiago", "Australia/Lord_Howe"]
+)
+def test_each_local_day_is_one_period(zone: str) -> None:
+    """All year, also where the clocks change at midnight or by half an hour."""
+    moments = range(1_767_225_600, 1_767_225_600 + 365 * 86_400, 1800)
+    days = groupby(moments, lambda at: datetime.fromtimestamp(at, ZoneInfo(zone)).date())
+
+    for day in [list(group) for _, group in days][1:-1]:
+        ((begin, end),) = {bounds(at, 86_400, zone) for at in day[:6] + day[-6:]}
+        assert begin == day[0]
+        assert day[-1] < end <= day[-1] + 1800 + 3600
+
+
+def test_the_hour_that_is_repeated_in_autumn_is_a_period_of_its_own() -> None:
+    """Hourly jobs run in both."""
+    for at in range(1_792_882_800, 1_792_882_800 + 5 * 3600, 3600):
+        assert bounds(at + 60, 3600, "Europe/Berlin") == (at, at + 3600)
+
+
+def test_a_job_takes_its_period_in_its_zone(stage: Stage) -> None:
+    """Tokyo's day began nine hours before that of UTC."""
+    assert stage.finish(host(stage, period_seconds=86_400, period_zone="Asia/Tokyo"))
+
+    assert stage.call("KEYS", "*") == ("job#period/-32400",)
 
 
 def test_a_job_that_lost_its_lock_raises(stage: Stage) -> None:

@@ -69,7 +69,8 @@ class Hold:
     background. *on_lost* is called with the key if it is lost. *token* is its fencing token.
     *ticket_key* is the key of an heir's ticket, which stays until the release. *anchor* is the hold
     that its key may be tied to; once it is known to be, *until* is infinite. See :mod:`.ties`.
-    *listed_in* is a key that must last as long as this one, and is renewed with it.
+    *listed_in* is a key that must last as long as this one, and is renewed with it. *period* is the
+    key of a period that was used up with it; see :mod:`.periods`.
     """
 
     key: str
@@ -82,6 +83,7 @@ class Hold:
     ticket_key: str = ""
     anchor: "Hold | None" = None
     listed_in: str | None = None
+    period: "Hold | None" = None
 
     @property
     def ends_at(self) -> float:

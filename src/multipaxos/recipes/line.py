@@ -135,7 +135,7 @@ class Line(Generic[A]):
                 found = yield from persist(partial(self._look, before_each_look), deadline)
                 if not isinstance(found, Blocked):
                     return found
-                if found.seen and deadline.is_over:
+                if (found.seen and deadline.is_over) or (yield from self._is_pointless()):
                     break
                 yield from waiter.wait(found)
             ticket, self._ticket = self._ticket, None
@@ -145,6 +145,11 @@ class Line(Generic[A]):
         finally:
             gate.leave(place)
             self._leave()
+
+    def _is_pointless(self) -> Steps[bool]:
+        """Tell whether to give up before the deadline. Never by default."""
+        yield from ()
+        return False
 
     def _look(self, prepare: Callable[[], Steps[object]] | None) -> Steps[A | Blocked]:
         if prepare is not None:

@@ -16,7 +16,8 @@ changed. A busy lock passes from one exclusive holder to the next; see :mod:`.su
 # ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, suppress
+from datetime import tzinfo
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, ClassVar
@@ -31,9 +32,9 @@ from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.lock_record import OLDER_LEASE_SECONDS, LockRecord, parse_record, wait_out
 from multipaxos.recipes.ownership import Fenced, with_asker
-from multipaxos.recipes.periods import take_period
+from multipaxos.recipes.periods import NotBegunError, Period, PeriodLine, bounds
 from multipaxos.recipes.recipe import Source, awaiting, blocking
-from multipaxos.recipes.steps import Deadline, Steps, execute, log, offer
+from multipaxos.recipes.steps import Deadline, Steps, execute, offer
 from multipaxos.recipes.succession import HeirLine, Succession
 
 
@@ -106,28 +107,35 @@ class BaseLock(Fenced):
 
         return self._poll(wait, timeout_seconds)
 
+    def _period_now(self, seconds: float | None, zone: tzinfo | str | None) -> Period | None:
+        if seconds is not None:
+            return Period(self.leases, self.key, bounds(self.runner.time_of_day(), seconds, zone))
+        if zone is not None:
+            raise ValueError("period_zone needs period_seconds")
+        return None
+
     def _begin_job(
-        self, job: object, period_seconds: float | None, timeout_seconds: float | None
+        self, job: object, period: Period | None, timeout_seconds: float | None
     ) -> Steps[Hold | None]:
-        """Take the period, if there is one, and then the lock; None if somebody else has either."""
+        """Take the lock, and the *period* if there is one; None if somebody else has either."""
         if not callable(job) or (iscoroutinefunction(job) and not self.is_async):
             raise TypeError(
                 f"{type(self).__name__} cannot run {job!r}: pass a function of its kind"
             )
-        deadline, period, hold = self._deadline(timeout_seconds), None, None
-        if period_seconds is not None:
-            period = yield from take_period(self.leases, self.key, period_seconds, deadline)
-            if period is None:
-                return None
-        try:
-            hold = yield from self._wait(deadline, is_kept=True)
-        except BaseException:
-            self.leases.abandon(*filter(None, [period]))
-            raise
-        if period is not None and hold is None:
-            log.warning("the job %r is skipped here: an earlier run still has the lock", self.key)
-            yield from self.leases.release_now([period], deadline)
-        return hold
+        deadline = self._deadline(timeout_seconds)
+        if period is None:
+            return (yield from self._wait(deadline, is_kept=True))
+        while (yield from period.is_open(deadline)):
+            attempt = partial(self._attempt, deadline, period=period)
+            if hold := (yield from PeriodLine(period, attempt, deadline).wait()):
+                self._keep(hold)
+                if (yield from period.begin(hold, deadline)):
+                    return self._adopt(hold, is_kept=True)
+                yield from self.leases.release(hold, deadline=deadline)
+            elif deadline.is_over and (yield from period.read(deadline))[1] is None:
+                period.warn("is skipped here: an earlier run still has the lock")
+                break
+        return None
 
     def _renew(self) -> Steps[None]:
         """Start a new lease; raise LockLostError if the lock was lost."""
@@ -141,7 +149,12 @@ class BaseLock(Fenced):
         return self._give_back(hold or self._held(hold))
 
     def _exit(self, error: type[BaseException] | None, *_: object) -> Steps[None]:
-        was_held = yield from self._give_back(self._current(), is_exit=True)
+        hold = self._current()
+        if error is NotBegunError and hold and hold.period:
+            period, hold.period = hold.period, None
+            with suppress(MultipaxosError):
+                yield from self.leases.release_now([period])
+        was_held = yield from self._give_back(hold, is_exit=True)
         if not was_held and error is None:
             raise LockLostError(
                 "the lock was lost before the work was done: it could not be renewed in time, or "
@@ -163,12 +176,16 @@ class BaseLock(Fenced):
 
     @override
     def _let_go(self, hold: Hold) -> Steps[bool]:
-        if self.is_shared:
+        if hold.period:
+            hold.release += (("SET", hold.period.key, hold.text, "XX", "KEEPTTL"),)  # Unmarked.
+        if self.is_shared or hold.period:
             return super()._let_go(hold)
         return self.leases.release(hold, by=self._succession.pass_on)
 
     @override
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+    def _attempt(
+        self, deadline: Deadline, ticket: Hold | None, period: Period | None = None
+    ) -> Steps[Hold | Blocked]:
         keys = (self.key, self._token_key)
         link, (text, highest) = yield from execute("MGET", *keys, deadline=deadline)
         if holder_in(text) is not None:
@@ -188,6 +205,8 @@ class BaseLock(Fenced):
         watched = dict(zip(keys, (text, highest), strict=True))
 
         def take(hold: Hold, *commands: Command) -> Steps[Hold | Blocked]:
+            if period is not None:
+                watched[period.key], commands = None, (*commands, period.taking(hold))
             return self._take(
                 hold, watched, *commands, *counting, above=above, ticket=ticket, deadline=deadline
             )
@@ -257,15 +276,22 @@ class Lock(BaseLock):
         job: Callable[[int], object],
         *,
         period_seconds: float | None = None,
+        period_zone: tzinfo | str | None = None,
         timeout_seconds: float | None = 0,
     ) -> bool:
         """
         Call *job* with the token, as inside ``with``; return False if somebody else has the lock.
 
         With *period_seconds*, also if somebody else has begun the job in the current period of the
-        clock. Raises if the cluster does not answer, and LockLostError if the lock was lost.
+        clock, in UTC or in *period_zone*, such as "Europe/Berlin". Raises if the cluster does not
+        answer, and LockLostError if the lock was lost.
         """
-        if hold := self._begin(job, period_seconds, timeout_seconds):
+        return self._run(job, self._period_now(period_seconds, period_zone), timeout_seconds)
+
+    def _run(
+        self, job: Callable[[int], object], period: Period | None, timeout_seconds: float | None
+    ) -> bool:
+        if hold := self._begin(job, period, timeout_seconds):
             with ExitStack() as block:
                 block.push(self)
                 job(hold.token)
@@ -289,10 +315,12 @@ class AsyncLock(BaseLock):
         job: Callable[[int], Awaitable[object]],
         *,
         period_seconds: float | None = None,
+        period_zone: tzinfo | str | None = None,
         timeout_seconds: float | None = 0,
     ) -> bool:
         """Do as :meth:`Lock.run_once`, and cancel the *job* if the lock is lost."""
-        if hold := await self._begin(job, period_seconds, timeout_seconds):
+        period = self._period_now(period_seconds, period_zone)
+        if hold := await self._begin(job, period, timeout_seconds):
             lost, on_lost = self.runner.signal(), self.on_lost
             hold.on_lost = lambda _: (lost.set(), on_lost(self.key))
             async with AsyncExitStack() as block:

@@ -50,7 +50,10 @@ class Owned(KeyedRecipe, ABC):
 
     def _wait(self, deadline: Deadline, *, is_kept: bool) -> Steps[Hold | None]:
         """Return a new hold of the caller; None after the *deadline*."""
-        hold = yield from self._wait_in_line(deadline)
+        return self._adopt((yield from self._wait_in_line(deadline)), is_kept=is_kept)
+
+    def _adopt(self, hold: Hold | None, *, is_kept: bool) -> Hold | None:
+        """Make the caller the owner of *hold*, if there is one, and return it."""
         if hold is not None:
             for other, owner in self._owners.copy().items():
                 if owner() is None and not (other.is_kept or self.leases.is_held(other)):

@@ -30,6 +30,8 @@ PATIENCE = "Patience"
 """A call that waits keeps its deadline, and is not ended by an outage."""
 TRUTH = "Truth"
 """Reads see acknowledged writes, views end equal to the store, and every item gets done."""
+EVERY_PERIOD = "EveryPeriod"
+"""If a caller is turned away from a period, its job begins, or somebody is told why not."""
 NO_LEFTOVERS = "NoLeftovers"
 """What nobody holds or waits for leaves no key."""
 

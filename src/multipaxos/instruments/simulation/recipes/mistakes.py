@@ -29,8 +29,8 @@ class WaitersLease(AsyncLock):
     """A waiter gives the holder only as long as its own lease."""
 
     @override
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
-        found = yield from super()._attempt(deadline, ticket)
+    def _attempt(self, deadline: Deadline, *rest: Any, **more: Any) -> Steps[Hold | Blocked]:
+        found = yield from super()._attempt(deadline, *rest, **more)
         if isinstance(found, Blocked) and self.key in found.seen:
             milliseconds = str(round(1000 * self.leases.lease_seconds))
             yield from execute("PEXPIRE", self.key, milliseconds, "LT", deadline=deadline)
@@ -52,8 +52,8 @@ class EndlessLease(AsyncLock):
     """The chain never ends a lease, so a brief attempt never gets a dead holder's lock."""
 
     @override
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
-        found = yield from super()._attempt(deadline, ticket)
+    def _attempt(self, deadline: Deadline, *rest: Any, **more: Any) -> Steps[Hold | Blocked]:
+        found = yield from super()._attempt(deadline, *rest, **more)
         if isinstance(found, Hold):
             yield from execute("PERSIST", self.key)
         return found
@@ -87,13 +87,26 @@ class NoPeriod(AsyncLock):
         return super()._begin_job(job, None, timeout_seconds)
 
 
+class PeriodFirst(AsyncLock):
+    """A job uses up its period in a write of its own, and then waits for the lock."""
+
+    @override
+    def _begin_job(self, job: object, period: Any, timeout_seconds: Any) -> Steps[Hold | None]:
+        text = self.leases.new_hold(period.key, is_kept=False, on_lost=None).text
+        _, is_first = yield from execute("SET", period.key, text, "NX", "EX", "240")
+        hold = (yield from super()._begin_job(job, None, timeout_seconds)) if is_first else None
+        if is_first and hold is None:
+            period.warn("is skipped")
+        return hold
+
+
 class ImpatientStandby(AsyncLock):
     """An unanswered request ends the wait."""
 
     @override
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+    def _attempt(self, deadline: Deadline, *rest: Any, **more: Any) -> Steps[Hold | Blocked]:
         try:
-            return (yield from super()._attempt(deadline, ticket))
+            return (yield from super()._attempt(deadline, *rest, **more))
         except UnknownOutcomeError as error:
             raise ClientError(str(error)) from error
 
@@ -199,6 +212,7 @@ MISTAKES: Mapping[str, Mistake] = {
     "endless-lease": Mistake(Kit(lock=EndlessLease), "cron", checker.HAND_OVER),
     "lasting-record": Mistake(Kit(lock=LastingRecord), "cron", checker.NO_LEFTOVERS),
     "no-period": Mistake(Kit(lock=NoPeriod), "once", checker.EXCLUSION),
+    "period-first": Mistake(Kit(lock=PeriodFirst), "once", checker.EVERY_PERIOD),
     "counted-tokens": Mistake(Kit(lock=CountedTokens), "lock", checker.GROWING_TOKENS),
     "impatient-standby": Mistake(Kit(lock=ImpatientStandby), "lock", checker.PATIENCE),
     "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),

@@ -10,6 +10,7 @@ At the end all programs die, and must leave no key but their data.
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import partial
+from logging import LogRecord
 from random import Random
 from typing import Any
 
@@ -20,6 +21,7 @@ from multipaxos.instruments.simulation.operations.schedule import OperatorStep, 
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.recipes.checker import (
+    EVERY_PERIOD,
     LEASE_MARGIN,
     NO_LEFTOVERS,
     TRUTH,
@@ -38,7 +40,9 @@ from multipaxos.instruments.simulation.recipes.workloads import (
 )
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.quota import MIB, size_of
-from multipaxos.recipes.periods import PERIOD
+from multipaxos.recipes.leases import holder_in
+from multipaxos.recipes.periods import BEGUN, PERIOD
+from multipaxos.recipes.steps import log
 
 SECONDS = 25.0
 CALM_SECONDS = 12.0
@@ -100,6 +104,7 @@ class RecipeRun(RandomRun):
 
     @override
     def _disturb(self) -> None:
+        log.addFilter(self._hear)
         for _ in range(self._rng.randint(2, 5)):
             self._start_program()
         for at in self._moments(self._rng.choice((0, 0, 2))):
@@ -132,6 +137,8 @@ class RecipeRun(RandomRun):
         cluster.run_for(max(TIMEOUTS))
         if not cluster.run_until(lambda: not self._open_items(), limit_seconds=DRAIN_SECONDS_MAX):
             self.checker.fail(TRUTH, f"nobody has worked on the items {self._open_items()}")
+        if not cluster.run_until(lambda: not self._skipped(), limit_seconds=DRAIN_SECONDS_MAX):
+            self.checker.fail(EVERY_PERIOD, f"nobody has run or explained {self._skipped()}")
         self._check_views()
         self._check_leftovers()
 
@@ -152,6 +159,7 @@ class RecipeRun(RandomRun):
 
     def close(self) -> None:
         """End all programs, whose tasks would otherwise be left suspended."""
+        log.removeFilter(self._hear)
         for program in (*self.programs, self._operator):
             program.die()
 
@@ -167,6 +175,20 @@ class RecipeRun(RandomRun):
         return [
             text for text, at in world.items.items() if at > erased_at and text not in world.worked
         ]
+
+    def _hear(self, record: LogRecord) -> bool:
+        self.world.warned.add(getattr(record, "period", ""))
+        return True
+
+    def _skipped(self) -> list[str]:
+        world, living = self.world, {program.name for program in self.programs}
+        # Nobody can tell a death just before the job's first step from one just after it.
+        died_at_start = {
+            change.key
+            for change in self._feed.changes
+            if f'"{BEGUN}"' in str(change.value) and holder_in(str(change.value)) not in living
+        }
+        return sorted(world.turned_away - world.periods.keys() - world.warned - died_at_start)
 
     def _check_views(self) -> None:
         texts = self._feed.texts

@@ -30,6 +30,7 @@ from multipaxos.recipes import (
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import WAITERS_MAX
 from multipaxos.recipes.ownership import Owned
+from multipaxos.recipes.periods import PERIOD
 from multipaxos.recipes.steps import is_outage, is_refusal
 from multipaxos.recipes.ties import NAMED_MAX
 
@@ -68,14 +69,18 @@ class World:
 
     State: whether programs still *begin* new work; the true times at which the acknowledged
     *additions* and *items* were requested; the items that were *worked* on; the open *views*;
-    when each of the *periods* was asked for by its job; whether the store *may be full*.
+    when each of the *periods* was asked for by its job; the periods that a caller was *turned
+    away* from since the last error, and those that one was *warned* of; whether the store *may be
+    full*. Periods go by their keys.
     """
 
     checker: Checker
     kit: Kit
     begins: bool = True
     may_be_full: bool = False
-    periods: dict[float, float] = field(default_factory=dict)
+    periods: dict[str, float] = field(default_factory=dict)
+    turned_away: set[str] = field(default_factory=set)
+    warned: set[str] = field(default_factory=set)
     additions: list[float] = field(default_factory=list)
     items: dict[str, float] = field(default_factory=dict)
     worked: set[str] = field(default_factory=set)
@@ -153,7 +158,7 @@ class Workload:
 
         async def turn() -> None:
             lock, asked_at = self._make(self._world.kit.lock, key="once"), checker.now
-            period = asked_at // PERIOD_SECONDS
+            period = f"once{PERIOD}{asked_at // PERIOD_SECONDS * PERIOD_SECONDS:g}"
 
             async def job(_token: int) -> None:
                 if periods.get(period, -inf) > checker.feed.replaced_at:
@@ -161,8 +166,12 @@ class Workload:
                 periods[period] = asked_at
                 await self._program.sleep(self._work_seconds() / 4)
 
-            with suppress(MultipaxosError):
-                await lock.run_once(job, period_seconds=PERIOD_SECONDS)
+            run = partial(lock.run_once, job, period_seconds=PERIOD_SECONDS)
+            try:
+                if not await run(timeout_seconds=self._rng.choice((0, *TIMEOUTS))):
+                    self._world.turned_away.add(period)
+            except MultipaxosError:
+                self._world.turned_away.discard(period)
 
         return [turn]
 
