@@ -2,13 +2,13 @@
 
 import json
 import os
-import pty
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,7 +17,7 @@ from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
 from tests.live.test_embedding import config
 
 from multipaxos import BlockingReplicatedValue
-from multipaxos.cli import main
+from multipaxos.cli import main, watchdog
 from multipaxos.instruments.cli.processes import wait_until, write_config
 from multipaxos.recipes import Lock
 
@@ -53,12 +53,13 @@ def store(config_path: Path) -> Iterator[BlockingReplicatedValue]:
 
 @pytest.fixture
 def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[Start]:
-    """Return what starts a wrapper around a shell script."""
+    """Return what starts a wrapper around a shell script, or around a file."""
     assert store.is_running
     started: list[Wrapper] = []
 
-    def wrapper(key: str, script: str, *options: str, **how: Any) -> Wrapper:
-        words = ["lock", key, "--config", str(config_path), *options, "--", "sh", "-c", script]
+    def wrapper(key: str, script: str | Path, *options: str, **how: Any) -> Wrapper:
+        job = [str(script)] if isinstance(script, Path) else ["sh", "-c", script]
+        words = ["lock", key, "--config", str(config_path), *options, "--", *job]
         how = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | how
         command = [sys.executable, "-m", "multipaxos", *words]
         started.append(subprocess.Popen(command, text=True, start_new_session=True, **how))
@@ -105,7 +106,7 @@ def test_callers_wait_or_try_once_and_are_listed(start: Start, config_path: Path
     leaving = start("a/job", "echo no", "--lease", "600")
     assert wait_until(lambda: listed().count("waits") == 2, seconds=WAIT_SECONDS_MAX)
     leaving.terminate()
-    assert end_of(leaving) == (128 + signal.SIGTERM, "", "")
+    assert end_of(leaving) == (-signal.SIGTERM, "", "")
     assert wait_until(lambda: listed().count("waits") == 1, seconds=WAIT_SECONDS_MAX)
     holder, waiter = json.loads(listed("--json"))["locks"]
     assert (holder["key"], holder["role"], holder["name"]) == ("a/job", "holds", "one\x1b")
@@ -132,20 +133,68 @@ def test_the_list_follows_changes(store: BlockingReplicatedValue, config_path: P
 
 
 def test_a_period_runs_once_and_leaves_no_process(start: Start) -> None:
-    """What the command has left in the background ends before the lock is released."""
+    """What the command has left in the background ends before the release, and is named."""
     once = ("--period", "99999d", "--busy-code", "0")
     script = "setsid sleep 600 & echo $!"
     deaf = partial(signal.signal, signal.SIGCHLD, signal.SIG_IGN)  # Some parents leave it so.
 
-    code, pid, _ = end_of(start("period", script, *once, preexec_fn=deaf))
+    code, pid, said = end_of(start("period", script, *once, preexec_fn=deaf))
 
     assert (code, runs(pid.strip())) == (0, False)
+    assert said.startswith(f"multipaxos lock has ended 'sleep' ({pid.strip()}), which the command")
     assert end_of(start("period", "echo again", *once)) == (0, "", "")
 
 
+def test_a_daemon_may_be_left_running(start: Start, store: BlockingReplicatedValue) -> None:
+    """The lock is released all the same."""
+    script = "setsid sleep 600 > /dev/null 2>&1 & echo $!"
+
+    code, pid, said = end_of(start("daemon", script, "--leave-running"))
+
+    has_lived = runs(pid.strip())
+    os.kill(int(pid), signal.SIGKILL)
+    assert (code, said, has_lived, store.keys("daemon*")) == (0, "", True, [])
+
+
+def test_a_command_that_cannot_start_gives_its_period_back(start: Start, tmp_path: Path) -> None:
+    """The script exists, but its interpreter does not."""
+    once, broken = ("--period", "99999d", "--zone", "Asia/Tokyo"), tmp_path / "broken"
+    broken.write_text("#!/no/such/shell\n")
+    broken.chmod(0o700)
+
+    code, _, said = end_of(start("broken", broken, *once))
+
+    assert (code, said.startswith("The command was not run: it cannot be executed")) == (127, True)
+    assert end_of(start("broken", "echo ran", *once)) == (0, "ran\n", "")
+
+
+def test_a_stopped_command_can_be_terminated(start: Start) -> None:
+    """It is continued, so that it can act on the signal."""
+    wrapper = start("stopped", "trap 'exit 5' TERM; echo $$; kill -STOP $$", "--lease", "600")
+    stat = Path(f"/proc/{line_of(wrapper)}/stat")
+    assert wait_until(lambda: ") T " in stat.read_text(), seconds=WAIT_SECONDS_MAX)
+
+    wrapper.terminate()
+
+    assert end_of(wrapper) == (5, "", "")
+
+
+@pytest.mark.skipif(not Path("/bin/ps").exists(), reason="needs ps: install procps")
+def test_without_proc_a_family_is_found_by_ps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on macOS, where an orphan is known only from an earlier look."""
+    monkeypatch.setattr(watchdog, "sys", SimpleNamespace(platform="darwin"))
+    family = watchdog.Family()
+    words, pipe = ["sh", "-c", "sleep 600 & echo $!; read end"], subprocess.PIPE
+    with subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True) as parent:
+        orphan = int(line_of(parent))
+        assert {parent.pid, orphan} <= family.look().keys()
+
+    assert family.send(signal.SIGKILL).keys() == {orphan}
+
+
 def test_signals_are_passed_on(start: Start, store: BlockingReplicatedValue) -> None:
-    """A command that a signal ends gives the exit code that a shell would."""
-    script = "trap 'echo hup' HUP; echo ready; while :; do sleep 0.05 & wait; done"
+    """The wrapper releases the lock, and dies of the signal that has ended the command."""
+    script = "trap 'echo hup' HUP; echo ready; while :; do read line; done"
     wrapper = start("signals", script)
     assert line_of(wrapper) == "ready"
 
@@ -153,11 +202,11 @@ def test_signals_are_passed_on(start: Start, store: BlockingReplicatedValue) -> 
     assert line_of(wrapper) == "hup"
     wrapper.terminate()
 
-    assert end_of(wrapper) == (128 + signal.SIGTERM, "", "")
+    assert end_of(wrapper) == (-signal.SIGTERM, "", "")
     assert store.keys("signals*") == []
 
 
-@pytest.mark.parametrize("fault", ["killed", "paused", "revoked", "watchdog killed"])
+@pytest.mark.parametrize("fault", ["killed", "job killed", "paused", "revoked", "watchdog killed"])
 def test_the_command_and_its_children_end_when_the_lock_cannot_be_trusted(
     start: Start, store: BlockingReplicatedValue, fault: str
 ) -> None:
@@ -165,24 +214,31 @@ def test_the_command_and_its_children_end_when_the_lock_cannot_be_trusted(
     wrapper = start(fault, STUBBORN, "--lease", "4")
     pids = [line_of(wrapper), line_of(wrapper)]
     assert all(map(runs, pids))
+    (command,) = (pid for pid in pids if os.getsid(int(pid)) == wrapper.pid)
 
     if fault == "revoked":
         store.call("FLUSHDB")
     elif fault == "watchdog killed":
         parents = [Path(f"/proc/{pid}/stat").read_text().split()[3] for pid in pids]
         os.kill(int(*set(parents) - set(pids)), signal.SIGKILL)
+    elif fault == "killed":
+        wrapper.kill()
     else:
-        os.killpg(wrapper.pid, signal.SIGKILL if fault == "killed" else signal.SIGSTOP)
+        os.killpg(wrapper.pid, signal.SIGKILL if fault == "job killed" else signal.SIGSTOP)
 
     assert wait_until(lambda: not any(map(runs, pids)), seconds=WAIT_SECONDS_MAX)
     wrapper.send_signal(signal.SIGCONT)
     code, _, said = end_of(wrapper)
-    assert (code, bool(said)) == ((-signal.SIGKILL, False) if fault == "killed" else (1, True))
+    assert code == (-signal.SIGKILL if fault in ("killed", "job killed") else 1)
+    named = {"watchdog killed": ["was killed"], "job killed": set(pids) - {command}}.get(
+        fault, pids
+    )
+    assert all(each in said for each in named), said
 
 
 @pytest.mark.usefixtures("unforked")
 def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(start: Start) -> None:
-    """So do its children, as far as they are in its process group."""
+    """So do its children, as far as the watchdog has seen them."""
     wrapper = start("both", "trap 'echo hup' HUP; sleep 600 & echo $PPID $!; wait; wait")
     watchdog, child = line_of(wrapper).split()
     wrapper.send_signal(signal.SIGHUP)
@@ -193,20 +249,6 @@ def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(start: Sta
     wrapper.kill()
 
     assert wait_until(lambda: not runs(child), seconds=WAIT_SECONDS_MAX)
-
-
-def test_a_command_can_ask_at_the_terminal(start: Start) -> None:
-    """As sudo and ssh do, although it has a process group of its own."""
-    keyboard, terminal = pty.openpty()
-    name = os.ttyname(terminal)
-    script = "read answer < /dev/tty; echo $answer"
-    wrapper = start("tty", script, preexec_fn=lambda: os.close(os.open(name, os.O_RDWR)))
-
-    os.write(keyboard, b"yes\n")
-
-    assert end_of(wrapper) == (0, "yes\n", "")
-    os.close(keyboard)
-    os.close(terminal)
 
 
 def test_a_key_that_holds_something_else_is_refused(
@@ -228,6 +270,9 @@ def test_a_key_that_holds_something_else_is_refused(
         ("job extra -- ls", 2, "Put one KEY before --"),
         ("-- ls -l", 2, "Put one KEY before --"),
         ("job --period daily -- ls", 2, "--period must be a time above 0"),
+        ("job --zone UTC -- ls", 2, "--zone needs --period"),
+        ("job --period 1d --zone Europe -- ls", 2, "No time zone is named 'Europe'"),
+        ("job --period 999999999d --zone Japan -- ls", 2, "out of range"),
         ("job --lease 0.1 -- ls", 2, "--lease must be at least 1 second"),
         ("job --wait 1h --no-wait -- ls", 2, "exclude each other"),
         ("job -- no-such-program", 127, '"no-such-program" is not found'),

@@ -191,6 +191,9 @@ def _refuse_closed_output() -> None:
     if sys.stderr is None:
         # Otherwise the next file opened would become standard error.
         sys.stderr = open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115
+    if sys.stdout is None and sys.argv[1:2] == ["lock"]:
+        # It prints nothing, and its command does not inherit this file.
+        sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115
     if sys.stdout is None:
         sys.stderr.write(
             "Standard output is closed, so nothing was done. To discard the output, use > "

@@ -1,25 +1,21 @@
 """``multipaxos lock``: run a command while holding a lock."""
 
-import json
 import os
 import re
 import shutil
-import signal
-import socket
-import subprocess
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 from typing_extensions import override
 
-from multipaxos.cli import watchdog
-from multipaxos.cli.entry import EXIT_NOT_DONE, BadInputError, FailedError, refusing
+from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, BadInputError, FailedError, refusing
 from multipaxos.cli.failures import NoResultError
+from multipaxos.cli.lock_job import EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND, EXIT_SIGNAL, Job
 from multipaxos.cli.parameters import (
     Parsed,
     must_be,
@@ -32,12 +28,9 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.requests import asking
 from multipaxos.cli.targets import Targets, cluster_options
 from multipaxos.recipes import Lock, LockLostError
-from multipaxos.system.clock import boot_seconds, choose_clock
+from multipaxos.recipes.periods import NotBegunError, Period, bounds
 
-STOP_SHARE, KILL_SHARE = 1 / 4, 1 / 8
-"""The command gets SIGTERM when only this share of the lease is left, and SIGKILL at this one."""
 LEASE_SECONDS_MIN = 1.0
-TELLING_SECONDS = 0.05
 USAGE = "multipaxos lock KEY -- COMMAND"
 UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
@@ -73,8 +66,12 @@ class _LockCommand(click.Command):
     "--period",
     metavar="TIME",
     type=duration,
-    help="Run at most once in each such period, such as 1h or 1d, counted from midnight UTC. "
+    help="Run at most once in each such period, such as 1h or 1d, counted from midnight. "
     "Tries once, unless --wait is given.",
+)
+@option("--zone", metavar="ZONE", help="The period's time zone, such as Asia/Tokyo. Default: UTC.")
+@click.option(
+    "--leave-running", is_flag=True, help="Do not end what COMMAND leaves behind, such as a daemon."
 )
 @seconds_option(
     "--lease", default=10.0, help="For how many seconds the lock outlasts a holder that dies."
@@ -95,6 +92,8 @@ def lock(
     no_wait: bool,
     wait: float | None,
     period: float | None,
+    zone: str | None,
+    leave_running: bool,
     lease: float,
     name: str | None,
     busy_code: int,
@@ -104,7 +103,8 @@ def lock(
 
     COMMAND finds the fencing token in MULTIPAXOS_TOKEN, and gets the signals that this process
     gets. If the lock cannot be renewed, or this process is killed or paused, COMMAND and all that
-    it has started get SIGTERM, and then SIGKILL, before anybody else can have the lock.
+    it has started get SIGTERM, and then SIGKILL, before anybody else can have the lock. So
+    does what COMMAND leaves in the background. A message names what was ended.
 
     The exit code is that of COMMAND. Exit code 3: somebody else has the lock or the period; only a
     terminal gets a message. Exit code 1, with a message: no server answered, or the lock was lost.
@@ -115,111 +115,56 @@ def lock(
         raise must_be("--lease", "at least 1 second, to end the command in time", f"{lease:g}")
     if not key:
         raise BadInputError("KEY is empty: name the lock.")
-    _check_program(command[0])
-    job = _Job(command, lease)
-    watchdog.handle_signals(job.pass_on)
-    began_at = time.time()
-    try:
+    if zone is not None and not period:
+        raise BadInputError("--zone needs --period.")
+    # Before a server is asked: a start that is held up must not use up the next period.
+    with refusing(ValueError):
+        times = bounds(time.time(), period, zone) if period else None
+    timeout_seconds = wait or (0 if no_wait or period else None)
+    with Job(_find_program(command[0]), command, leaves_running=leave_running) as job:
         with (
+            _explained(job, key),
             asking(targets, key, name or "", key=key, is_read=True) as value,
             refusing(ValueError),
         ):
-            if period and time.time() // period > began_at // period:
-                click.echo("A period may be skipped: it ended before a server answered.", err=True)
             held = Lock(value, key=key, name=name, lease_seconds=lease)
-            has_run = held.run_once(
-                partial(job.run, held),
-                period_seconds=period,
-                timeout_seconds=wait or (0 if no_wait or period else None),
-            )
-    except LockLostError:
-        has_run, job.is_lost = True, True
-    except NoResultError as error:
-        if job.signals is None:
-            error.message = f"The command was not run. {error.message}"  # type: ignore[misc]
-        raise
-    if job.is_lost or (has_run and job.code is None):
-        fate = "was ended" if job.code is None else f"has exited with code {job.code}"
-        raise FailedError(f"The lock {shortened(key)} was lost, and the command {fate}.")
-    if not has_run and sys.stderr.isatty():
+            its_period = Period(held.leases, key, times) if times else None
+            has_run = held._run(partial(job.run, held), its_period, timeout_seconds)  # noqa: SLF001
+            if has_run and job.code is None:
+                raise LockLostError
+        if job.code is not None:
+            sys.exit(job.code if job.code >= 0 else EXIT_SIGNAL - job.code)
+    if sys.stderr.isatty():
         what = "the lock or this period" if period else "the lock"
         click.echo(f"not done: somebody else has {what}", err=True)
-    sys.exit(job.code if has_run else busy_code)
+    sys.exit(busy_code)
 
 
-def _check_program(name: str) -> None:
-    """Fail early: otherwise this host would use up a period that another could have run."""
-    if shutil.which(name) is not None:
-        return
+@contextmanager
+def _explained(job: Job, key: str) -> Iterator[None]:
+    """Let errors say what has become of the command."""
+    try:
+        yield
+    except LockLostError as error:
+        fate = "was ended" if job.code is None else f"has exited with code {job.code}"
+        raise FailedError(f"The lock {shortened(key)} was lost, and the command {fate}.") from error
+    except NotBegunError as error:
+        is_missing = isinstance(error.__cause__, FileNotFoundError)
+        code = EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE
+        code = code if error.__cause__ else EXIT_FAILED
+        raise FailedError(f"The command was not run: {error}.", code) from error
+    except NoResultError as error:
+        if job.code is None:
+            # A request without an answer may still take the lock, for one lease.
+            said = error.message.replace(", and nothing was changed", "")
+            error.message = f"The command was not run. {said}"  # type: ignore[misc]
+        raise
+
+
+def _find_program(name: str) -> str:
+    """Return the path of the program *name*, or fail before this host keeps others out."""
+    if path := shutil.which(name):
+        return path
     if os.sep in name and Path(name).exists():
-        raise FailedError(f"{shortened(name)} cannot be executed.", watchdog.EXIT_NOT_EXECUTABLE)
-    raise FailedError(f"{shortened(name)} is not found.", watchdog.EXIT_NOT_FOUND)
-
-
-class _Job:
-    """
-    Runs *command* under a :mod:`.watchdog`.
-
-    State: the *signals* to pass on, once it runs; its exit *code*, if it has ended by itself.
-    """
-
-    def __init__(self, command: tuple[str, ...], lease_seconds: float) -> None:
-        self.command = command
-        self.lease_seconds = lease_seconds
-        self.signals: list[int] | None = None
-        self.code: int | None = None
-        self.is_lost = False
-
-    def pass_on(self, number: int, _frame: object) -> None:
-        if self.signals is None:
-            sys.exit(watchdog.EXIT_SIGNAL + number)
-        self.signals.append(number)
-
-    def run(self, held: Lock, token: int) -> None:
-        signals = self.signals = []
-        watchdog.adopt_orphans()
-        line, its_end = socket.socketpair()
-        with line, its_end:
-            os.set_inheritable(its_end.fileno(), True)  # noqa: FBT003
-            # In a group of its own, so that what kills or pauses this one does not reach it.
-            process = subprocess.Popen(
-                [sys.executable, "-I", "-S", watchdog.__file__, str(its_end.fileno())],
-                env={**os.environ, "MULTIPAXOS_TOKEN": str(token)},
-                close_fds=False,
-                process_group=0,
-            )
-            its_end.close()
-            grace_seconds = self.lease_seconds * (STOP_SHARE - KILL_SHARE)
-            clock, group = choose_clock(sys.platform), os.getpgrp()
-            _send(line, command=self.command, group=group, clock=clock, grace_seconds=grace_seconds)
-            stop_at = 0.0
-            while process.returncode is None:
-                process.send_signal(signal.SIGCONT)  # In case somebody has paused it.
-                # The clock is read first, so a pause here can only make the time earlier.
-                now, left = boot_seconds(), held.seconds_left
-                stop_at = (
-                    now + left - self.lease_seconds * STOP_SHARE if left else min(now, stop_at)
-                )
-                _send(line, stop_at=stop_at, signal=signals.pop(0) if signals else 0)
-                with suppress(subprocess.TimeoutExpired):
-                    process.wait(TELLING_SECONDS)
-            self._conclude(line)
-
-    def _conclude(self, line: socket.socket) -> None:
-        said: dict[str, Any] = {}
-        with suppress(OSError), line.makefile("rb") as answers:
-            for answer in answers:
-                said |= json.loads(answer)
-        if "code" not in said:
-            while watchdog.signal_all(said.get("pid"), signal.SIGKILL):
-                with suppress(ChildProcessError):
-                    os.wait()
-            raise FailedError("The command was killed, because its watchdog process has died.")
-        self.code = said["code"]
-        if "error" in said:
-            raise FailedError(f"The command cannot be executed: {said['error']}.", said["code"])
-
-
-def _send(line: socket.socket, **order: object) -> None:
-    with suppress(OSError):
-        line.sendall(json.dumps(order).encode() + b"\n")
+        raise FailedError(f"{shortened(name)} cannot be executed.", EXIT_NOT_EXECUTABLE)
+    raise FailedError(f"{shortened(name)} is not found.", EXIT_NOT_FOUND)

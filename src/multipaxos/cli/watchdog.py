@@ -5,9 +5,13 @@ The wrapper that renews the lease may be killed or paused, so it is not the one 
 keeps telling this process until when the command may run. When that time comes, or the wrapper is
 gone, or the command exits, all that the command has started gets SIGTERM, and soon after SIGKILL.
 
+The command stays in the wrapper's process group, as under flock, so the terminal and the shell
+treat it as they would without us. This process blocks all signals and moves to a session of its
+own. From another group of the same session, it would keep that group from ever being orphaned.
+
 This file runs as a script, and imports only the standard library so that it starts quickly. It
 reads orders from a socket, one JSON object a line: first the *command*, and then again and again a
-time to *stop_at* and a *signal*, or 0. It answers with the command's *pid*, then its exit *code*.
+time to *stop_at* and *signals*. It answers with the command's *pid*, then its exit *code*.
 """
 
 import ctypes
@@ -18,181 +22,245 @@ import os
 import select
 import signal
 import socket
+import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 POLL_SECONDS = 0.02
 FLUSHING_SECONDS = 0.5
 """What the command leaves behind gets this long to end by itself, as a tee of its output does."""
-TO_ALL = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
-"""The signals that are passed on to the command's whole process group, as a terminal does."""
-PASSED_ON = (*TO_ALL, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND, EXIT_SIGNAL = 126, 127, 128
-"""As in a shell."""
+LOOKING_SHARE, LOOK_SECONDS_MAX = 0.01, 2.0
+"""Looking for new descendants takes this share of the time, but is done at least this often."""
+ENDING = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+"""A stopped command is continued after these signals, so that it can act on them."""
+NAMES_MAX = 10
 PR_SET_CHILD_SUBREAPER = 36
 
 
-def handle_signals(handler: Callable[[int, Any], object]) -> None:
-    """Give the signals to pass on to *handler*, except those that are ignored, as under nohup."""
-    for number in PASSED_ON:
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, handler)
-
-
-def adopt_orphans() -> None:
-    """On Linux, keep even a daemon that the command starts among this process's descendants."""
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no exit is reported.
+def _processes() -> Iterator[tuple[int, int, str]]:
+    """Yield the id, the parent and the name of each process."""
     if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+        for folder in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError, IndexError):  # It has just ended.
+                head, _, tail = os.fsdecode((folder / "stat").read_bytes()).rpartition(")")
+                yield int(folder.name), int(tail.split()[1]), head.partition("(")[2]
+    else:
+        words = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "ucomm="]
+        with subprocess.Popen(words, stdout=subprocess.PIPE, start_new_session=True) as ps:
+            for row in ps.communicate()[0].splitlines():
+                pid, parent, *name = os.fsdecode(row).split()
+                if int(pid) != ps.pid:
+                    yield int(pid), int(parent), " ".join(name)
 
 
-def _spawn(command: list[str]) -> int:
-    """Start *command* in a process group of its own; return its id."""
-    restored = (signal.SIGPIPE, signal.SIGXFSZ)  # Python ignores them.
-    try:
-        return os.posix_spawnp(command[0], command, os.environ, setpgroup=0, setsigdef=restored)
-    except OSError as error:
-        if error.errno != errno.ENOEXEC:
-            raise
-    return _spawn(["/bin/sh", "-c", '"$@"', "sh", *command])  # A script without "#!".
+class Family:
+    """
+    The processes that descend from this one from now on; on Linux, even daemons.
+
+    State: the *names* of those last seen, by id; the pipes that tie them to this process.
+    """
+
+    def __init__(self) -> None:
+        """Spare the children that this process has already."""
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no exit is reported.
+        if sys.platform == "linux":
+            ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+        self.names: dict[int, str] = {}
+        self._ties: dict[int, tuple[int, int]] = {}
+        self._spared = {pid for pid, parent, _ in _processes() if parent == os.getpid()}
+
+    def look(self) -> dict[int, str]:
+        """Bring *names* up to date, and return it."""
+        children: dict[int, list[tuple[int, str]]] = {}
+        for pid, parent, name in _processes():
+            if pid not in self._spared:
+                is_adopted = sys.platform != "linux" and pid in self.names
+                children.setdefault(os.getpid() if is_adopted else parent, []).append((pid, name))
+        family = children.pop(os.getpid(), [])
+        for pid, _ in family:
+            family += children.pop(pid, [])
+        self.names = dict(family)
+        return self.names
+
+    def send(self, *numbers: int) -> dict[int, str]:
+        """Send these signals to all; return the names of those that we may signal."""
+        reached = {}
+        for pid, name in self.look().items():
+            with suppress(OSError):
+                for number in numbers:
+                    os.kill(pid, number)
+                reached[pid] = name
+        return reached
+
+    def tie(self, pids: list[int]) -> None:
+        """On Linux, let the kernel kill these processes, and no others, if this one is killed."""
+        if sys.platform == "linux":
+            wanted = set(pids[: os.sysconf("SC_OPEN_MAX") // 4])
+            for pid in self._ties.keys() - wanted:
+                for end in self._ties[pid]:
+                    fcntl.fcntl(end, fcntl.F_SETFL, 0)
+                for end in self._ties.pop(pid):
+                    os.close(end)
+            for pid in wanted - self._ties.keys():
+                # Whichever end of the pipe is closed first, the other signals that to its owner.
+                for end in self._ties.setdefault(pid, os.pipe()):
+                    with suppress(ProcessLookupError):
+                        fcntl.fcntl(end, fcntl.F_SETOWN, pid)
+                        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
+                        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
 
 
-def _tie_to_this_process(group: int) -> None:
-    """On Linux, let the kernel kill *group* if this process is killed together with the wrapper."""
-    if sys.platform == "linux":
-        # Whichever end of the pipe is closed first, the other one signals that to its owner.
-        for end in os.pipe():
-            fcntl.fcntl(end, fcntl.F_SETOWN, -group)
-            fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
-            fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+def _is_job_of_a_shell(wrapper: int, caller: int) -> bool:
+    """Tell whether the *caller* of the *wrapper* does job control at a terminal."""
+    with suppress(OSError):
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+        return os.getpgid(caller) != os.getpgid(wrapper)
+    return False
 
 
-def signal_all(group: int | None, number: int) -> bool:
-    """Signal the process *group* and all descendants, once each; return whether any is left."""
-    is_left = group is not None and _signal_group(group, number)
-    children: dict[int, list[tuple[int, int]]] = {}
-    for folder in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError, ValueError):  # It has just ended.
-            status = (folder / "stat").read_bytes()
-            _, parent, its_group, *_ = status.rpartition(b")")[2].split()
-            children.setdefault(int(parent), []).append((int(folder.name), int(its_group)))
-    family = children.pop(os.getpid(), [])
-    for pid, _ in family:
-        family += children.pop(pid, [])
-    for other in {its_group for _, its_group in family} - {group, os.getpgrp()}:
-        is_left |= _signal_group(other, number)
-    return is_left
-
-
-def _signal_group(group: int, number: int) -> bool:
-    try:
-        os.killpg(group, number)
-    except OSError as error:
-        return isinstance(error, PermissionError)  # Another user's processes must be waited for.
-    return True
+def _say(sentence: str, names: dict[int, str]) -> None:
+    """Write *sentence* about these processes to standard error, if there are any."""
+    listed = [f"{name!a} ({pid})" for pid, name in names.items()]
+    if len(listed) > NAMES_MAX:
+        listed[NAMES_MAX:] = [f"and {len(listed) - NAMES_MAX} more"]
+    if listed and sys.stderr is not None:
+        with suppress(OSError):
+            os.write(2, f"multipaxos lock {sentence.format(', '.join(listed))}\n".encode())
 
 
 class Watchdog:
     """
     Runs one command for the wrapper at the other end of *line*.
 
-    State: when to *stop* the command; its *pid*; its exit *code*, once it has one; and whether it
-    waits for the terminal.
+    State: when to *stop* the command; its *process*, whether that *is stopped*, and its *family*.
     """
 
     def __init__(self, line: socket.socket) -> None:
-        """Read the first order."""
+        """Wait for the first order, which comes once the wrapper has the lock."""
         self.line = line
+        self.wrapper, self.group, self.family = os.getppid(), os.getpgrp(), Family()
         self.orders = line.makefile("rb", buffering=0)
         self.first = json.loads(self.orders.readline() or sys.exit())
-        self.stop_at = 0.0
-        self.pid = 0
-        self.code: int | None = None
-        self.wants_terminal = False
+        self.stop_at: float = self.first["stop_at"]
+        self.is_job = _is_job_of_a_shell(self.wrapper, self.first["caller"])
+        self.is_stopped = False
+        self._look_at = 0.0
 
     def run(self) -> None:
-        """Start the command, follow orders until it ends or must end, and leave nothing of it."""
-        self._take_orders(None)
-        if self._may_run():
-            self._start()
-        while self._may_run():
-            self._take_orders(POLL_SECONDS)
-            self._reap()
-        own_code = self.code
-        if self.pid:
-            self._end_all()
-            self._pass_terminal(self.pid, self.first["group"])
-        self._answer(code=own_code)
-
-    def _may_run(self) -> bool:
-        return self.code is None and self._now() < self.stop_at
-
-    def _start(self) -> None:
+        """Start the command, follow orders until it ends or must end, and end what is left."""
         try:
-            self.pid = _spawn(self.first["command"])
+            if self._now() >= self.stop_at:
+                self._answer(code=None)
+                return
+            self.process = self._spawn(self.first["path"], self.first["command"])
         except OSError as error:
-            is_missing = isinstance(error, FileNotFoundError)
-            self.code = EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE
-            self._answer(error=error.strerror)
-        else:
-            _tie_to_this_process(self.pid)
-            self._answer(pid=self.pid)
-            signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # To pass the terminal on.
+            self._answer(code=None, errno=error.errno)
+            return
+        os.setsid()
+        for number in signal.sigpending() & set(ENDING):  # The group got it before the command ran.
+            os.kill(self.process.pid, number)
+        self._answer(pid=self.process.pid)
+        while self.process.returncode is None and self._now() < self.stop_at:
+            if self._now() >= self._look_at:
+                self._look()
+            self._take_orders()
+            self._reap()
+        code = self.process.returncode
+        if code is None:
+            self._end_all("has ended {}, because it could not keep the lock.")
+        elif not self.first["leaves_running"]:
+            self._end_all("has ended {}, which the command left behind. See --leave-running.")
+        self.family.tie([])
+        self._answer(code=code)
 
-    def _take_orders(self, wait_seconds: float | None) -> None:
+    def _spawn(self, path: str, command: list[str]) -> subprocess.Popen[Any]:
+        for name, value in self.first["environment"].items():
+            os.unsetenv(name) if value is None else os.putenv(name, value)
+        masking = partial(signal.pthread_sigmask, signal.SIG_SETMASK, self.first["mask"])
+        start = partial(subprocess.Popen, close_fds=False, preexec_fn=masking)
+        try:
+            return start(command, executable=path)
+        except OSError as error:
+            if error.errno != errno.ENOEXEC:
+                raise
+        return start(["/bin/sh", path, *command[1:]])  # A script without "#!".
+
+    def _look(self) -> None:
+        began_at = self._now()
+        self.family.tie([self.process.pid, *self.family.look()])
+        self._look_at = began_at + min((self._now() - began_at) / LOOKING_SHARE, LOOK_SECONDS_MAX)
+
+    def _take_orders(self) -> None:
+        wait_seconds = POLL_SECONDS
         while select.select([self.line], [], [], wait_seconds)[0]:
             try:
                 order = json.loads(self.orders.readline())
             except (OSError, ValueError):
                 self.stop_at = min(self.stop_at, self._now())  # The wrapper is gone.
                 return
-            self.stop_at, number, wait_seconds = order["stop_at"], order["signal"], 0
-            if number and not self.pid:
-                self.code = EXIT_SIGNAL + number
-            elif number:
+            self.stop_at, wait_seconds = order["stop_at"], 0
+            for number, is_for_group in order["signals"]:
+                self._look()  # The signal may end the command, and orphan its children.
                 with suppress(OSError):
-                    (os.killpg if number in TO_ALL else os.kill)(self.pid, number)
+                    self._pass_on(number, is_for_group=is_for_group)
 
-    def _reap(self) -> None:
+    def _pass_on(self, number: int, *, is_for_group: bool) -> None:
+        pid = self.process.pid
+        self._reap()
+        if self.process.returncode is not None:
+            return
+        if not is_for_group:
+            os.kill(pid, number)
+        elif os.getpgid(pid) != self.group:  # It has left the group, as timeout does.
+            os.killpg(os.getpgid(pid), number)
+        if self.is_stopped and number in ENDING:
+            os.kill(pid, signal.SIGCONT)
+
+    def _reap(self) -> bool:
+        """Note what has become of the children; return whether any is left."""
         with suppress(ChildProcessError):
-            while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
-                if found[0] == self.pid:
+            while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED))[0]:
+                if found[0] == self.process.pid:
                     self._note(found[1])
-        if self.wants_terminal and self._pass_terminal(self.first["group"], self.pid):
-            self.wants_terminal = False
-            signal_all(self.pid, signal.SIGCONT)
-
-    def _note(self, status: int) -> None:
-        if not os.WIFSTOPPED(status):
-            code = os.waitstatus_to_exitcode(status)
-            self.code = code if code >= 0 else EXIT_SIGNAL - code
-        elif os.WSTOPSIG(status) != signal.SIGSTOP:
-            # It reads from the terminal. Or it got Ctrl+Z, but the shell would never learn of that.
-            self.wants_terminal = True
-
-    def _pass_terminal(self, giver: int, taker: int) -> bool:
-        """Put the group *taker* into the foreground, if *giver* is; return whether it is there."""
-        with suppress(OSError), Path("/dev/tty").open("rb", buffering=0) as terminal:
-            if os.tcgetpgrp(terminal.fileno()) == giver:
-                os.tcsetpgrp(terminal.fileno(), taker)
-            return os.tcgetpgrp(terminal.fileno()) == taker
+            return True
         return False
 
-    def _end_all(self) -> None:
+    def _note(self, status: int) -> None:
+        was_stopped, self.is_stopped = self.is_stopped, os.WIFSTOPPED(status)
+        if not (self.is_stopped or os.WIFCONTINUED(status)):
+            self.process.returncode = os.waitstatus_to_exitcode(status)
+        # The shell sees only the wrapper, so that stops and continues with the command.
+        if self.is_job and (was_stopped or self.is_stopped) and os.getppid() == self.wrapper:
+            os.kill(self.wrapper, os.WSTOPSIG(status) if self.is_stopped else signal.SIGCONT)
+
+    def _end_all(self, sentence: str) -> None:
         term_at = min(self._now() + FLUSHING_SECONDS, self.stop_at)
-        kill_at = term_at + self.first["grace_seconds"]
-        asking = iter([signal.SIGTERM])
-        while True:
-            now = self._now()
-            number = 0 if now < term_at else next(asking, signal.SIGCONT)
-            if not signal_all(self.pid, number if now < kill_at else signal.SIGKILL):
-                return
+        if not self._outlasts(term_at):
+            return
+        ended = self.family.send(signal.SIGTERM, signal.SIGCONT)
+        self._outlasts(term_at + self.first["grace_seconds"])
+        killed: dict[int, str] = {}
+        while (reached := self.family.send(signal.SIGKILL)).keys() - killed.keys():
+            killed |= reached  # One of them may have forked meanwhile.
+        # Only now, because a write may block.
+        _say(sentence, ended | killed)
+        foreign = {pid: name for pid, name in self.family.names.items() if pid not in killed}
+        _say("waits for {}, which it may not end.", foreign)
+        while self._outlasts(self._now() + FLUSHING_SECONDS):
+            self.family.send(signal.SIGKILL)
+
+    def _outlasts(self, end: float) -> bool:
+        """Wait for the family to end; return whether any of it is left at *end*."""
+        while self._reap() or self.family.look():
+            if self._now() >= end:
+                return True
             time.sleep(POLL_SECONDS)
-            self._reap()
+        return False
 
     def _now(self) -> float:
         return time.clock_gettime(self.first["clock"])
@@ -203,8 +271,6 @@ class Watchdog:
 
 
 if __name__ == "__main__":
-    handle_signals(lambda *_: None)
-    adopt_orphans()
     with socket.socket(fileno=int(sys.argv[1])) as wrapper:
         wrapper.set_inheritable(False)
         Watchdog(wrapper).run()

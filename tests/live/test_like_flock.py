@@ -1,0 +1,256 @@
+"""
+``multipaxos lock -- COMMAND`` behaves like COMMAND, with ``flock`` as the oracle.
+
+Each situation is a shell script in which ``"$@"`` stands before a command: nothing, flock, or our
+lock. It runs under a shell with job control at a terminal, and as cron would run it.
+"""
+
+import fcntl
+import os
+import pty
+import re
+import select
+import shutil
+import signal
+import subprocess
+import sys
+import termios
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from tests.live.cluster import WAIT_SECONDS_MAX
+from tests.live.test_lock_command import config_path, store
+
+__all__ = ["config_path", "store"]
+
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.usefixtures("store", "unforked"),
+    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
+    pytest.mark.skipif(not shutil.which("flock"), reason="needs flock: install util-linux"),
+]
+
+TERMINAL, CRON = "terminal", "cron"
+CTRL_C, CTRL_Z = "\x03", "\x1a"
+TOP = """sh -c 'export TOP=$$; exec "$@"' top "$@" """
+"""As ``"$@"``, and the command finds in TOP the id of the process that its caller has started."""
+ASK = """sh -c 'echo "sure?"; read answer < /dev/tty; echo "got $answer"'"""
+IDLE = "while :; do sleep 0.02; done"
+
+
+@dataclass(frozen=True)
+class Situation:
+    """
+    A *script* whose transcript *shows* this text, and is *like* that of these other ways.
+
+    *keys* are pairs of a cue and what is typed after it. Where flock differs from the bare
+    command, we are like one of them.
+    """
+
+    script: str
+    shows: str
+    keys: tuple[tuple[str, str], ...] = ()
+    like: tuple[str, ...] = ("bare", "flock")
+    places: tuple[str, ...] = (TERMINAL, CRON)
+
+
+def at_terminal(script: str, shows: str, *keys: tuple[str, str], **how: tuple[str]) -> Situation:
+    """Return a situation that needs a terminal."""
+    return Situation(script, shows, keys, places=(TERMINAL,), **how)
+
+
+SITUATIONS = {
+    "what the command inherits": Situation(
+        f"""
+        umask 027; ulimit -S -n 200; ulimit -S -t 999; cd /usr; trap '' HUP; exec 7< /dev/null
+        export ODD="$(printf 'a\\377=\\nb')"
+        env --block-signal=USR2 --ignore-signal=TTOU nice {TOP} env --list-signal-handling sh -c '
+            umask; pwd; nice; cat /proc/$$/limits; grep SigIgn /proc/$$/status; ls /proc/$$/fd
+            env | grep -av "^_=\\|^TOP=\\|^MULTIPAXOS_TOKEN=" | sort; printf "[%s]" "$0" "$@"
+            for n in 0 1 2; do test -t $n; echo "terminal $n: $?"; done
+            group_session_terminal() {{ cut -d " " -f 5-8 /proc/$1/stat; }}
+            test "$(group_session_terminal $$)" = "$(group_session_terminal $TOP)" && exit 42
+        ' "$ODD" "" --help
+        """,
+        "status 42",
+    ),
+    "closed streams, and a script without #!": Situation(
+        """
+        echo 'for n in 0 1 2; do test -e /proc/$$/fd/$n || echo "$0 $1: no $n" >&7; done' > plain
+        chmod +x plain; LC_CTYPE=C "$@" ./plain word 7>&1 <&- >&- 2>&-
+        """,
+        "./plain word: no 2\nstatus 0",
+    ),
+    "a pipe whose reader leaves": Situation(
+        """echo in | { "$@" sh -c 'cat; exec yes'; echo "writer $?" >&2; } | head -n 1 > got
+        cat got""",
+        "writer 141\nin\n",
+    ),
+    "the command alone is killed": Situation(
+        """ "$@" sh -c 'kill -KILL $$' """, "status 137", like=("flock",)
+    ),
+    "the whole job is interrupted": Situation(
+        """setsid -w bash -c '"$@" sh -c "kill -INT 0"; echo NEXT' - "$@" 2>&1 | grep -c NEXT""",
+        "0\n",
+    ),
+    "the caller's child is terminated": Situation(
+        f"""{TOP} sh -c 'kill -TERM $TOP; exec sleep 600'""", "Terminated"
+    ),
+    "a signal to the caller's child reaches the command alone": Situation(
+        f"""{TOP} sh -c '
+            sleep 600 & trap "kill -KILL $!; wait $! 2> /dev/null; exit \\$?" TERM
+            kill -TERM $TOP; {IDLE}'
+        """,
+        "status 137",
+        like=("bare",),
+    ),
+    "a signal to the group arrives once": Situation(
+        f"""setsid -w {TOP} sh -c '
+            trap "echo USR1" USR1; trap "exit 7" ALRM; kill -USR1 0; kill -ALRM $TOP; {IDLE}'
+        """,
+        "USR1\nstatus 7",
+        like=("bare",),
+    ),
+    "Ctrl+C ends the script": at_terminal(
+        """bash -c '"$@" sh -c "echo begun; exec cat"; echo NEXT' script "$@" """,
+        "begun\n",
+        ("begun", CTRL_C),
+    ),
+    "Ctrl+C is handled": at_terminal(
+        """ "$@" sh -c 'trap "echo saved; exit 5" INT; echo begun; while :; do :; done' """,
+        "saved\nstatus 5",
+        ("begun", CTRL_C),
+        like=("bare",),
+    ),
+    "Ctrl+Z and fg": at_terminal(
+        f""" "$@" {ASK}; echo "stopped $?"; fg > /dev/null""",
+        "stopped 148\ngot yes\nstatus 0",
+        ("sure?", CTRL_Z),
+        ("stopped 148", "yes\n"),
+    ),
+    "Ctrl+Z without a shell, as under ssh -t": at_terminal(
+        f"""set +m; exec "$@" {ASK}""", "got yes", ("sure?", f"{CTRL_Z}yes\n")
+    ),
+    "a job in the background reads, and is killed": at_terminal(
+        """exec 2> /dev/null
+        "$@" cat & wait $!; echo "stopped $?"; kill %1; while kill -0 $!; do sleep 0.02; done""",
+        "stopped 149",
+    ),
+    "the command stops itself": at_terminal(
+        """ # Under flock the shell would wait for ever.
+        case $1 in flock) WAKE='while kill -CONT $$; do sleep 0.02; done 2> /dev/null &';; esac
+        "$@" sh -c "$WAKE"' kill -STOP $$; echo on'; echo "stopped $?"; fg > /dev/null""",
+        "stopped 147\non\nstatus 0",
+        like=("bare",),
+    ),
+    "a prompt behind timeout and a second lock": at_terminal(
+        f""" "$@" timeout --foreground 600 $SECOND {ASK}""", "got yes", ("sure?", "yes\n")
+    ),
+    "a pager reads the terminal, and so does the command": at_terminal(
+        f""" "$@" sh -c 'read first; echo "$first"; exec yes' | {{ head -n 1; {ASK}; }}""",
+        "one\nsure?\ngot two",
+        ("", "one\n"),
+        ("sure?", "two\n"),
+    ),
+    "the terminal hangs up": at_terminal(
+        f"""set +m; exec "$@" sh -c 'trap "exit 9" HUP; echo begun; {IDLE}'""",
+        "ended with 9",
+        ("begun", ""),
+        like=("bare",),
+    ),
+}
+if os.geteuid() == 0:
+    SITUATIONS["a prompt behind su"] = at_terminal(
+        """ "$@" su -c 'echo "sure?"; read answer; echo "got $answer"' """,
+        "got yes",
+        ("sure?", "yes\n"),
+    )
+
+
+def open_terminal() -> tuple[int, int]:
+    """Return the two ends of a terminal that shows only what programs write."""
+    ours, theirs = pty.openpty()
+    modes = termios.tcgetattr(theirs)
+    modes[1] &= ~termios.OPOST
+    modes[3] = modes[3] & ~termios.ECHO | termios.NOFLSH
+    termios.tcsetattr(theirs, termios.TCSANOW, modes)
+    return ours, theirs
+
+
+def transcript(situation: Situation, place: str, words: list[str], folder: Path) -> str:
+    """Return all that the script shows if *words* stand before its command, and how it ends."""
+    ours, theirs = open_terminal() if place == TERMINAL else os.pipe()
+    second = " ".join(word.replace("first.lock", "second.lock") for word in words)
+    script = f'SECOND="{second}"; {situation.script.rstrip()}\necho "status $?"'
+    environment = {"PATH": "/usr/bin:/bin", "HOME": str(folder), "SHELL": "/bin/sh"}
+
+    def begin() -> None:
+        for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
+            signal.signal(number, signal.SIG_DFL)
+        if place == TERMINAL:
+            fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+
+    shell = subprocess.Popen(
+        [*(["bash", "-m"] if place == TERMINAL else ["sh"]), "-c", script, "script", *words],
+        stdin=theirs if place == TERMINAL else subprocess.DEVNULL,
+        stdout=theirs,
+        stderr=theirs,
+        env=environment | ({"LANG": "C.UTF-8", "TERM": "dumb"} if place == TERMINAL else {}),
+        cwd=folder,
+        start_new_session=True,
+        preexec_fn=begin,  # noqa: PLW1509
+    )
+    try:
+        shown = converse(shell, ours, list(situation.keys))
+        return re.sub(r"line \d+: +\d+", "", f"{shown}ended with {shell.wait(WAIT_SECONDS_MAX)}")
+    finally:
+        end_all_in(folder)
+        shell.wait()
+        os.close(theirs)
+
+
+def converse(shell: subprocess.Popen[bytes], end: int, keys: list[tuple[str, str]]) -> str:
+    """Type the *keys* and return what is shown, until the *shell* ends. No key means hanging up."""
+    shown, deadline = "", time.monotonic() + WAIT_SECONDS_MAX
+    with open(end, "rb", buffering=0) as screen:
+        while True:
+            assert time.monotonic() < deadline, shown
+            if keys and keys[0][0] in shown and not os.write(end, keys.pop(0)[1].encode()):
+                return shown
+            has_ended = shell.poll() is not None
+            if select.select([end], [], [], 0.02)[0]:
+                shown += screen.read(65_536).decode("latin-1")
+            elif has_ended:
+                return shown
+
+
+def end_all_in(folder: Path) -> None:
+    """Kill what a script with this home has left running, as a killed flock does its command."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"HOME={folder}".encode() in (process / "environ").read_bytes().split(b"\0"):
+                os.kill(int(process.name), signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    "name, place", [(name, place) for name, each in SITUATIONS.items() for place in each.places]
+)
+def test_command_and_caller_observe_the_same(
+    name: str, place: str, config_path: Path, tmp_path: Path
+) -> None:
+    """Status, signals, job control, the terminal, descriptors, environment, directory, limits."""
+    situation, lock = SITUATIONS[name], str(tmp_path / "first.lock")
+    ours = [sys.executable, "-m", "multipaxos", "lock", lock, f"--config={config_path}"]
+    ways = {"bare": [], "flock": ["flock", "--close", lock], "us": [*ours, "--lease=600", "--"]}
+
+    seen = {way: transcript(situation, place, words, tmp_path) for way, words in ways.items()}
+
+    assert situation.shows in seen["us"]
+    for way in ("bare", "flock"):
+        if way in situation.like:
+            assert seen["us"] == seen[way], way
+        else:
+            assert seen["us"] != seen[way], way
