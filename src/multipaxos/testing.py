@@ -1,7 +1,9 @@
 """A store for your own tests: a real server in this process, which leaves nothing behind."""
 
 import socket
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, contextmanager, suppress
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -16,6 +18,8 @@ ALONE = Settings(founding_grace_seconds=0.01, rejoin_seconds=0.01)
 """The server need not listen for the members of an existing chain."""
 ATTEMPTS = 10
 """Another program may take a free port before the server listens on it."""
+START_SECONDS_MAX = 8.0
+"""A start takes a hundredth of this. The rest is for busy machines."""
 
 
 @contextmanager
@@ -24,11 +28,18 @@ def temporary_store(**options: Any) -> Iterator[Value]:
     Start an empty cluster of one server on free loopback ports, and yield a client of it.
 
     Other clients reach it at the client's ``addresses``. *options* go to
-    :class:`~multipaxos.BlockingReplicatedValue`, for example your own machine as *state*.
+    :class:`~multipaxos.BlockingReplicatedValue`, for example your own machine as *state*. Raises
+    NotStartedError if the server does not answer within a few seconds.
     """
     with ExitStack() as stack:
         directory = stack.enter_context(TemporaryDirectory(prefix="multipaxos-"))
-        address = _start(stack, {"directory": directory, **options})
+        try:
+            address = _start(stack, {"directory": directory, **options})
+        except TimeoutError:
+            raise NotStartedError(
+                f"the temporary server did not answer within {START_SECONDS_MAX:g} seconds. Has "
+                "this test replaced threads, sockets or time.clock_gettime?"
+            ) from None
         yield stack.enter_context(connect(address))
 
 
@@ -44,5 +55,30 @@ def _start_once(stack: ExitStack, options: dict[str, Any]) -> str:
     with socket.create_server(("127.0.0.1", 0)) as a, socket.create_server(("127.0.0.1", 0)) as b:
         peer, client = a.getsockname()[1], b.getsockname()[1]
     config = built_in_config(1, peer_port=peer, client_port=client, settings=ALONE)
-    stack.enter_context(BlockingReplicatedValue("A", config, **options))
+    server = BlockingReplicatedValue("A", config, **options)
+
+    def start() -> None:
+        server.start()
+        server.wait_until_ready()
+
+    try:
+        _in_thread(start).result(START_SECONDS_MAX)
+    except BaseException:
+        wait([_in_thread(server.stop)], timeout=1)
+        raise
+    stack.callback(server.stop)
     return str(config.server("A").client)
+
+
+def _in_thread(work: Callable[[], object]) -> Future[object]:
+    """Begin *work*, which may hang. An executor's thread would then keep Python from exiting."""
+    done: Future[object] = Future()
+
+    def run() -> None:
+        try:
+            done.set_result(work())
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            done.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return done

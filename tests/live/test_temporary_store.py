@@ -2,12 +2,20 @@
 
 import socket
 import tempfile
+import threading
 from pathlib import Path
 
 import pytest
 import redis
 
-from multipaxos import NotReachableError, Value, connect, testing
+from multipaxos import (
+    BlockingReplicatedValue,
+    NotReachableError,
+    NotStartedError,
+    Value,
+    connect,
+    testing,
+)
 from multipaxos.configuration.config import built_in_config
 from multipaxos.recipes import Lock
 from multipaxos.testing import temporary_store
@@ -52,3 +60,14 @@ def test_a_port_that_is_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPa
         )
         with temporary_store() as store:
             assert store.set("a", 1)
+
+
+def test_a_start_that_hangs_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whatever the test has replaced."""
+    released = threading.Event()
+    monkeypatch.setattr(testing, "START_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(BlockingReplicatedValue, "start", lambda _: released.wait())
+
+    with pytest.raises(NotStartedError, match="did not answer within"), temporary_store():
+        pass
+    released.set()

@@ -19,6 +19,7 @@ from multipaxos.embedding.event_loop import NotRunningError, close_reactors
 from multipaxos.embedding.local_watch import LocalWatch
 from multipaxos.embedding.replicated_value import ReplicatedValue
 from multipaxos.runtime.options import NotStartedError
+from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
@@ -160,12 +161,20 @@ class BlockingWatch(BaseWatch):
             return None
 
 
+class _BootTimeLoop(asyncio.SelectorEventLoop):
+    """An event loop whose timers keep running while a user's test has frozen ``time.monotonic``."""
+
+    @override
+    def time(self) -> float:
+        return boot_seconds()
+
+
 class _LoopThread:
     """An event loop in a daemon thread. *is_open*: true until it ends, or the process forks."""
 
     def __init__(self, name: str) -> None:
         self.is_open = True
-        self._loop = asyncio.new_event_loop()
+        self._loop = _BootTimeLoop()
         self._lock = threading.Lock()
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
