@@ -127,3 +127,17 @@ def test_other_programs_do_not_notice() -> None:
     """Python imports nothing of ours at its start, unless it runs Patroni itself."""
     program = "import sys; assert 'multipaxos' not in sys.modules"
     subprocess.run([sys.executable, "-c", program, "patroni.yml"], check=True)
+
+
+def test_the_store_is_told_when_patroni_shuts_down() -> None:
+    """Before Patroni makes its last calls."""
+    program = """
+import multipaxos.patroni, unittest.mock
+multipaxos.patroni.register()
+from patroni.daemon import AbstractPatroniDaemon
+daemon = unittest.mock.MagicMock()
+AbstractPatroniDaemon.shutdown(daemon)
+names = [call[0] for call in daemon.mock_calls]
+assert names.index("dcs.hurry_to_stop") < names.index("_shutdown")
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

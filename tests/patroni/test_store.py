@@ -205,9 +205,10 @@ def test_a_lost_answer_does_not_cost_the_leader_key(make: Make, cluster: SocketC
     assert len({proposal[0] for proposal in cluster.servers[SERVER].proposals()}) == 1
 
 
+@pytest.mark.parametrize("restarts", [True, False])
 @pytest.mark.parametrize("was_applied", [True, False])
-def test_a_claim_to_bootstrap_is_withdrawn_if_its_outcome_is_unknown(
-    make: Make, monkeypatch: pytest.MonkeyPatch, was_applied: bool
+def test_a_claim_to_bootstrap_whose_outcome_is_unknown_blocks_nothing(
+    make: Make, monkeypatch: pytest.MonkeyPatch, was_applied: bool, restarts: bool
 ) -> None:
     """Otherwise all would wait for a Patroni that thinks it has lost. A rival's claim stays."""
     a, b = make("a"), make("b")
@@ -222,10 +223,46 @@ def test_a_claim_to_bootstrap_is_withdrawn_if_its_outcome_is_unknown(
         patch.setattr(Value, "transaction", unanswered)
         assert not a.initialize()
     assert b.initialize() is not was_applied
+    a = make("a") if restarts else a
 
     assert a.get_cluster().initialize == (None if was_applied else "")
     assert a.initialize() is was_applied
     assert a.get_cluster().initialize == ""
+    assert not a.initialize()
+
+
+def test_the_others_say_whose_claim_they_wait_for(
+    make: Make, caplog: pytest.LogCaptureFixture
+) -> None:
+    """But only if that Patroni is not running."""
+    a, b = make("a"), make("b")
+    a.initialize()
+
+    b.get_cluster()
+    a.touch_member({})
+    b.get_cluster()
+
+    (said,) = caplog.messages
+    assert said.startswith("a has claimed the first bootstrap, and is not running")
+
+
+def test_the_last_patroni_to_stop_does_not_wait_long_for_a_majority() -> None:
+    """Its three farewells take half a retry_timeout. Before that, reads keep their whole time."""
+    given = []
+
+    def unanswered(*, timeout_seconds: float) -> Value:
+        given.append(timeout_seconds)
+        raise UnknownOutcomeError("no majority")
+
+    connection = Connection(unanswered, 1000)
+    connection.is_stopping = True
+    for _ in range(3):
+        with pytest.raises(UnknownOutcomeError), connection.call(is_vital=False):
+            pass
+
+    assert sum(given) <= 500
+    connection.is_stopping = False
+    assert (connection.timeout_seconds(), connection.timeout_seconds(is_vital=False)) == (1000, 100)
 
 
 @pytest.mark.parametrize("ttl, loop_wait, retry", [(30, 10, 10), (20, 2, 9), (30, 24, 3)])

@@ -28,6 +28,7 @@ from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.event_loop import EventLoop, NotRunningError
+from multipaxos.embedding.keeper import Keeper
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.sizes import size_of_value
@@ -82,7 +83,8 @@ class ReplicatedValue(AsyncMethods):
 
     Its methods are coroutines, for asyncio or Twisted (use ``Deferred.fromCoroutine``). Call them
     only from the event loop's thread. *on_change* receives each change, in order. *on_halt*
-    receives the reason if the server stops by itself, for example after a disk failure.
+    receives the reason if the server stops by itself, for example after a disk failure. With
+    *restarts*, it then starts again, unless the cause needs an operator.
 
     State: the *server*, while it runs; a pool of client names, each used for one request at a time,
     with their last sequence numbers; the pending requests; the undelivered changes; and until when
@@ -104,6 +106,7 @@ class ReplicatedValue(AsyncMethods):
         timeout_seconds: float = TIMEOUT_SECONDS,
         on_change: Callable[[Change], None] | None = None,
         on_halt: Callable[[str], None] | None = None,
+        restarts: bool = False,
         reactor: Any = None,
     ) -> None:
         """
@@ -135,6 +138,8 @@ class ReplicatedValue(AsyncMethods):
         self.server: Server | None = None
         self._on_change = on_change
         self._on_halt = on_halt
+        self._restarts = restarts
+        self._keeper: Keeper | None = None
         self._given_reactor = reactor
         self._event_loop: EventLoop | None = None
         self._stop_reason = "it was not started"
@@ -205,7 +210,15 @@ class ReplicatedValue(AsyncMethods):
             server.stop()
             self._forget_children()
             raise
+        self._dismiss_keeper()
+        restart = partial(self._start, event_loop) if self._restarts else None
+        self._keeper = Keeper(server, event_loop, self._warn, restart)
         return server
+
+    def _dismiss_keeper(self) -> None:
+        keeper, self._keeper = self._keeper, None
+        if keeper is not None:
+            keeper.cancel()
 
     def _report_fault(self, server: Server) -> None:
         _log.exception("server %s: an unexpected error", self.options.uid)
@@ -243,6 +256,7 @@ class ReplicatedValue(AsyncMethods):
             return
         event_loop.check_thread()
         self._waits_until = None
+        self._dismiss_keeper()
         try:
             if server is not None:
                 finished = event_loop.promise()
@@ -274,6 +288,7 @@ class ReplicatedValue(AsyncMethods):
                 "it runs in the process that this one was forked from. Use connect() here, or "
                 "start it after the fork"
             )
+        self._keeper = None
         self._forget_children()
         self._free_names.clear()
         self._open.clear()
@@ -442,6 +457,8 @@ class ReplicatedValue(AsyncMethods):
 
     def _end_halted(self, reason: str) -> None:
         self._end(reason)
+        if self._keeper is not None:
+            self._keeper.halted(reason)
         if self._on_halt is None:
             self._warn(f"it has stopped: {reason}")
         else:

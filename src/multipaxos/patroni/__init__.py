@@ -3,9 +3,10 @@ Patroni's store (its *DCS*) on multipaxos.
 
 Patroni looks for stores only in its own package, and has no entry points. So our wheels carry a
 ``.pth`` file, by which Python calls :func:`register` when it starts one of Patroni's commands.
-That adds our store to two lists in Patroni's memory; none of Patroni's files changes.
+That adds our store to Patroni's loader, validator and shutdown; none of its files changes.
 
-Reading order: ``section`` (the YAML), ``connection`` (deadlines), ``multipaxos`` (the store).
+Reading order: ``section`` (the YAML), ``connection`` (deadlines), ``multipaxos`` (the store), and
+``health`` (warnings).
 """
 
 import sys
@@ -59,7 +60,20 @@ def _validate(schema: Any, section: object) -> None:
     check_host(read_section(section), postgresql and postgresql.get("data_dir"))
 
 
+def _add_shutdown(daemon: Any) -> None:
+    """Tell our store when Patroni begins to shut down, which ``AbstractDCS`` has no method for."""
+    its_shutdown = daemon.AbstractPatroniDaemon.shutdown
+
+    def shutdown(self: Any) -> None:
+        if hurry := getattr(getattr(self, "dcs", None), "hurry_to_stop", None):
+            hurry()
+        its_shutdown(self)
+
+    daemon.AbstractPatroniDaemon.shutdown = shutdown
+
+
 _ADDITIONS: dict[str, Callable[[Any], None]] = {
+    "patroni.daemon": _add_shutdown,
     "patroni.dcs": _add_store,
     "patroni.validator": _add_section,
 }

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 
-from multipaxos.client import NotReachableError, OtherServerError, Value
+from multipaxos.client import ClientError, NotReachableError, OtherServerError, Value
 from multipaxos.client.calls import Timeout, countdown
 from multipaxos.system.clock import boot_seconds
 
@@ -13,6 +13,8 @@ MARGIN_SHARE = 0.5
 """A leader stops waiting this share of ``retry_timeout`` before its key can expire ..."""
 LAST_SHARE = 0.1
 """... and from then on gives each call only this share."""
+STOPPING_SHARE = 0.3
+"""The share of a call while Patroni shuts down: enough for a new master to take over."""
 
 
 class Connection:
@@ -22,8 +24,9 @@ class Connection:
     Taking turns gives all requests one client name, so each write settles the earlier ones: a
     delayed deletion of the leader key cannot hit a key that was acquired afterwards.
 
-    State: *retry_seconds*, Patroni's ``retry_timeout``; and *leads_until*, the earliest time at
-    which the leader key that this Patroni wrote can expire.
+    State: *retry_seconds*, Patroni's ``retry_timeout``; *leads_until*, the earliest time at which
+    the leader key that this Patroni wrote can expire; whether Patroni *is stopping*; and whether
+    the last call *has failed*.
     """
 
     def __init__(
@@ -34,37 +37,46 @@ class Connection:
     ) -> None:
         self.retry_seconds = retry_seconds
         self.leads_until = -inf
+        self.is_stopping = self.has_failed = False
         self.seconds = seconds
         self._connect = connect
         self._store: Value | None = None
         self._turn = threading.Lock()
 
-    def timeout_seconds(self) -> float:
+    def timeout_seconds(self, *, is_vital: bool = True) -> float:
         """
         Return how long a call may take if it begins now.
 
         A primary demotes only when a read or a renewal fails. Between a renewal and the next read
         it makes several lesser writes, whose whole timeouts would add up to more than ``ttl``.
+        Only reads and renewals are vital enough to wait for servers that have just failed a call:
+        the last Patroni to stop has no majority for its farewells.
         """
+        if self.has_failed and (self.is_stopping or not is_vital):
+            return LAST_SHARE * self.retry_seconds
+        whole = self.retry_seconds * (STOPPING_SHARE if self.is_stopping else 1)
         left = self.leads_until - self.seconds()
         if left <= 0:
-            return self.retry_seconds
+            return whole
         before_margin = left - MARGIN_SHARE * self.retry_seconds
-        return min(self.retry_seconds, max(before_margin, LAST_SHARE * self.retry_seconds))
+        return min(whole, max(before_margin, LAST_SHARE * self.retry_seconds))
 
     @contextmanager
-    def call(self) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
+    def call(self, *, is_vital: bool = True) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
         """Yield the client, and a function that tells the time left. Raises ClientError."""
-        seconds = self.timeout_seconds()
+        seconds = self.timeout_seconds(is_vital=is_vital)
         left = countdown(seconds)
         if not self._turn.acquire(timeout=seconds):
             raise NotReachableError("an earlier call is still waiting for the servers")
         try:
             self._store = self._store or self._connect(timeout_seconds=left())
             yield self._store, left
-        except OtherServerError:
-            # The servers began anew, without their data. Patroni writes its keys again.
-            self.close()
+            self.has_failed = False
+        except ClientError as error:
+            self.has_failed = True
+            if isinstance(error, OtherServerError):
+                # The servers began anew, without their data. Patroni writes its keys again.
+                self.close()
             raise
         finally:
             self._turn.release()

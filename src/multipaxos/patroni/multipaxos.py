@@ -11,9 +11,8 @@ import json
 import logging
 import sys
 import threading
-import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any
@@ -27,12 +26,15 @@ from multipaxos.client import Change, ClientError, Value, Version
 from multipaxos.client.calls import Timeout, stamping
 from multipaxos.errors import MultipaxosError
 from multipaxos.patroni.connection import Connection
+from multipaxos.patroni.health import ask_members, watch_health
 from multipaxos.patroni.section import Section, read_section
 
 _log = logging.getLogger(__name__)
 
 TTL_SECONDS, RETRY_SECONDS = 30, 10
 """Patroni's defaults."""
+CLAIMANT = "claimant"
+"""A key of our own: the name of the Patroni that has claimed the first bootstrap."""
 RECONNECT_SECONDS = 1.0
 REPLICA_DELAY_SECONDS = 0.5
 """A replica sleeps this much longer than the leader, whose next write then wakes it."""
@@ -45,7 +47,8 @@ class Multipaxos(dcs.AbstractDCS):
         """Read our section, *config*. End the program with a sentence if it cannot be used."""
         super().__init__(config, mpp)
         self._ttl = int(config.get("ttl") or TTL_SECONDS)
-        self._unconfirmed_claim: Version | None = None
+        self._is_bootstrapping = False
+        self._ended = threading.Event()
         try:
             section = read_section(config)
             retry_seconds = config.get("retry_timeout") or RETRY_SECONDS
@@ -61,6 +64,9 @@ class Multipaxos(dcs.AbstractDCS):
                 raise PatroniFatalException(f"multipaxos: {error}") from None
             sys.exit(f"multipaxos: {error}")  # As Patroni does for a mistake in its own sections.
         threading.Thread(target=self._follow, args=[section.connect], daemon=True).start()
+        threading.Thread(
+            target=watch_health, args=[section, self.leader_path, self._ended], daemon=True
+        ).start()
 
     # -- settings ----------------------------------------------------------------------------------
 
@@ -78,6 +84,11 @@ class Multipaxos(dcs.AbstractDCS):
     @override
     def set_retry_timeout(self, retry_timeout: int) -> None:
         self._connection.retry_seconds = retry_timeout
+
+    def hurry_to_stop(self) -> None:
+        """End our threads and shorten all further calls, because Patroni shuts down."""
+        self._ended.set()
+        self._connection.is_stopping = True
 
     # -- reading -----------------------------------------------------------------------------------
 
@@ -103,7 +114,6 @@ class Multipaxos(dcs.AbstractDCS):
         compared = (self.config_path, self.failover_path, self.sync_path)
         keys = [key for key in compared if key.startswith(path)]
         with self._call("read the cluster") as (store, left):
-            self._withdraw_claim(store, left())
             while True:
                 # In this order, a stamp is never newer than the rest of what Patroni sees.
                 stamped = store.get_versions(*keys, timeout_seconds=left())
@@ -133,7 +143,7 @@ class Multipaxos(dcs.AbstractDCS):
         with suppress(TypeError, ValueError):
             failsafe = json.loads(value(self._FAILSAFE))
         return dcs.Cluster(
-            value(self._INITIALIZE),
+            self._initialize_in(value),
             parsed(self._CONFIG, dcs.ClusterConfig),
             leader,
             dcs.Status.from_node(value(self._STATUS) or value(self._LEADER_OPTIME)),
@@ -186,27 +196,39 @@ class Multipaxos(dcs.AbstractDCS):
 
     @override
     def initialize(self, create_new: bool = True, sysid: str = "") -> bool:
-        key = self.initialize_path
-        watched, stamp = {key: None} if create_new else {}, stamping(key)
-        is_done = bool(self._write(watched, ("SET", key, sysid), stamp))
-        if not (is_done or sysid):
-            self._unconfirmed_claim = Version(sysid, stamp[-1])
+        key, claimant = self.initialize_path, self.client_path(CLAIMANT)
+        conditions: list[dict[str, str | None]] = [{key: None} if create_new else {}]
+        if create_new and not self._is_bootstrapping:
+            conditions.append({key: "", claimant: self._name})
+        signature = ("DEL", claimant) if sysid else ("SET", claimant, self._name)
+        is_done = any(self._write(one, ("SET", key, sysid), signature) for one in conditions)
+        self._is_bootstrapping |= is_done and not sysid
         return is_done
 
-    def _withdraw_claim(self, store: Value, seconds: Timeout) -> None:
+    def _initialize_in(self, value: Callable[[str], Any]) -> Any:
         """
-        Delete a claim to bootstrap that Patroni takes for lost, if it was applied after all.
+        Return the key ``initialize``, which is empty while a Patroni claims the first bootstrap.
 
-        It never expires, so all Patronis would wait for ever. Its stamp tells it from a rival's.
+        A claim never expires, and its claimant may not know of it, after an unknown outcome or a
+        restart. All would then wait for ever. So that Patroni is shown no claim, and claims again.
         """
-        if self._unconfirmed_claim is not None:
-            key = self.initialize_path
-            store.transaction({key: self._unconfirmed_claim}, ("DEL", key), timeout_seconds=seconds)
-            self._unconfirmed_claim = None
+        found, claimant = value(self._INITIALIZE), value(CLAIMANT)
+        if found != "" or claimant is None:
+            return found
+        if claimant == self._name:
+            return found if self._is_bootstrapping else None
+        if value(self._MEMBERS + claimant) is None:
+            _log.warning(
+                "%s has claimed the first bootstrap, and is not running. Start it; if it is gone "
+                "for good, run 'patronictl remove' for this cluster",
+                claimant,
+            )
+        return found
 
     @override
     def cancel_initialization(self) -> bool:
-        return bool(self._write({}, ("DEL", self.initialize_path)))
+        self._is_bootstrapping = False
+        return bool(self._write({}, ("DEL", self.initialize_path, self.client_path(CLAIMANT))))
 
     @override
     def delete_cluster(self) -> bool:
@@ -254,14 +276,17 @@ class Multipaxos(dcs.AbstractDCS):
 
     def _write(self, watched: Mapping[str, Any], *commands: tuple[Any, ...]) -> list[Any] | None:
         """Return the results of *commands*; None unless they were certainly applied."""
-        with suppress(DCSError), self._call(f"write {commands[0][1]}") as (store, left):
+        purpose = f"write {commands[0][1]}"
+        with suppress(DCSError), self._call(purpose, is_vital=False) as (store, left):
             return store.transaction(watched, *commands, timeout_seconds=left())
         return None
 
     @contextmanager
-    def _call(self, purpose: str) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
+    def _call(
+        self, purpose: str, *, is_vital: bool = True
+    ) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
         try:
-            with self._connection.call() as call:
+            with self._connection.call(is_vital=is_vital) as call:
                 yield call
         except ClientError as error:
             reason = f"multipaxos could not {purpose}: {error}"
@@ -279,12 +304,28 @@ class Multipaxos(dcs.AbstractDCS):
 
     def _follow(self, connect: Callable[..., Value]) -> None:
         # A change that is missed here is seen within loop_wait, and other calls log the errors.
-        while True:
-            with suppress(ClientError), connect() as store:
-                for change in store.watch(prefix=self.client_path("")):
-                    if self._is_urgent(change):
-                        self.event.set()
-            time.sleep(RECONNECT_SECONDS)
+        has_waited = False
+        while not self._ended.is_set():
+            with (
+                suppress(ClientError),
+                connect() as store,
+                store.watch(prefix=self.client_path("")) as watch,
+            ):
+                chain = ask_members(store).chain
+                listener = threading.Thread(target=self._listen, args=[watch], daemon=True)
+                listener.start()
+                if has_waited:
+                    self.event.set()  # Anything may have changed meanwhile.
+                # After the servers were wiped, a watch would wait for the old chain for ever.
+                while listener.is_alive() and ask_members(store).chain == chain:
+                    if self._ended.wait(RECONNECT_SECONDS):
+                        return
+            has_waited = not self._ended.wait(RECONNECT_SECONDS)
+
+    def _listen(self, watch: Iterable[Change]) -> None:
+        with suppress(ClientError):
+            for _ in filter(self._is_urgent, watch):
+                self.event.set()
 
     def _is_urgent(self, change: Change) -> bool:
         if change.key == self.leader_path:
@@ -307,6 +348,7 @@ def _start_server(section: Section) -> Any:
         section.config,
         directory=section.directory,
         master=True,
+        restarts=True,
         on_halt=lambda reason: _log.error("this Patroni's multipaxos server stopped: %s", reason),
     )
     server.start()

@@ -1,0 +1,85 @@
+"""Looks after an embedded server, which has neither a service manager nor a console of its own."""
+
+from collections.abc import Callable
+from functools import partial
+
+from multipaxos.embedding.event_loop import EventLoop
+from multipaxos.runtime.node.status import phase
+from multipaxos.runtime.server import Server
+
+RESTART_SECONDS = 5.0
+FIRST_REMINDER_SECONDS = 10.0
+"""By then, a server that was started together with the others has its vote."""
+REMINDER_SECONDS = 30.0
+
+
+class Keeper:
+    """
+    Warns for as long as a server has no vote, and starts it again after a halt that can pass.
+
+    It serves for one run of the *server*, and has at most one call pending. Without *restart*, a
+    server that halts stays down.
+    """
+
+    def __init__(
+        self,
+        server: Server,
+        event_loop: EventLoop,
+        warn: Callable[[str], None],
+        restart: Callable[[], object] | None,
+    ) -> None:
+        self._server = server
+        self._later = event_loop.later
+        self._warn = warn
+        self._restart = restart
+        self._call = self._later(FIRST_REMINDER_SECONDS, self._check_vote)
+
+    def halted(self, reason: str) -> None:
+        """Plan a new start, unless that would only end for the same *reason*."""
+        self.cancel()
+        if self._restart is None:
+            return
+        if self._server.driver.halted_for_good:
+            self._stay_down(reason)
+        else:
+            self._call = self._later(RESTART_SECONDS, partial(self._try, self._restart))
+
+    def cancel(self) -> None:
+        """Cancel the pending call."""
+        if self._call.active():
+            self._call.cancel()
+
+    def _check_vote(self) -> None:
+        server = self._server
+        self._call = self._later(REMINDER_SECONDS, self._check_vote)
+        if phase(server.replica) != "serving":
+            self._warn(f"it has no vote: {server.why_not_ready()}. {_how_to_get_a_vote(server)}")
+
+    def _try(self, restart: Callable[[], object]) -> None:
+        try:
+            restart()
+        except Exception as error:  # noqa: BLE001 - a lack of memory or descriptors passes too
+            self._call = self._later(RESTART_SECONDS, partial(self._try, restart))
+            self._warn(f"it cannot start yet, and tries again in {RESTART_SECONDS:g} s: {error}")
+        else:
+            self._warn("it has started again")
+
+    def _stay_down(self, reason: str) -> None:
+        self._call = self._later(REMINDER_SECONDS, partial(self._stay_down, reason))
+        self._warn(f"it stays down until you restart this program: {reason}")
+
+
+def _how_to_get_a_vote(server: Server) -> str:
+    uid, charter = server.uid, server.replica.snapshot.charter
+    if charter is None:
+        return (
+            "A new cluster needs all its servers once. If this server is new to a running cluster, "
+            f"run 'multipaxos members add {uid}', or 'multipaxos members replace OLD {uid}'"
+        )
+    if charter.member(uid) is not None:
+        return "It gets one once it has caught up with a majority: see 'multipaxos status'"
+    if server.replica.was_member:
+        return f"It was removed: stop it, or run 'multipaxos members add {uid}'"
+    unlisted = [voter for voter in charter.voters if voter not in server.config.servers]
+    change = f"replace {unlisted[0]} {uid}" if unlisted else f"add {uid}"
+    return f"The members are {', '.join(charter.voters)}: run 'multipaxos members {change}'"

@@ -1,0 +1,190 @@
+"""Patroni's stores with their embedded servers, while hosts come, go and fail."""
+
+import atexit
+import re
+import shlex
+import shutil
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from click.testing import CliRunner
+from patroni.postgresql.mpp import get_mpp
+from tests.docs.documents import ROOT
+
+from multipaxos.cli import main
+from multipaxos.embedding import keeper
+from multipaxos.instruments.cli import processes
+from multipaxos.patroni import health, multipaxos, section
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage import LogStorage
+
+pytestmark = pytest.mark.live
+
+PAGE = (ROOT / "docs" / "patroni.md").read_text(encoding="utf-8")
+ADD, REPLACE, REMOVE = re.findall(r"^\$ \S+/multipaxos (members .*) --config", PAGE, re.MULTILINE)
+SETTINGS = {"founding_grace_seconds": 0.01, "rejoin_seconds": 0.05}
+
+
+def wait_until(condition: Callable[[], bool], what: str) -> None:
+    """Wait until *condition* holds."""
+    assert processes.wait_until(condition, seconds=100), f"waited too long for: {what}"
+
+
+class Hosts:
+    """The *stores* of the running Patronis, by name. All share one *file*."""
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+        self.stores: dict[str, Any] = {}
+        self._addresses = processes.loopback_servers([f"pg{number}" for number in range(1, 6)])
+
+    def list(self, *names: str) -> None:
+        """Write the file, with these servers."""
+        at = self._addresses
+        servers = {n: {"peer": str(at[n].peer), "client": str(at[n].client)} for n in names}
+        own = {"data_dir": str(self.file.parent / "state"), "password": "secret"}
+        own_section = {**own, "servers": servers, "settings": SETTINGS}
+        self.file.write_text(yaml.safe_dump({"scope": "main", "multipaxos": own_section}))
+
+    def start(self, *names: str) -> None:
+        """Start these Patronis' stores; those that are not listed run no server."""
+        for name in names:
+            config = yaml.safe_load(self.file.read_text())["multipaxos"]
+            if name not in config["servers"]:
+                del config["data_dir"]
+            top = {"name": name, "scope": "main", "ttl": 600, "retry_timeout": 60}
+            self.stores[name] = multipaxos.Multipaxos(config | top, get_mpp({}))
+
+    def stop(self, *names: str) -> None:
+        """Stop these Patronis' servers and connections."""
+        for store in map(self.stores.pop, names):
+            store.hurry_to_stop()
+            store._connection.close()  # noqa: SLF001 - Patroni just exits
+            if (server := store._server) is not None:  # noqa: SLF001
+                server.stop()
+                atexit.unregister(server.stop)
+
+    def run(self, command: str) -> str:
+        """Run one of our commands with Patroni's file; return what it prints."""
+        options = ["--config", str(self.file), "--timeout", "60"]
+        result = CliRunner().invoke(main, [*shlex.split(command), *options])
+        assert result.exit_code == 0, result.output
+        return result.output
+
+
+@pytest.fixture
+def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
+    """Give hosts that look and remind often."""
+    before = set(threading.enumerate())
+    monkeypatch.setattr(multipaxos, "RECONNECT_SECONDS", 0.1)
+    monkeypatch.setattr(health, "CHECKS_PER_REMINDER", 1)
+    for name in ("PAUSE_SECONDS", "PROBE_SECONDS"):
+        monkeypatch.setattr(health, name, 0.1)
+    for name in ("RESTART_SECONDS", "FIRST_REMINDER_SECONDS", "REMINDER_SECONDS"):
+        monkeypatch.setattr(keeper, name, 0.2)
+    hosts = Hosts(tmp_path / "patroni.yml")
+    monkeypatch.setattr(section, "_patronis_file", lambda: hosts.file)
+    yield hosts
+    for store in hosts.stores.values():
+        store.hurry_to_stop()
+    for thread in set(threading.enumerate()) - before:
+        if thread.name.endswith(("(_follow)", "(watch_health)")):
+            thread.join()
+    hosts.stop(*hosts.stores)
+
+
+@pytest.fixture
+def logged(caplog: pytest.LogCaptureFixture) -> Callable[..., None]:
+    """Give a function that waits until the log has a text so many times."""
+    return lambda text, times=1: wait_until(lambda: caplog.text.count(text) >= times, text)
+
+
+def test_hosts_are_added_replaced_and_removed_as_the_page_says(
+    hosts: Hosts, logged: Callable[..., None]
+) -> None:
+    """The log asks for each command, again and again. The result bears a failure."""
+    hosts.list("pg1", "pg2", "pg3")
+    hosts.start("pg1", "pg2", "pg3")
+    primary = hosts.stores["pg1"]
+    assert primary.attempt_to_acquire_leader()
+
+    hosts.list("pg1", "pg2", "pg3", "pg4")
+    hosts.start("pg4")
+    logged(f"'multipaxos {ADD} --config {hosts.file}'", times=2)
+    hosts.run(ADD)
+
+    hosts.stop("pg3")
+    hosts.list("pg1", "pg2", "pg4", "pg5")
+    hosts.start("pg5")
+    logged(f"If pg3 is gone for good, run 'multipaxos {REPLACE} --config {hosts.file}'", times=2)
+    assert "pg3" in hosts.run("status")
+    hosts.run(REPLACE)
+
+    hosts.run(REMOVE)
+    hosts.stop("pg4")
+    hosts.list("pg1", "pg2", "pg5")
+
+    hosts.stop("pg2")
+    assert primary.update_leader(primary.get_cluster(), None)
+
+
+def test_a_server_starts_again_once_its_disk_has_room(
+    hosts: Hosts, logged: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It keeps trying, and has lost nothing."""
+    hosts.list("pg1")
+    hosts.start("pg1")
+    store = hosts.stores["pg1"]
+    assert store.attempt_to_acquire_leader()
+
+    def full(*_: object) -> None:
+        raise StorageError("No space left on device")
+
+    with monkeypatch.context() as disk:
+        disk.setattr(LogStorage, "load", full)
+        disk.setattr(LogStorage, "save", full)
+        logged("it cannot start yet, and tries again in 0.2 s: No space left", times=2)
+
+    logged("it has started again")
+    assert store.get_cluster().leader.name == "pg1"
+
+
+def test_a_server_that_needs_an_operator_stays_down_and_says_so(
+    hosts: Hosts, logged: Callable[..., None]
+) -> None:
+    """A new start would only end in the same way."""
+    hosts.list("pg1")
+    hosts.start("pg1")
+    server = hosts.stores["pg1"]._server  # noqa: SLF001 - only the protocol halts for good
+    node = server._value.server  # noqa: SLF001
+
+    node.reactor.callFromThread(node.driver.run, node.replica.halt, "Its state differs")
+
+    logged("it stays down until you restart this program: Its state differs", times=2)
+    assert not server.is_running
+    server.start()
+
+
+def test_a_change_of_leader_wakes_patroni_after_the_servers_were_wiped(hosts: Hosts) -> None:
+    """Its watch was of the old chain."""
+    hosts.list("pg1")
+    hosts.start("pg1", "standby")
+    standby = hosts.stores["standby"]
+
+    def is_woken() -> bool:
+        primary = hosts.stores["pg1"]
+        return bool(primary.take_leader() and primary.delete_cluster() and standby.watch(None, 0.1))
+
+    wait_until(is_woken, "the first watch")
+
+    hosts.stop("pg1")
+    shutil.rmtree(hosts.file.parent / "state")
+    hosts.start("pg1")
+
+    for _ in range(2):  # The first time, it may be woken only because it has a new watch.
+        standby.event.clear()
+        wait_until(is_woken, "a new watch")
