@@ -19,6 +19,7 @@ from typing import Self
 import pytest
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, keeping
 
+from multipaxos import connect
 from multipaxos.instruments.cli.processes import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -311,3 +312,41 @@ def test_the_shell_works_without_a_place_for_its_history(
         terminal.wait_for("live>")
         terminal.type("quit\r")
         assert terminal.end() == 0
+
+
+@pytest.mark.parametrize("options", [(), ("--stale",)])
+def test_get_raw_prints_the_exact_bytes(dictionary: LiveCluster, options: tuple[str, ...]) -> None:
+    """So a value can be piped into a file."""
+    value = bytes(range(256)) + "é\n".encode()
+    with connect(dictionary.config_path, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        store.set("raw", value)
+    words = command(dictionary, "get", "raw", "--raw", *options)
+
+    assert wait_until(
+        lambda: subprocess.run(words, capture_output=True, check=True).stdout == value,
+        seconds=WAIT_SECONDS_MAX,
+    )
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)])
+def test_locks_lists_whatever_other_clients_have_stored(
+    dictionary: LiveCluster, options: tuple[str, ...]
+) -> None:
+    """Values that only resemble a lock's are shown as far as they make sense."""
+    held = '{"holder": "ann\\ud800", "hold": "1", "since": %s}'
+    odd: list[str | bytes] = [
+        "[" * 100_000,
+        b"\xff",
+        held % "NaN",
+        held % ("9" * 400),
+        held % "[]",
+        held % "1e18",
+    ]
+    with connect(dictionary.config_path, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        for number, value in enumerate(odd):
+            store.set(b"odd/\xff%d" % number, value)
+
+    result = run(dictionary, "locks", "odd/", *options)
+
+    assert (result.returncode, result.stderr, result.stdout.count("ann")) == (0, "", 4)
+    assert "NaN" not in result.stdout

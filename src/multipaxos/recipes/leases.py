@@ -93,7 +93,7 @@ class Hold:
 
 def holder_in(text: str | None) -> str | None:
     """Return the holder's name in a held key's *text*; None if it is no such text."""
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         match json.loads(text or "null"):
             case {"holder": str(name), "hold": str()} | {"holder": str(name), "lost": str()}:
                 return name
