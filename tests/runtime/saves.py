@@ -85,6 +85,10 @@ def put(key: str, value: str, *, client: str = "c", sequence: int = 1) -> Update
     return command("SET", key, value, client=client, sequence=sequence)
 
 
+BEGIN = command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=3", "A:b", client="up")
+"""Gives a chain its charter, and a version of the machine that has FLUSHDB."""
+
+
 def reloaded(directory: Path, **options: Any) -> DurableState | None:
     """Return what the next process would find."""
     with closing(storage(directory, **options)) as disk:

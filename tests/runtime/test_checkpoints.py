@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
 from tests.runtime.saves import (
+    BEGIN,
     MACHINE,
     accepting,
     after,
@@ -62,6 +63,36 @@ def test_the_snapshot_is_rewritten_when_the_links_outweigh_it(tmp_path: Path) ->
 
     assert checkpoint(tmp_path) > 10
     assert reloaded(tmp_path) == state
+
+
+def test_flushing_many_keys_writes_only_what_is_left(tmp_path: Path) -> None:
+    """And at once. A later checkpoint would list every deleted key, and free them in one step."""
+    pairs = chain.from_iterable((f"key-{n}", "v" * 99) for n in range(11_000))
+    links = [
+        BEGIN,
+        command("MSET", *pairs),
+        command("FLUSHDB", sequence=2),
+        put("a", "1", sequence=3),
+    ]
+
+    state = saved(tmp_path, links)
+
+    assert checkpoint(tmp_path) == state.instance - 1
+    assert rows(tmp_path, "SELECT blocks_until - blocks_from FROM snapshot") == [0]
+    assert reloaded(tmp_path) == state
+
+
+def test_a_change_of_members_or_rules_needs_no_checkpoint(tmp_path: Path) -> None:
+    """It would compare all entries. Only a new version of the machine can change them."""
+    rule = command("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "8", sequence=3)
+    switch = command("MULTIPAXOS", "RULES", "SET", "2", "machine_version", "4", sequence=4)
+    links = [BEGIN, put("k", "\0", sequence=2), rule, switch]
+
+    for count, instance in ((3, 1), (4, 4)):
+        state = saved(directory := tmp_path / str(count), links[:count])
+
+        assert (checkpoint(directory), reloaded(directory)) == (instance, state)
+        assert (state.snapshot.value["k"] == "\0") == (count == 3)
 
 
 def test_large_values_are_not_written_a_second_time_at_once(tmp_path: Path) -> None:

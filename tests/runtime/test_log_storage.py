@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
-from tests.runtime.saves import MACHINE, SESSIONS_MAX, accepting, after, first, put
+from tests.runtime.saves import BEGIN, MACHINE, SESSIONS_MAX, accepting, after, command, first, put
 from tests.runtime.test_checkpoints import steps
 
 from multipaxos.chain.effects import Save
@@ -351,8 +351,12 @@ def test_no_save_writes_much_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -
     assert loaded(files) == state
 
 
-def test_a_change_of_the_rules_leaves_no_links_to_replay() -> None:
-    """A later program may lack the version of the state machine that applied them."""
+@pytest.mark.parametrize("is_built_in, saves", [(False, 1), (True, 3)])
+def test_a_new_version_of_a_users_machine_leaves_no_links_to_replay(
+    *, is_built_in: bool, saves: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A later program may lack the old one. Otherwise, to write the whole state is only a stall."""
+    monkeypatch.setattr(MACHINE, "is_built_in", is_built_in)
     files = SimulatedFileSystem()
     rules = Rules(sessions_max=3, machine_version=1)
     charter = Charter(members=(Member(uid="A", birth="b"),), rules=rules, since=0)
@@ -367,7 +371,26 @@ def test_a_change_of_the_rules_leaves_no_links_to_replay() -> None:
         snapshot = replace(save.state.snapshot, charter=changed)
         storage.save(replace(save, state=replace(save.state, snapshot=snapshot)))
 
-    assert kinds_in(files.read(PATH)).count(b"save") == 1
+    assert kinds_in(files.read(PATH)).count(b"save") == saves
+
+
+def test_a_checkpoint_of_what_was_flushed_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would keep the old entries until its end, and then free them all in one step."""
+    monkeypatch.setattr(LogStorage, "_is_checkpoint_due", lambda *_: True)
+    files, entries = SimulatedFileSystem(), Map({str(n): "v" * 99 for n in range(11_000)})
+    save = Save(state=replace(first(), snapshot=Snapshot(value=entries)))
+    with opened(files) as storage:
+        storage.save(save)
+        for link in (
+            BEGIN,
+            put("a", "1"),
+            command("FLUSHDB", sequence=2),
+            put("b", "2", sequence=3),
+        ):
+            storage.save(save := after(save.state, link))
+
+    assert b"v" * 99 not in files.read(PATH)
+    assert loaded(files) == save.state
 
 
 def test_changing_sessions_max_does_not_alter_the_saved_state() -> None:

@@ -14,7 +14,7 @@ import msgspec
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot, Updates
-from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
+from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of, version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
@@ -92,6 +92,12 @@ def only_links_lead_to(save: Save, before: DurableState) -> bool:
     return len(save.decided) == save.state.instance - before.instance and (
         bool(save.decided) or save.state.snapshot is before.snapshot
     )
+
+
+def switches_version(save: Save, before: DurableState) -> bool:
+    """Return whether the chain has got a charter or another version of its machine in *save*."""
+    old, new = before.snapshot.charter, save.state.snapshot.charter
+    return (old is None) != (new is None) or version_of_machine(old) != version_of_machine(new)
 
 
 class FileStorage(ABC):

@@ -34,6 +34,9 @@ GARBAGE_BYTES_MIN = 1024 * 1024
 SWEPT_TOGETHER = 16
 """The limit on blocks deleted per checkpoint, which keeps saves short."""
 
+ENTRIES_FEW = 10_000
+"""So many entries are written or freed within milliseconds."""
+
 ABSENT: Any = object()
 
 _Item: TypeAlias = tuple[str, State]
@@ -95,6 +98,10 @@ class Blocks:
         If *keys* is None, compare all entries.
         """
         then, self.entries = self.entries, now
+        if is_mostly_gone(then, now):
+            # To write what is left takes less time than to name what has gone.
+            then, keys, self._left = Map(), None, None
+            self.since, self._bytes, self._bytes_alive = self.until, 0, 0
         appended, count = self._append(database, _differing(then, now, keys))
         # New keys create no garbage.
         self._bytes_alive += appended * max(0, len(now) - len(then)) // max(1, count)
@@ -145,6 +152,17 @@ class Blocks:
 def entries_of(machine: StateMachine, state: State) -> Map[str, State] | None:
     """Return the entries of a keyed *state*, or None if it is stored as a whole."""
     return state if machine.is_keyed and isinstance(state, Map) else None
+
+
+def is_mostly_gone(then: State, now: State) -> bool:
+    """
+    Tell whether most of the many entries of *then* are gone *now*, as after FLUSHDB.
+
+    A storage must then let go of them at once. The server frees them in slices, unless they are
+    still in use: whoever drops them later would free them all in one step.
+    """
+    left = len(now) if isinstance(now, Map) else 0
+    return isinstance(then, Map) and len(then) > 2 * left + ENTRIES_FEW
 
 
 def blocks_of(entries: Map[str, State]) -> Iterator[bytes]:

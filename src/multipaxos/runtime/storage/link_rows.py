@@ -15,7 +15,6 @@ from hashlib import sha256
 from composable_paxos import LOWEST
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link, NewMaster, Updates
-from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.runtime.codec import decode_link, encode_link
 from multipaxos.runtime.storage.base import DamagedError
 from multipaxos.runtime.storage.history import join, join_all, listed_max
@@ -58,7 +57,7 @@ class Checkpoint:
     Tracks the checkpoint on disk, which holds the state after the links before *instance*.
 
     State: its snapshot's size; the *links* since then, for a keyed state; their total bytes and
-    words; and *is_outdated*, true if a setting or rule has changed.
+    words; and *is_outdated*, true if a setting has changed.
     """
 
     def __init__(self, *, uid: str, is_keyed: bool) -> None:
@@ -85,12 +84,7 @@ class Checkpoint:
             self.links.append(link)
         self._links_size += size
         updates = link.updates if isinstance(link, Updates) else ()
-        self._words += 1
-        for update in updates:
-            self._words += len(update.command)
-            if update.command[0] == MULTIPAXOS:
-                # Another version of the state machine may have changed any entry.
-                self.is_outdated = True
+        self._words += 1 + sum(len(update.command) for update in updates)
 
     def renew(self, instance: int, size: int) -> None:
         """Record a new checkpoint at *instance*, with a snapshot of *size* bytes."""

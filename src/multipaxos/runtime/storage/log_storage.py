@@ -12,8 +12,16 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Updates
+from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import encode_link
-from multipaxos.runtime.storage.base import NEW, Contents, FileStorage, only_links_lead_to
+from multipaxos.runtime.storage.base import (
+    NEW,
+    Contents,
+    FileStorage,
+    only_links_lead_to,
+    switches_version,
+)
+from multipaxos.runtime.storage.blocks import is_mostly_gone
 from multipaxos.runtime.storage.downgrade import block_older_versions
 from multipaxos.runtime.storage.json_storage import JsonStorage
 from multipaxos.runtime.storage.kept_links import KeptLinks
@@ -34,10 +42,11 @@ It is set high because a state without keys is checksummed whole after every lin
 
 @dataclass(slots=True)
 class _NextFile:
-    """A file that lacks the rest of its *checkpoint*, and the *saves* since that was begun."""
+    """A file that lacks the rest of its *checkpoint* of a *value*, and the *saves* since then."""
 
     writer: RecordWriter
     checkpoint: Iterator[Record]
+    value: State
     saves: deque[bytes] = field(default_factory=deque)
     checkpoint_size: int = 0
     synced_size: int = 0
@@ -154,14 +163,17 @@ class LogStorage(FileStorage):
                     self._words += len(update.command)
         writer = self._writer
         is_outdated = self._format != self.identity.format  # Only the header records it.
-        if writer is None or before is None or is_outdated or not _is_replayable(save, before):
+        is_replayable = before is not None and _is_replayable(save, before, self.machine)
+        if writer is None or before is None or is_outdated or not is_replayable:
             self._write_whole(save.state, saves)
             return
         text = save_text(save.state, before, [each.link for each in save.decided])
         writer.append(SAVE, text, reserves=True)
         writer.file.sync()
         self._words += WORDS_OF_A_SAVE
-        if self._next is not None:
+        if self._next is not None and is_mostly_gone(self._next.value, save.state.snapshot.value):
+            self._begin_next(save.state, saves)
+        elif self._next is not None:
             self._next.saves.append(text)
             self._write_step(self._next, self.step_bytes + self.step_factor * len(text))
         elif self._is_checkpoint_due(writer.size - self._checkpoint_size):
@@ -198,7 +210,7 @@ class LogStorage(FileStorage):
             self.machine,
             self.sessions_max,
         )
-        self._next = _NextFile(RecordWriter(self._create_new()), checkpoint)
+        self._next = _NextFile(RecordWriter(self._create_new()), checkpoint, state.snapshot.value)
         self._words = 0
         return self._next
 
@@ -222,9 +234,8 @@ class LogStorage(FileStorage):
                 self.files.remove(self._beside(NEW))
 
 
-def _is_replayable(save: Save, before: DurableState) -> bool:
+def _is_replayable(save: Save, before: DurableState, machine: StateMachine) -> bool:
     """Return whether a later process can derive the state of *save* from its links."""
-    old, new = before.snapshot.charter, save.state.snapshot.charter
-    # Once the rules have changed, that process may lack the state machine's earlier version.
-    has_same_rules = old is new or (old is not None and new is not None and old.rules == new.rules)
-    return has_same_rules and only_links_lead_to(save, before)
+    # That process may lack the earlier version of a user's machine.
+    is_known = machine.is_built_in or not switches_version(save, before)
+    return is_known and only_links_lead_to(save, before)

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from immutables import Map
 from msgspec.structs import astuple
 from typing_extensions import override
 
@@ -24,8 +25,9 @@ from multipaxos.runtime.storage.base import (
     life_of,
     only_links_lead_to,
     refuse_other_format,
+    switches_version,
 )
-from multipaxos.runtime.storage.blocks import Blocks, entries_of, keys_named
+from multipaxos.runtime.storage.blocks import Blocks, entries_of, is_mostly_gone, keys_named
 from multipaxos.runtime.storage.downgrade import remove_notice
 from multipaxos.runtime.storage.file_system import Stamp
 from multipaxos.runtime.storage.history import replay
@@ -262,8 +264,14 @@ class SqliteStorage(FileStorage):
         with database:  # It commits, or rolls back.
             for link, size in self._links.put(database, save):
                 self._checkpoint.follow(link, size)
-            are_links_known = before is not None and only_links_lead_to(save, before)
-            if not are_links_known or self._checkpoint.is_due():
+            # Another version of the state machine may have changed any entry.
+            are_links_known = (
+                before is not None
+                and only_links_lead_to(save, before)
+                and not switches_version(save, before)
+            )
+            is_cleared = is_mostly_gone(self._blocks.entries, state.snapshot.value)
+            if not are_links_known or is_cleared or self._checkpoint.is_due():
                 self._put_checkpoint(database, state, are_links_known=are_links_known)
             self._links.sweep(database, needed_from=self._checkpoint.instance)
             if self._format != self.identity.format:
@@ -309,6 +317,8 @@ class SqliteStorage(FileStorage):
             self._blocks.bring_to(database, entries, keys)
             blocks_from = self._blocks.since
             snapshot = replace(snapshot, value=None)
+        elif self._blocks.entries:  # A register has only its value without a key left.
+            self._blocks.bring_to(database, Map(), None)
         self._has_entries = entries is not None
         text = encode_snapshot(snapshot)
         facts = (state.instance, self.sessions_max, blocks_from, self._blocks.until)
