@@ -157,7 +157,7 @@ class Service:
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
         """Keep what a trace would tell of a return."""
         assert all(
-            each[0] in ("SET", "GET", "CAS", "MGET", "FINGERPRINT", "READS")
+            each[0] in ("SET", "GET", "CAS", "MGET", "FINGERPRINT", "READS", "DBSIZE")
             for each in pipelines.commands_of(command)
         )
         self.observed.append((f"returned {request_id}", outcome))

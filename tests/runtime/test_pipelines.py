@@ -214,6 +214,29 @@ def test_watch_reads_values_only_until_the_chain_is_upgraded(version: int, look:
     assert ("seen" in service.commands()[0]) == (version == 2)
 
 
+def test_a_watched_key_is_looked_at_only_by_commands_that_can_see_it() -> None:
+    """So watching and reading key by key takes linear time."""
+    service = Service()
+    connection, _ = service.connect()
+    looks = []
+
+    for words, result in [
+        (("WATCH", "a"), ("1",)),
+        (("WATCH", "b"), ("2",)),
+        (("GET", "b"), ("v", ("2",))),
+        (("GET", "other"), "v"),
+        (("DBSIZE",), (2, ("1", "2"))),
+    ]:
+        connection.dataReceived(request(*words))
+        (command,) = service.commands()
+        looks.append(
+            sorted(command[command.index("FINGERPRINT") + 1 :] if "FINGERPRINT" in command else ())
+        )
+        service.answer(Chosen(link=1, result=result))  # type: ignore[arg-type]
+
+    assert looks == [["a"], ["b"], ["b"], [], ["a", "b"]]
+
+
 def test_a_pipeline_begins_only_after_authentication() -> None:
     """Earlier requests are refused one by one."""
     service = Service(password="sesame")

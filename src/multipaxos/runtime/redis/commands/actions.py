@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeAlias
 
+from immutables import Map
+
 from multipaxos.chain.links import RequestID
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.state_machine import Command, StateMachine
@@ -42,7 +44,7 @@ class ConnectionState:
     encoding: Encoding = field(default_factory=Encoding)
     queued: "Queued | None" = None
     is_spoilt: bool = False
-    watched: Mapping[str, Command] | None = field(default_factory=dict)
+    watched: Map[str, Command] | None = field(default_factory=Map)
     transaction_bytes: int = 0
     channels: Mapping[str, Sequence[str]] = field(default_factory=dict)
     patterns: Mapping[str, Sequence[str]] = field(default_factory=dict)
@@ -63,7 +65,7 @@ class ConnectionState:
 
     def without_transaction(self) -> "ConnectionState":
         """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
-        return replace(self, queued=None, is_spoilt=False, watched={}, transaction_bytes=0)
+        return replace(self, queued=None, is_spoilt=False, watched=Map(), transaction_bytes=0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,9 +2,9 @@
 Transactions: MULTI, EXEC, DISCARD and WATCH.
 
 Commands between MULTI and EXEC are queued, and go through the chain as one. WATCH records the
-fingerprints of keys, never their values. They are read again atomically with each later command of
-the client, so the transaction fails if the client could have seen a different value, however
-briefly.
+fingerprints of keys, never their values. Each is read again atomically with every later command of
+the client that can see it, so the transaction fails if the client could have seen a different
+value, however briefly.
 """
 
 from dataclasses import replace
@@ -38,7 +38,7 @@ AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 """Commands that are never queued."""
 
 WATCHED_KEYS_MAX = 16 * 1024
-"""The limit on a connection's watched keys. Each of its commands looks at all of them."""
+"""The limit on a connection's watched keys. A command without keys looks at all of them."""
 COMMAND_OVERHEAD_BYTES = 200
 """About how much memory a queued command takes beside its words."""
 
@@ -139,7 +139,8 @@ def _watch(request: Request) -> Action:
     if not pipelines.knows_transactions(request.rules.machine):
         raise RefusedError("ERR this state machine has no keys to watch")
     keys = values(request.arguments, request.rules.value_bytes_max)
-    if len({*keys, *(request.session.watched or ())}) > WATCHED_KEYS_MAX:
+    watched = request.session.watched or ()
+    if len(watched) + len({key for key in keys if key not in watched}) > WATCHED_KEYS_MAX:
         raise RefusedError(f"REFUSED a connection watches at most {WATCHED_KEYS_MAX} keys")
     return WatchKeys(keys=keys)
 

@@ -4,8 +4,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import cast
 
+from immutables import Map
+
 from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.machines import pipelines
+from multipaxos.machines import lines, pipelines
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -24,6 +26,9 @@ from multipaxos.runtime.redis.port.evaluation import error_of, job_of
 from multipaxos.runtime.redis.port.proposals import replies_to
 from multipaxos.runtime.redis.port.replies import not_done, reply_at_once
 from multipaxos.system.clock import wall_milliseconds
+
+_SEEING_MORE = frozenset({*lines.COMMANDS, *pipelines.NAMES})
+"""The commands that name keys, but may read others too."""
 
 # ------------------------------------------------------------------------------------- watched keys
 
@@ -44,8 +49,15 @@ def watch_keys(client: Client, keys: Sequence[str]) -> None:
 
 
 def propose_beside_watch(client: Client, propose: Propose) -> None:
-    """Propose one request, and check in the same step whether a watched key has changed."""
-    session, look = client.intake.session, _look_at(client, ())
+    """Propose one request, and check in the same step whether a watched key that it sees is new."""
+    session = client.intake.session
+    watched, named = session.watched or Map(), client.port.rules.machine.keys(propose.command)
+    sees_all = not named or propose.command[0] in _SEEING_MORE
+    keys = [key for key in (watched if sees_all else named) if key in watched]
+    if not keys:
+        client.proposals.submit_together([propose])
+        return
+    look = _look_at(client, keys)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         seen = None
@@ -59,21 +71,22 @@ def propose_beside_watch(client: Client, propose: Propose) -> None:
 
 
 def _look_at(client: Client, keys: Sequence[str]) -> Command:
-    """Return the command that looks at *keys* and at all keys that are already watched."""
+    """Return the command that looks at *keys*."""
     # Until all members are upgraded, the chain can only compare values.
     machine = client.port.service.replica.machine
     name = "FINGERPRINT" if pipelines.knows_fingerprints(machine) else "MGET"
-    return (name, *dict.fromkeys((*(client.intake.session.watched or {}), *keys)))
+    return (name, *dict.fromkeys(keys))
 
 
 def _noted(session: ConnectionState, look: Command, seen: Result) -> ConnectionState:
     """Return *session* updated with what a *look* has *seen*; an error spoils the watch."""
     if session.watched is not None and isinstance(seen, tuple):
         found = zip(look[1:], seen, strict=True)
-        watched = {key: _condition(look[0], key, result) for key, result in found}
-        if session.watched.items() <= watched.items():
-            size = sum(map(size_in_transaction, watched.values()))
-            return replace(session, watched=watched, transaction_bytes=size)
+        now, before = {key: _condition(look[0], key, one) for key, one in found}, session.watched
+        if all(before.get(key, condition) == condition for key, condition in now.items()):
+            added = sum(size_in_transaction(one) for key, one in now.items() if key not in before)
+            size = session.transaction_bytes + added
+            return replace(session, watched=before.update(now), transaction_bytes=size)
     return replace(session, watched=None, transaction_bytes=0)
 
 
