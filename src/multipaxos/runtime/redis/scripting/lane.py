@@ -9,10 +9,11 @@ from typing import TypeAlias, TypeGuard
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
-from multipaxos.machines.expiry import Entries, Entry, by_key, text_at
+from multipaxos.machines.expiry import MILLISECOND, SECOND, Entries, Entry, by_key, text_at
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.workspace import is_unchanged, keys_in
+from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.long_reads import LOOK, Submitter
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.script_messages import (
@@ -43,6 +44,10 @@ ENTRY_BYTES = 64
 """What an entry counts beside its key and value."""
 CONFLICTS_TOGETHER = 8
 """After this many conflicts a job runs alone, because another job may be their cause."""
+LATE_SECONDS = 0.01
+"""Writes that depend on a time to live are proposed at most this long after the time it had."""
+AHEAD = 1.5
+"""A batch that was later runs again at a time ahead, by this multiple of what it took."""
 
 STOPPED = {
     Stop.SLOW: "the script is too slow to run beside others",
@@ -79,7 +84,8 @@ class Job:
 
     *on_outcome* is None once nobody waits. If the outcome is Chosen, *replies* has a reply to each
     step, or is None if a watched key has changed; its result is None, or a Failure in their place.
-    The job may rely on what is *current* without asking whether it is stale.
+    The job may rely on what is *current* without asking whether it is stale. It runs at a time that
+    is *ahead_seconds* in the future.
     """
 
     task: Task
@@ -92,6 +98,7 @@ class Job:
     conflicts: int = 0
     is_alone: bool = False
     current: Current = Current.NOTHING
+    ahead_seconds: float = 0.0
 
     def finish(self, outcome: Outcome) -> None:
         """Tell the *outcome*, if anybody waits for it."""
@@ -113,8 +120,9 @@ class Attempt:
     """
     *jobs* that run together, on the *entries* that the server had before link *instance*.
 
-    Its *time* is the master's if the server *has_lease*. *lacks_sources* is true if a digest is
-    unknown. Once *has_run* is true, *touched* has the keys that it used, or is None for all.
+    Its *time* is the master's if the server *has_lease*, but *ahead_seconds* later than when it
+    *began*. *lacks_sources* is true if a digest is unknown. Once *has_run* is true, *touched* has
+    the keys that it used, or is None for all.
     """
 
     jobs: list[Job]
@@ -123,6 +131,8 @@ class Attempt:
     has_lease: bool
     lacks_sources: bool = False
     time: int = 0
+    began: float = 0.0
+    ahead_seconds: float = 0.0
     has_run: bool = False
     touched: list[str] | None = field(default_factory=list)
 
@@ -139,6 +149,9 @@ class Lane:
     conditions show that it would have read the same. One that only reads has seen what this server
     held after a linearizable read, which began when all its jobs were waiting. One that depends on
     the time has read it from a master's lease, or after a link that was proposed as late.
+
+    Others go on reading the time while a script runs. So a slow one that acts on a time to live
+    runs at a time that is yet to come, and its writes are proposed when that time is there.
     """
 
     conflicts_max = 4
@@ -154,6 +167,7 @@ class Lane:
         self._attempt: Attempt | None = None
         self._worker: WorkerProcess | None = None
         self._is_planned = False
+        self._pause = Timeout()
 
     def add(self, job: Job) -> None:
         """Queue *job*. It waits for those that arrive in the same turn of the reactor."""
@@ -175,6 +189,7 @@ class Lane:
 
     def close(self) -> None:
         """End the worker."""
+        self._pause.cancel()
         if self._worker is not None:
             self._worker.close()
 
@@ -213,9 +228,10 @@ class Lane:
         sources = self._sources_of(attempt)
         named = dict.fromkeys(key for job in jobs for key in job.keys)
         entries = _some_entries(attempt.entries, named)
-        if has_lease:  # No link will show the time, and the last event may be long past.
-            replica.now = driver.clock.seconds()
-        time, wall = replica.time_to_read_at(), wall_microseconds()
+        attempt.began = driver.clock.seconds()
+        attempt.ahead_seconds = max(job.ahead_seconds for job in jobs)
+        ahead = int(SECOND * attempt.ahead_seconds)
+        time, wall = self._chain_time() + ahead, wall_microseconds() + ahead
         count, version = len(attempt.entries), replica.machine.version
         attempt.time = time
         try:
@@ -225,6 +241,11 @@ class Lane:
         else:
             tasks = [job.task for job in jobs]
             self._worker.send(Batch(tasks, sources, entries, count, time, wall, version))
+
+    def _chain_time(self) -> int:
+        replica = self._server.replica
+        replica.now = self._server.driver.clock.seconds()  # The last event may be long past.
+        return replica.time_to_read_at()
 
     def _sources_of(self, attempt: Attempt) -> dict[str, bytes]:
         sources: dict[str, bytes] = {}
@@ -295,12 +316,31 @@ class Lane:
         if effects.needs_link(has_lease=attempt.has_lease) and current < Current.TIME:
             self._ask(attempt, _TIME, Current.TIME)
             return
-        attempt.has_run, attempt.touched = True, effects.keys
+        took = self._server.driver.clock.seconds() - attempt.began
+        attempt.has_run = True
+        if effects.reads_time and effects.writes and took > attempt.ahead_seconds + LATE_SECONDS:
+            for job in attempt.jobs:
+                job.ahead_seconds = AHEAD * took
+            self._retry(attempt.jobs)
+        else:
+            self._conclude(attempt, done)
+
+    def _conclude(self, attempt: Attempt, done: Done) -> None:
+        """Propose the writes of *attempt*, or check its reads, as soon as its time has come."""
+        early = attempt.time - self._chain_time() if attempt.ahead_seconds else 0
+        if early > 0:
+            seconds = max(early, MILLISECOND) / SECOND
+            self._pause.set(self._server.reactor, seconds, partial(self._conclude, attempt, done))
+            return
+        effects, current = done.effects, attempt.jobs[0].current
+        attempt.touched = effects.keys
         for job, replies in zip(attempt.jobs, done.replies, strict=True):
             job.replies = replies
             self._remember_sources(job)
-        is_final = not effects.writes and current >= Current.STATE
-        if effects.writes:
+        # What was read at a time ahead must be shown to hold once that time has come.
+        needs_link = bool(effects.writes or attempt.ahead_seconds)
+        is_final = not needs_link and current >= Current.STATE
+        if needs_link:
             transaction = pipelines.pack_conditional(effects.conditions, effects.writes)
             self._submitter.submit(transaction, partial(self._decided, attempt))
         elif not is_final:
