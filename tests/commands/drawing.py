@@ -5,10 +5,14 @@ from random import Random
 
 from multipaxos.machines.declarations import Commands
 from multipaxos.machines.syntax import Syntax, Time
+from multipaxos.machines.texts import PACKED
 
 Words = tuple[bytes, ...]
 
-KEYS = (b"a", b"b", b"c", b"q", b"q/x:1", b"q/y:2", b"a#readers/r", b"\xff\x00")
+MARK = PACKED.encode()
+BINARY = (b"\xff\x00", "é".encode(), b"\xc3", MARK + b"QUJD", MARK + b"/w==", "\U0010ffff".encode())
+"""Bytes that are escaped, or are half a character, or look packed or escaped."""
+KEYS = (b"a", b"b", b"c", b"q", b"q/x:1", b"q/y:2", b"a#readers/r") * 2 + BINARY
 """Few, so that commands meet. They include a lock's line with two tickets, and a reader's key."""
 HELD = b'{"holder": "ann", "hold": "5f"}'
 FREE = b'{"token": 1, "owner": null, "renewals": 0}'
@@ -25,6 +29,7 @@ VALUES = (
     b"\xc3",
     b"\xa9\x00",
     b"x" * 300,
+    MARK + b"/w==",
 )
 NUMBERS = (b"0", b"1", b"2", b"5", b"-1", b"-3", b"200")
 ODD = (b"", b"x", b"01", b"9223372036854775807", b"-9223372036854775808", b"NX", b"1e3")
@@ -34,8 +39,8 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     "linekey": (b"q", b"q", b"q", b"b"),
     "ticketkey": (b"q/x:1", b"q/y:2"),
     "free": (FREE,),
-    "pattern": (b"*", b"?", b"q*", b"[ab]*", b"*:[^1]"),
-    "prefix": (b"", b"q", b"q/", b"a"),
+    "pattern": (b"*", b"?", b"q*", b"[ab]*", b"*:[^1]", b"??", b"\xc3*", MARK + b"*", b"*w=="),
+    "prefix": (b"", b"q", b"q/", b"a", b"\xc3", MARK, MARK + b"Q"),
     "cursor": (b"0",),
     "type": (b"string", b"list"),
     **dict.fromkeys(("value", "expected", "new"), VALUES),

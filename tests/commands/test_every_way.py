@@ -243,6 +243,54 @@ def test_a_slow_script_prolongs_nothing(monkeypatch: pytest.MonkeyPatch) -> None
         assert all(any(abs(new - old) <= 500 for old in before) for new in ends()), commands
 
 
+@pytest.mark.parametrize("uid", ["master", "follower"])
+@pytest.mark.parametrize("seconds", [0.004, 0.05, 0.5])
+def test_nobody_sees_a_shorter_time_to_live_before_a_script_has_acted_on_it(
+    uid: str, seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However many *seconds* it takes. Only its last milliseconds and its request's way remain."""
+    monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
+    cluster, send = servers.Cluster(), servers.LocalWorker.send
+    runner, observer = cluster.connect(getattr(cluster, uid)), cluster.connect(cluster.master)
+    observer.ask("SET", "lease", "me", "EX", 900)
+    monkeypatch.setattr(
+        servers.LocalWorker, "send", lambda *sent: cluster.clock.callLater(seconds, send, *sent)
+    )
+    script = "redis.call('set', KEYS[2], 1) return redis.call('pttl', KEYS[1])"
+
+    runner.send(["EVAL", script, 2, "lease", "done"])
+    seen = []
+    while not runner.replies:
+        cluster.run(0.005)
+        seen.append(observer.ask_all(["MULTI"], ["PTTL", "lease"], ["GET", "done"], ["EXEC"])[-1])
+
+    (read,) = runner.replies
+    assert all(read <= left + 15 for left, done in seen if not done)
+    assert all(read >= left for left, done in seen if done)
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_what_a_script_reads_ahead_of_time_is_checked_when_the_time_has_come(
+    *, is_renewed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Even if it then writes nothing: the key that it found expired may have been renewed."""
+    monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
+    cluster, send = servers.Cluster(), servers.LocalWorker.send
+    runner, other = cluster.connect(cluster.master), cluster.connect(cluster.master)
+    other.ask("SET", "lease", "me", "PX", 2000)
+    monkeypatch.setattr(
+        servers.LocalWorker, "send", lambda *sent: cluster.clock.callLater(1, send, *sent)
+    )
+    script = "if redis.call('pttl', KEYS[1]) > 0 then return redis.call('incr', KEYS[2]) end"
+
+    runner.send(["EVAL", script, 2, "lease", "n"])
+    cluster.run(1.5)
+    other.ask(*(("EXPIRE", "lease", 900) if is_renewed else ("PING",)))
+    cluster.run_until(lambda: bool(runner.replies))
+
+    assert runner.replies == [1 if is_renewed else None]
+
+
 @pytest.mark.parametrize("name", [name for name, one in SERVED.items() if one.tells_time])
 @pytest.mark.parametrize("also", ["", "redis.call('incr', 'n')"])
 def test_a_script_reads_no_stale_time(

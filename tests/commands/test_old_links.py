@@ -8,6 +8,7 @@ from immutables import Map
 from tests.commands.replay import replay
 from tests.scripting.servers import Cluster
 
+from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary
 from multipaxos.machines.escapes import text_of
 from multipaxos.machines.register import Register
@@ -17,15 +18,16 @@ from multipaxos.machines.texts import PACKED, value_of
 OLD = Path(__file__).with_name("old_links")
 
 
-def test_old_links_replay_as_they_did_in_their_release() -> None:
-    """Random links of versions 1 to 3, of which the code of release 0.3.0 wrote the outcomes."""
-    lines = (OLD / "links.jsonl").read_text().splitlines()
+@pytest.mark.parametrize("path", sorted(OLD.glob("*.jsonl")), ids=lambda path: path.stem)
+def test_old_links_replay_as_they_did_in_their_release(path: Path) -> None:
+    """Random links, of which the code of that release wrote the outcomes."""
+    lines = path.read_text().splitlines()
     links = [line for line in lines if line.startswith("[")]
 
     for link, now, then in zip(
-        links, replay(lines), (OLD / "0.3.0.txt").read_text().split(), strict=True
+        links, replay(lines), path.with_suffix(".txt").read_text().split(), strict=True
     ):
-        assert now == then, link
+        assert now == then, f"{link} has changed: see 'Add a Redis command' in CONTRIBUTING.md"
 
 
 @pytest.mark.parametrize("data", [b"\xff", b"a\0", PACKED.encode() + b"QQ=="])
@@ -33,10 +35,10 @@ def test_the_fourth_version_packs_the_binary_values_that_it_finds(data: bytes) -
     """Their bytes, their expiry and their keys stay."""
     old, new = text_of(data), value_of(data)
 
-    assert Dictionary().upgraded(Map({old: old, "b": (old, 5), "c": "é"})) == Map(
+    assert Dictionary().of_version(4).upgraded(Map({old: old, "b": (old, 5), "c": "é"})) == Map(
         {old: new, "b": (new, 5), "c": "é"}
     )
-    assert Register().upgraded(old) == new
+    assert Register().of_version(4).upgraded(old) == new
     assert ThirdDictionary().upgraded(Map(a=old)) == Map(a=old)
 
 
@@ -51,7 +53,7 @@ def test_a_chain_moves_on_only_when_every_member_has_answered() -> None:
 
     cluster.cut_off = set()
     cluster.run_until(
-        lambda: all(one.replica.machine.version == 4 for one in cluster.servers.values())
+        lambda: all(one.replica.machine.version == RELEASE for one in cluster.servers.values())
     )
 
     assert client.ask_all(["COPY", "a", "b"], ["CAS", "b", "\0", "c"]) == [1, "OK"]
@@ -69,6 +71,7 @@ def test_a_subclass_of_a_user_goes_on_as_before() -> None:
     binary = text_of(b"\xff")
 
     assert Own().apply(Map(), ("SET", "k", binary))[0] == Map(k=binary)
+    assert Own().upgraded(Map(k=binary)) == Own().upgraded_from(1, Map(k=binary)) == Map(k=binary)
     assert Own().refusal(("COPY",)) is None
     assert Own().apply(Map(k="v"), ("GETSTAMP", "k"))[1] is None
     assert isinstance(Older().apply(Map(), ("GETPREFIX", "k"))[1], Failure)

@@ -12,6 +12,7 @@ from tests.scripting.servers import Cluster
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from multipaxos.chain.links import Chosen, Refused
+from multipaxos.chain.messages import RELEASE
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.machines.expiry import by_key, text_at
 from multipaxos.machines.state_machine import Failure
@@ -57,12 +58,13 @@ def plain(reply: Any) -> Any:
 
 
 class Store:
-    """A server with a quota of 1 MiB, a connection to it, and the *changes* that it reports."""
+    """A server with a small quota, a connection to it, and the *changes* that it reports."""
 
-    def __init__(self) -> None:
-        """Start the server."""
-        self.cluster = Cluster(has_master=False, uids="A")
-        self.cluster.set_rules(quota_mib=1)
+    def __init__(self, *, quota_mib: int = 1, version: int = RELEASE) -> None:
+        """Start the server. A member that is cut off keeps its chain at an earlier *version*."""
+        self.cluster = Cluster(has_master=False, uids="A" if version == RELEASE else "ABC")
+        self.cluster.cut_off = {"C"}
+        self.cluster.set_rules(quota_mib=quota_mib, machine_version=version)
         self.server = server = self.cluster.servers["A"]
         self.changes: list[tuple[bytes, bytes | None]] = []
         self.links: list[Any] = []

@@ -180,7 +180,7 @@ def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) 
 
     assert (found.chain_id, found.instance) == ("chain-1", 10**15)
     assert found.sessions_max == CHARTER.rules.sessions_max
-    expected = Snapshot(value=Dictionary().upgraded(SMALL), forgotten_before=10**15, time=8_000_000)
+    expected = Snapshot(value=SMALL, forgotten_before=10**15, time=8_000_000)
     assert found.snapshot == expected
     assert read_beginning(tmp_path / "B.backup", Dictionary()) is None
 

@@ -23,6 +23,7 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.redis.commands.script_messages import (
     Batch,
@@ -107,6 +108,7 @@ class Server:
 
     password = None
     value_bytes_max = 2**21
+    read_stale, stale_steps = Node.read_stale, Node.stale_steps
 
     def __init__(self, cluster: "Cluster", uid: str, state: DurableState | None = None) -> None:
         """Start the server *uid* of *cluster*, with *state* on its disk."""

@@ -1,15 +1,19 @@
 """The same seed gives the same trace, byte for byte, on every machine and every Python."""
 
 import os
+import re
 import subprocess
 import sys
 from dataclasses import replace
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
+from multipaxos.chain.messages import RELEASE
 from multipaxos.instruments.cli.simulated_storage import disks_of
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.trace.file import format_line
 
 FILE = Path(__file__).with_name("digests.txt")
 """
@@ -17,6 +21,8 @@ A line for each run: the SHA-256 of its whole trace, and the command.
 
 After a wanted change of the traces, or of what runs draw: ``pytest --rewrite-digests``.
 """
+
+NEWEST = re.compile(rf'(?<="release": ){RELEASE}\b|(?<="machine_version": ){RELEASE}\b')
 
 PLANS = tuple(
     RunPlan(
@@ -51,7 +57,9 @@ def digest(plan: RunPlan) -> str:
     run = RandomRun(plan, disks=disks_of(plan))
     run.play()
     assert len(run.cluster.trace.events) > 300
-    return run.cluster.trace.digest()
+    # A new version of the state machine changes nothing but these numbers.
+    text = "\n".join(map(format_line, run.cluster.trace.events))
+    return sha256(NEWEST.sub("", text).encode()).hexdigest()
 
 
 def pinned() -> dict[str, str]:

@@ -11,7 +11,7 @@ from composable_paxos import PeerID, Prepare, ProposalID
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Backup, Snapshot
-from multipaxos.chain.messages import PACKING_RELEASE, IAmAt
+from multipaxos.chain.messages import RELEASE, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
@@ -191,11 +191,11 @@ def test_a_restore_waits_for_servers_of_an_older_version() -> None:
     """It would take link 0 for a beginning without data."""
     hand = founder()
     hand.timeout(Timer.GRACE)
-    tell(hand, "B", release=PACKING_RELEASE)
+    tell(hand, "B", release=RELEASE)
 
-    outbox = tell(hand, "C", release=PACKING_RELEASE - 1)
+    outbox = tell(hand, "C", release=RELEASE - 1)
 
     assert [event.text for event in events(outbox, EventKind.WAITING)] == [
         "founds no chain with servers of an older version: C"
     ]
-    assert sent(tell(hand, "C", release=PACKING_RELEASE), Prepare) != []
+    assert sent(tell(hand, "C", release=RELEASE), Prepare) != []

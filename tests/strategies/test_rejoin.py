@@ -197,7 +197,7 @@ def test_all_servers_found_a_chain() -> None:
     assert isinstance(founding, Founding)
     assert dict(founding.founders) == {"A": hand.value.birth, "B": "birth-of-B", "C": "birth-of-C"}
     assert founding.rules == Rules(
-        sessions_max=hand.settings.sessions_max, machine_version=4, quota_mib=2048
+        sessions_max=hand.settings.sessions_max, machine_version=RELEASE, quota_mib=2048
     )
     assert founding.machine_kind == "register"
     assert len(founding.chain_id) == 16

@@ -8,6 +8,7 @@ from tests.chain.support import CHARTER, FOUNDING, Hand, stored
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import RELEASE, IAmAt, WhereAreYou
+from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.charter import Charter, Member, Rules, amend, quota_mib_of
 from multipaxos.machines.state_machine import Failure
@@ -49,6 +50,30 @@ def release_told(hand: Hand, chain_id: str) -> int:
     return reply.message.release
 
 
+@pytest.mark.parametrize(
+    "version, value, harm",
+    [
+        (3, "\0" + "x" * 900_000, "to 1.1 MiB, over its quota of 1 MiB"),
+        (3, "\U0010ffff" * 900_000, "stop all servers for about 0.0 s"),
+        (3, "é" * 900_000, None),
+        (4, "\0" + "x" * 900_000, None),
+    ],
+    ids=["a pickle", "random bytes", "text", "packed already"],
+)
+def test_a_server_warns_of_what_a_switch_to_version_4_would_do(
+    version: int, value: str, harm: str | None
+) -> None:
+    """When it starts. A member of that release would propose it, once the oldest has left."""
+    rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)
+    snapshot = Snapshot(value=value, charter=replace(CHARTER, rules=rules))
+    settings = Settings(lease_seconds=1 if harm and "quota" in harm else 0.08)
+    hand = Hand(UPGRADING, state=stored(instance=7, snapshot=snapshot), settings=settings)
+
+    warning = hand.start().warning
+
+    assert harm in warning if warning and harm else warning == harm
+
+
 def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> None:
     """Each takes a link, and then the servers stop asking."""
     hand = member()
@@ -59,23 +84,23 @@ def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> Non
     report(hand, B=RELEASE, C=RELEASE)
 
     assert hand.value.snapshot.charter == replace(
-        SECOND, rules=replace(SECOND_RULES, machine_version=4, quota_mib=2048), since=8
+        SECOND, rules=replace(SECOND_RULES, machine_version=RELEASE, quota_mib=2048), since=8
     )
     assert hand.value.paxos.wish is None
     assert hand.timeout(Timer.UPGRADE).send == ()
 
 
 def test_a_chain_moves_only_as_far_as_its_oldest_member_can_follow() -> None:
-    """It goes on asking, and takes the last step when that member is upgraded too."""
+    """It goes on asking, and takes the last step when that member is upgraded too. It skips 4."""
     hand, versions = member(), []
 
-    for release in (3, 3, 3, RELEASE):
+    for release in (3, 3, 4, RELEASE):
         report(hand, B=RELEASE, C=release)
         if hand.value.paxos.wish is not None:
             hand.decide(hand.value.paxos.wish)
         versions.append(hand.value.machine.version)
 
-    assert versions == [3, 3, 3, 4]
+    assert versions == [3, 3, 3, RELEASE]
 
 
 def test_one_older_member_holds_the_upgrade_back() -> None:
@@ -142,7 +167,7 @@ def test_an_expected_member_holds_the_upgrade_back() -> None:
 
 
 @pytest.mark.parametrize(
-    "release, version, quota_mib", [(2, 2, 0), (3, 3, 2048), (RELEASE, 4, 2048)]
+    "release, version, quota_mib", [(2, 2, 0), (3, 3, 2048), (4, 4, 2048), (RELEASE, RELEASE, 2048)]
 )
 def test_a_new_chain_has_the_rules_that_all_founders_know(
     release: int, version: int, quota_mib: int

@@ -15,15 +15,16 @@ from typing import Annotated, Any, ClassVar, Protocol, get_args
 from composable_paxos import Message, PeerID, ProposalID
 from multipaxos.chain.fields import Limits, Natural
 from multipaxos.chain.links import DecidedLink, Founders, Founding, RequestID, Snapshot, Update
+from multipaxos.machines.earlier import NEWEST_VERSION
 from multipaxos.machines.state_machine import Result
 
-RELEASE = 4
+RELEASE = NEWEST_VERSION
 """
 The protocol release that servers announce to each other.
 
 Release 0 has no charter; 1 reports no clock and cannot found a chain from a backup; 2 has no quota,
-only version 2 of the built-in machines, and names no voters; 3 has only their version 3. New
-messages and links are sent only if all their receivers understand them.
+only version 2 of the built-in machines, and names no voters; a later one has their version of its
+own number. New messages and links are sent only if all their receivers understand them.
 """
 CHARTER_RELEASE = 1
 CLOCK_RELEASE = 2
@@ -31,7 +32,6 @@ BACKUP_RELEASE = 2
 QUOTA_RELEASE = 3
 VOTERS_RELEASE = 3
 STAMP_RELEASE = 4
-PACKING_RELEASE = 4
 HEARTBEAT_RELEASE = 4
 
 DIGEST_MAX = 2**32 - 1

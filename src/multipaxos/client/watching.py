@@ -77,7 +77,7 @@ class Target(NamedTuple):
     def covers(self, key: str | None) -> bool:
         """Tell whether a change of *key* is wanted, by the rule of the servers."""
         if self.key is None:
-            return key is None or key.startswith(self.begins_with)
+            return key is None or bool(in_bytes(key).startswith(in_bytes(self.begins_with)))
         return key == self.key
 
 

@@ -3,13 +3,14 @@
 import re
 
 from multipaxos.chain.fields import UID_PATTERN
+from multipaxos.machines import sizes
 
 CLUSTER_LENGTH_MAX = 32
 CLUSTER_PATTERN = rf"\A[A-Za-z0-9_.-]{{1,{CLUSTER_LENGTH_MAX}}}\Z"
 
 VALUE_BYTES_MAX = 64 * 2**20
 """The highest configurable limit on the size of a client's value, as JSON."""
-VALUE_BYTES_DEFAULT = 2 * 2**20
+VALUE_BYTES_DEFAULT = sizes.VALUE_BYTES_DEFAULT
 """The default limit; a larger value is refused."""
 
 END_OF_LINK = 2**53 - 1

@@ -3,7 +3,8 @@ A command is declared once: its usage line, and one function that works on the k
 
 All else is derived from that: the parser, the keys that watchers and the storage look at, what a
 script depends on, the quota, the cost, and the manual. The function gets the keyspace and the
-parsed arguments. It changes only the keys that its usage names, and fails only before it writes.
+parsed arguments. It changes only the keys that its usage names. If it fails, or stores too large a
+value, nothing of it remains.
 A function that yields is a *walk*: it visits all keys, and may be paused at each ``yield``.
 """
 
@@ -12,10 +13,11 @@ from dataclasses import dataclass, field
 from inspect import isgeneratorfunction
 from typing import Any, TypeAlias, TypeVar
 
+from multipaxos.machines.codings import Coding
 from multipaxos.machines.expiry import Entries
 from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.state_machine import Change, Command, CommandForm, Result
-from multipaxos.machines.syntax import KINDS, Kind, Syntax
+from multipaxos.machines.syntax import KINDS, FailedError, Kind, Syntax
 from multipaxos.machines.walks import Steps
 
 F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
@@ -30,7 +32,8 @@ class Declaration:
     :class:`Syntax`. The other fields may be left as they are, and then cost nothing but speed,
     unless the command is one of the few that they describe:
 
-    - *is_light*: it neither copies a value nor visits all keys, so a server need not try it first.
+    - *is_light*: it neither copies a value nor visits all keys, so a server need not try it first,
+      nor tell it of a limit on values that is not the default. It fails only before it writes.
     - *returns_old*: it returns a value that it replaces. A retry cannot ask for a long one again.
     - *tells_time*: its result depends on the time.
     - *is_status*: its result is a word like ``OK``, which Redis sends as a simple string.
@@ -50,11 +53,13 @@ class Declaration:
     is_status: bool = False
     is_exempt: bool = False
     waits: Callable[[Entries, Command], bool] | None = None
-    announces: Callable[[Entries, Entries, Command], tuple[Change, ...]] | None = None
+    announces: Callable[[Entries, Entries, Command, Coding], tuple[Change, ...]] | None = None
 
     syntax: Syntax = field(init=False)
     form: CommandForm = field(init=False)
     walks: bool = field(init=False)
+    builds: bool = field(init=False)
+    """Whether it may store a long value that it was not given."""
     plain_words: int = field(init=False)
     """With so many words and a short key, its function can be called with them as they are."""
     clears: bool = field(init=False)
@@ -65,16 +70,25 @@ class Declaration:
         self.syntax = Syntax(self.usage, {**KINDS, **self.kinds}, self.check)
         self.form = self.syntax.form(reads=self.reads, tells_time=self.tells_time)
         self.walks = isgeneratorfunction(self.function)
-        self.plain_words = 0 if self.is_exempt else self.syntax.plain_words
+        self.builds = not (self.reads or self.is_light)
+        self.plain_words = 0 if self.is_exempt or self.builds else self.syntax.plain_words
         self.clears = not self.reads and self.form.first_key is None
 
-    def run(self, keys: Keyspace, command: Command) -> Result:
-        """Run *command* on *keys* at once, and return its result. Raises FailedError."""
+    def run(self, keys: Keyspace, command: Command, size_max: int | None = None) -> Result:
+        """Run *command* on *keys* at once, with this limit on values if any. Raises FailedError."""
         growth = keys.growth
-        result: Any = self.function(keys, *self.syntax.parse(command))
+        keys.journal, keys.size_max = [], size_max or keys.coding.size_max
+        try:
+            result: Any = self.function(keys, *self.syntax.parse(command))
+            result = finished(result) if self.walks else result
+        except FailedError:
+            keys.undo()
+            raise
+        finally:
+            keys.journal, keys.size_max = None, keys.coding.size_max
         if self.is_exempt:
             keys.exempt += max(0, keys.growth - growth)
-        return finished(result) if self.walks else result
+        return result  # type: ignore[no-any-return]
 
 
 Commands: TypeAlias = Mapping[str, Declaration]

@@ -1,51 +1,120 @@
 """
-How the commands of earlier releases differ from today's.
+The versions of the built-in machines, each told by how it differs from the one after it.
 
 A chain runs an earlier version until all its members are upgraded, and old links are replayed with
 the version that they were applied with. Both must lead to exactly the state that they did then. So
 if you change a command, keep its old declaration here.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import NoReturn
+from itertools import repeat
+from typing import NamedTuple, NoReturn
 
-from multipaxos.machines import escapes, lifetimes, lines, listing, pipelines, strings
-from multipaxos.machines.declarations import Commands, Table
+from multipaxos.machines import lifetimes, lines, listing, pipelines, strings
+from multipaxos.machines.codings import BY_CHARACTER, ESCAPED, TODAY, VERBATIM, Coding
+from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import MILLISECOND, TIED, TIME_MAX, Entries, Entry, Span, expiry_of
 from multipaxos.machines.holds import survivors
-from multipaxos.machines.keyspace import Coding, Keyspace, Spared
-from multipaxos.machines.sizes import COMMAND_BYTES_MAX, bytes_in_message
+from multipaxos.machines.keyspace import Keyspace, Spared
+from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
+from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.syntax import NO_TIME_OF_DAY, NOW, SYNTAX, FailedError, Time, integer
+from multipaxos.machines.syntax import (
+    KEY_CHARACTERS_MAX,
+    LIMIT,
+    NO_TIME_OF_DAY,
+    NOW,
+    SYNTAX,
+    FailedError,
+    Time,
+    integer,
+    short,
+    without_limit,
+)
 from multipaxos.machines.walks import Steps
 
-_TODAY = strings.COMMANDS | lifetimes.COMMANDS | listing.COMMANDS | lines.COMMANDS
+
+class Version(NamedTuple):
+    """The *commands* of a version of the built-in machines, and their *coding*."""
+
+    commands: Table
+    coding: Coding
 
 
-def _table(names: str, source: Commands) -> Table:
-    return Table({name: source[name] for name in names.split()})
+_TODAY = Table(strings.COMMANDS | lifetimes.COMMANDS | listing.COMMANDS | lines.COMMANDS)
+VERSIONS = [Version(_TODAY, TODAY)]
+"""All versions, the oldest first."""
 
 
-def _coding(bytes_of: Callable[[str], bytes], value_of: Callable[[bytes], str]) -> Coding:
-    def length_of(text: str) -> int:
-        return len(text if text.isascii() else bytes_of(text))
-
-    return Coding(bytes_of, value_of, str, length_of, bytes_in_message)
+def _before(names: str, coding: Coding) -> Table:
+    """Add the version before those above, and return its table: their commands of these *names*."""
+    later = VERSIONS[0].commands
+    VERSIONS.insert(0, Version(Table({name: later[name] for name in names.split()}), coding))
+    return VERSIONS[0].commands
 
 
 _IN_FIRST = "SET GET CAS DEL EXISTS INCR INCRBY APPEND MSET MGET KEYS SCAN DBSIZE"
 _IN_SECOND = f"""{_IN_FIRST} UNLINK TOUCH SETNX GETSET GETDEL DECR DECRBY INCRBYFLOAT STRLEN
     GETRANGE SETRANGE MSETNX RENAME TYPE RANDOMKEY FLUSHDB FLUSHALL MEMORY SETEX PSETEX GETEX
-    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST TTL PTTL EXPIRETIME PEXPIRETIME EXPIRED"""
+    EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST TTL PTTL EXPIRETIME PEXPIRETIME EXPIRED EVALSHA"""
+_IN_THIRD = f"{_IN_SECOND} FINGERPRINT GETPREFIX LOCK UNLOCK TIE"
+_IN_FOURTH = f"{_IN_THIRD} COPY STAMP GETSTAMP ACQUIRE RELEASE CLAIM"
+
+# The second release had no Lua, and knew the three scripts of redis-py's lock by their digests.
+# Its programs may still propose them. From a Redis client, EVALSHA goes to Lua.
+_RELEASE = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
+_EXTEND = "f335028e570b0f7f958d558097d9857b8dd9b09b"
+_REACQUIRE = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
+
+
+def _check_script(command: Command) -> None:
+    _, digest, count, _, *arguments = command
+    needed = {_RELEASE: 1, _REACQUIRE: 2, _EXTEND: 3}.get(digest.lower())
+    if needed is None:
+        raise FailedError("NOSCRIPT No matching script. Please use EVAL.")
+    span = integer(arguments[1]) if arguments[1:] else 0
+    if (
+        (count, len(arguments)) != ("1", needed)
+        or span is None
+        or abs(span) * MILLISECOND > TIME_MAX
+    ):
+        raise FailedError(SYNTAX)
+
+
+@_TODAY.writes("EVALSHA digest numkeys key [argument ...]", check=_check_script)
+def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *numbers: str) -> Result:
+    expiry = keys.expiry(key)
+    if not keys.holds(key, token) or (digest.lower() == _EXTEND and not expiry):
+        return 0
+    if not numbers:
+        return int(keys.delete(key))
+    end = (expiry[0] if expiry and numbers[1:] == ("0",) else keys.time) + int(
+        numbers[0]
+    ) * MILLISECOND
+    if end > keys.time:
+        keys.expire(key, (end,))
+    return 1
+
+
+# A new version begins here: the one that was the newest gets its line, above those of the others.
+
+# ---------------------------------------------------------------------------------------- version 4
+
+FOURTH = _before(_IN_FOURTH, BY_CHARACTER)
+
+
+def without_limits(command: Command) -> Command:
+    """Return *command*, or each of a pipeline, without the word for a server's limit on values."""
+    if command[0] in pipelines.NAMES and any(map(str.startswith, command, repeat(LIMIT))):
+        return pipelines.each_in(command, lambda one: without_limit(one)[0])
+    return without_limit(command)[0]
+
 
 # ---------------------------------------------------------------------------------------- version 3
 
-ESCAPED = _coding(escapes.bytes_of, escapes.text_of)
-"""Binary values were escaped, as keys still are."""
-
-THIRD = _table(f"{_IN_SECOND} FINGERPRINT GETPREFIX LOCK UNLOCK TIE", _TODAY)
+THIRD = _before(_IN_THIRD, ESCAPED)
 THIRD["UNLOCK"] = replace(THIRD["UNLOCK"], is_exempt=False)
 for _name in ("SET", "GETEX", "EXPIREAT"):
     _kind = THIRD[_name].syntax.kinds["unix-seconds"]._replace(may_overflow=True)  # type: ignore[union-attr]
@@ -98,8 +167,10 @@ def _clear(spared: Spared, keys: Keyspace, mode: str = "SYNC") -> Result:
     return True
 
 
-def _without_expiring_locks(time: int, entries: Entries) -> Iterator[tuple[str, Entry]]:
-    left = survivors(time, entries)
+def _without_expiring_locks(
+    time: int, entries: Entries, coding: Coding
+) -> Iterator[tuple[str, Entry]]:
+    left = survivors(time, entries, coding)
     return ((key, one) for key, one in left if type(one) is str or one is not entries[key])
 
 
@@ -118,41 +189,6 @@ def exceeds_by_padding(command: Command, room: float) -> bool:
     return padding > max(COMMAND_BYTES_MAX, room)
 
 
-# The second release had no Lua, and knew the three scripts of redis-py's lock by their digests.
-_RELEASE = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
-_EXTEND = "f335028e570b0f7f958d558097d9857b8dd9b09b"
-_REACQUIRE = "86adac77e1e4eac7090cbbe12386ad98a2b4124c"
-
-
-def _check_script(command: Command) -> None:
-    _, digest, count, _, *arguments = command
-    needed = {_RELEASE: 1, _REACQUIRE: 2, _EXTEND: 3}.get(digest.lower())
-    if needed is None:
-        raise FailedError("NOSCRIPT No matching script. Please use EVAL.")
-    span = integer(arguments[1]) if arguments[1:] else 0
-    if (
-        (count, len(arguments)) != ("1", needed)
-        or span is None
-        or abs(span) * MILLISECOND > TIME_MAX
-    ):
-        raise FailedError(SYNTAX)
-
-
-@THIRD.writes("EVALSHA digest numkeys key [argument ...]", check=_check_script)
-def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *numbers: str) -> Result:
-    expiry = keys.expiry(key)
-    if not keys.holds(key, token) or (digest.lower() == _EXTEND and not expiry):
-        return 0
-    if not numbers:
-        return int(keys.delete(key))
-    end = (expiry[0] if expiry and numbers[1:] == ("0",) else keys.time) + int(
-        numbers[0]
-    ) * MILLISECOND
-    if end > keys.time:
-        keys.expire(key, (end,))
-    return 1
-
-
 # ---------------------------------------------------------------------------------------- version 2
 
 
@@ -162,16 +198,13 @@ def _refuse_moment(_: str) -> NoReturn:
 
 _NO_MOMENTS = dict.fromkeys(("unix-seconds", "unix-milliseconds"), _refuse_moment)
 
-SECOND = Table(
-    {
-        name: replace(one, kinds={**one.kinds, **_NO_MOMENTS}) if one.syntax.takes_moment else one
-        for name, one in _table(f"{_IN_SECOND} EVALSHA", THIRD).items()
-    }
-)
+SECOND = _before(_IN_SECOND, ESCAPED)
+SECOND |= {
+    name: replace(one, kinds={**one.kinds, **_NO_MOMENTS})
+    for name, one in SECOND.items()
+    if one.syntax.takes_moment
+}
 SECOND.writes(*_FLUSHING)(partial(_clear, lambda *_: ()))
-
-OF_SUBCLASSES = THIRD | SECOND
-"""What a user's subclass had in the third release."""
 
 
 def with_durations(command: Command) -> Command:
@@ -199,10 +232,7 @@ def with_durations(command: Command) -> Command:
 
 # ---------------------------------------------------------------------------------------- version 1
 
-VERBATIM = _coding(str.encode, bytes.decode)
-"""Values were texts."""
-
-FIRST = _table(_IN_FIRST, _TODAY)
+FIRST = _before(_IN_FIRST, VERBATIM)
 FIRST["SET"] = replace(FIRST["SET"], usage="SET key value [NX | XX] [GET]")
 
 
@@ -215,3 +245,18 @@ def without_bounds(command: Command) -> Command:
     if command[0] in (pipelines.PIPELINE, pipelines.READS):
         return pipelines.each_in(command, without_bounds)
     return command[:3] if command[0] == "APPEND" else command
+
+
+# ------------------------------------------------------------------------------------- all of these
+
+_AS_PACKED = {
+    "key": short("key", KEY_CHARACTERS_MAX),
+    "pattern": short("pattern", PATTERN_CHARACTERS_MAX),
+}
+"""Up to version 4, a packed key was measured as it is held."""
+for _table in (FIRST, SECOND, THIRD, FOURTH):
+    _table |= {name: replace(one, kinds=_AS_PACKED | {**one.kinds}) for name, one in _table.items()}
+
+OF_SUBCLASSES = THIRD | SECOND
+"""What a user's subclass had in the third release."""
+NEWEST_VERSION = len(VERSIONS)

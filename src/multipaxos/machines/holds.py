@@ -8,6 +8,7 @@ released it or its lease is over.
 import re
 from collections.abc import Iterator
 
+from multipaxos.machines.codings import TODAY, Coding
 from multipaxos.machines.expiry import TIED, Entries, Entry, due
 from multipaxos.machines.quota import held_in
 
@@ -28,7 +29,7 @@ def revoked(text: str) -> str | None:
     return held and f"{text[: held.start(1)]}lost{text[held.end(1) :]}"
 
 
-def survivors(time: int, entries: Entries) -> Iterator[tuple[str, Entry]]:
+def survivors(time: int, entries: Entries, coding: Coding = TODAY) -> Iterator[tuple[str, Entry]]:
     """Yield what FLUSHDB leaves of *entries*: revoked keys, and the locks of revoked readers."""
     for key in held_in(entries):
         if text := revoked((entry := entries[key])[0]):
@@ -36,7 +37,8 @@ def survivors(time: int, entries: Entries) -> Iterator[tuple[str, Entry]]:
             end = due(entries.get, entries[end]) if isinstance(end, str) else end
             if isinstance(end, int) and time < end < TIED:
                 yield key, (text, end)
-                lock, is_reader, _ = key.rpartition(READERS)
+                lock, is_reader, _ = coding.as_escaped(key).rpartition(READERS)
+                lock = coding.from_escaped(lock)
                 if (
                     is_reader
                     and lock in entries

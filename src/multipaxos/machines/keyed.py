@@ -6,12 +6,16 @@ from typing import ClassVar, Self
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines import earlier, escapes, lifetimes, lines, listing, strings
+from multipaxos.machines import earlier
+from multipaxos.machines.codings import ESCAPED, TODAY, Coding
+from multipaxos.machines.conversions import converted
 from multipaxos.machines.declarations import Commands
 from multipaxos.machines.expiry import Entries, by_key, due, text_at
-from multipaxos.machines.keyspace import Coding, Keyspace
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
+    THIRD_VERSION,
     Change,
     Command,
     CommandForm,
@@ -24,21 +28,15 @@ from multipaxos.machines.state_machine import (
 from multipaxos.machines.syntax import (
     KEY_AND_VALUE,
     KEY_CHARACTERS_MAX,
+    LIMIT,
     NO_TIME_OF_DAY,
     NOW,
     FailedError,
     integer,
+    without_limit,
 )
-from multipaxos.machines.texts import value_of
 
-COMMANDS: Commands = {
-    **strings.COMMANDS,
-    **lifetimes.COMMANDS,
-    **listing.COMMANDS,
-    **lines.COMMANDS,
-    # Programs of the second release may still propose it. From a Redis client, it goes to Lua.
-    "EVALSHA": earlier.THIRD["EVALSHA"],
-}
+COMMANDS: Commands = earlier.VERSIONS[-1].commands
 """Today's commands."""
 
 WALKING = frozenset(name for name, declared in COMMANDS.items() if declared.walks)
@@ -46,11 +44,6 @@ WALKING = frozenset(name for name, declared in COMMANDS.items() if declared.walk
 HEAVY = frozenset(name for name, declared in COMMANDS.items() if not declared.is_light)
 """Those whose work may grow with the state."""
 ANNOUNCING = frozenset(name for name, declared in COMMANDS.items() if declared.announces)
-
-
-def forms_of(commands: Commands) -> dict[str, CommandForm]:
-    """Return the syntax of *commands*."""
-    return {name: declared.form for name, declared in commands.items()}
 
 
 class KeyedMachine(StateMachine):
@@ -63,19 +56,39 @@ class KeyedMachine(StateMachine):
     is_keyed = True
     keeps_time = True
     commands: ClassVar[Commands] = COMMANDS
-    coding: ClassVar = Coding()
+    coding: ClassVar[Coding] = TODAY
+    _is_ours: ClassVar[bool]
 
     time = 0
 
     @override
     def __init_subclass__(cls) -> None:
-        """Let a user's subclass go on as in the last release: its version knows nothing of ours."""
+        """Give one of our classes what its version has, and the class of the version before."""
         super().__init_subclass__()
-        if not cls.__module__.startswith(__package__) and cls.commands in (COMMANDS, earlier.THIRD):
-            new = {name: one for name, one in COMMANDS.items() if cls.forms.get(name) is one.form}
-            cls.commands, cls.coding = new | earlier.OF_SUBCLASSES, earlier.ESCAPED
+        cls._is_ours = cls.__module__.startswith(__package__)
+        if cls._is_ours:
+            cls.commands, cls.coding = earlier.VERSIONS[cls.version - 1]
+            cls.forms = cls.forms_of(cls.commands)
+        elif any(cls.commands is one.commands for one in earlier.VERSIONS[THIRD_VERSION - 1 :]):
+            # A user's subclass goes on as in the third release: its version knows nothing of ours.
+            ours = cls.commands.items()
+            new = {name: one for name, one in ours if cls.forms.get(name) is one.form}
+            cls.commands, cls.coding = new | earlier.OF_SUBCLASSES, ESCAPED
+
+    @classmethod
+    def succeed(cls, known: "type[StateMachine]") -> None:
+        """Link this newest class to the *known* one, with a class for each version in between."""
+        for version in range(known.version + 1, cls.version):
+            fields = {"version": version, "earlier": known, "__module__": cls.__module__}
+            known = type(f"{cls.__name__}{version}", (cls,), fields)
+        cls.earlier = known
 
     # -- what a register changes -------------------------------------------------------------------
+
+    @staticmethod
+    def forms_of(commands: Commands) -> dict[str, CommandForm]:
+        """Return the syntax of *commands*."""
+        return {name: declared.form for name, declared in commands.items()}
 
     def state_of(self, entries: Entries) -> State:
         """Return the state that has these *entries*."""
@@ -85,12 +98,28 @@ class KeyedMachine(StateMachine):
         """Return *command* as it is declared."""
         return command
 
+    # -- the limit on values -----------------------------------------------------------------------
+
+    @property
+    def _takes_limit(self) -> bool:
+        return self._is_ours and self.version > FOURTH_VERSION
+
+    def _as_declared(self, command: Command) -> tuple[Command, int | None]:
+        """Return *command* with its key and without its limit on values, and that limit."""
+        command, limit = without_limit(command) if self._takes_limit else (command, None)
+        return self.with_key(command), limit
+
+    @override
+    def keys(self, command: Command) -> tuple[str, ...]:
+        """Return the keys that *command* names, each once."""
+        return super().keys(self._as_declared(command)[0])
+
     # -- before a command is proposed --------------------------------------------------------------
 
     @override
     def refusal(self, command: Command) -> str | None:
         """Return what is wrong with the form of *command*, its options included."""
-        command = self.with_key(command)
+        command, _ = self._as_declared(command)
         declared = self.commands.get(command[0])
         if declared is None:
             return super().refusal(command)
@@ -106,6 +135,8 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None:
             return command
+        if declared.builds and (unlimited := without_limit(command)[0]) != command:
+            return (*self.dated(unlimited, wall_milliseconds), command[-1])
         syntax, now = declared.syntax, str(wall_milliseconds)
         if syntax.supplied == "now" and declared.form.fits(len(command) - 1):
             return (*command[: 1 + len(syntax.needed)], now)
@@ -117,8 +148,11 @@ class KeyedMachine(StateMachine):
     def bounded(self, command: Command, bytes_max: int) -> Command:
         """Return *command*; one that can grow a value gets a limit of at most *bytes_max*."""
         declared = self.commands.get(command[0])
-        if declared is None or declared.syntax.supplied != "bytes_max":
+        if declared is None or not declared.builds:
             return command
+        if declared.syntax.supplied != "bytes_max":
+            is_usual = bytes_max == VALUE_BYTES_DEFAULT or not self._takes_limit
+            return command if is_usual else (*without_limit(command)[0], f"{LIMIT}{bytes_max}")
         words = 1 + len(declared.syntax.needed)
         is_over = len(command) == words + 1 and (integer(command[-1]) or 0) > bytes_max
         return (*command[:words], str(bytes_max)) if is_over or len(command) == words else command
@@ -154,14 +188,14 @@ class KeyedMachine(StateMachine):
         results: list[Result] = []
         find = self.commands.get
         for command in commands:
-            declared = find(command[0])
+            declared, keys.command = find(command[0]), command
             try:
                 if (
                     declared is None
                     or len(command) != (words := declared.plain_words)
                     or len(command[1]) > KEY_CHARACTERS_MAX
                 ):
-                    results.append(self._parse_and_run(keys, self.with_key(command)))
+                    results.append(self._parse_and_run(keys, command))
                     continue
                 # Most commands need no parser. A call with a star would take twice as long.
                 function = declared.function
@@ -174,10 +208,11 @@ class KeyedMachine(StateMachine):
         return results
 
     def _parse_and_run(self, keys: Keyspace, command: Command) -> Result:
+        command, limit = self._as_declared(command)
         declared = self.commands.get(command[0])
         if declared is None:
             raise FailedError(f"ERR unknown command '{command[0]}'")
-        return declared.run(keys, command)
+        return declared.run(keys, command, limit)
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
@@ -199,17 +234,19 @@ class KeyedMachine(StateMachine):
 
     @override
     def upgraded(self, state: State) -> State:
-        """Convert *state* to this version: the fourth packs binary values."""
-        if self.version != FOURTH_VERSION or self.coding is not KeyedMachine.coding:
-            return state
+        """Convert *state* from the version before."""
+        return self._converted(self.version - 1, state) if self._is_ours else state
+
+    @override
+    def upgraded_from(self, version: int, state: State) -> State:
+        """Convert *state* in one step, which is less work than one for each version."""
+        convert = self._converted if self._is_ours else super().upgraded_from
+        return convert(version, state)
+
+    def _converted(self, version: int, state: State) -> State:
         entries = by_key(state)
-        packed = {
-            key: (value, *entry[1:]) if type(entry) is tuple else value
-            for key, entry in entries.items()
-            if (not (text := text_at(0, entry) or "").isascii() or "\0" in text)
-            and (value := value_of(escapes.bytes_of(text))) != text
-        }
-        return self.state_of(entries.update(packed)) if packed else state
+        after = converted(entries, old=version, new=self.version)
+        return state if after is entries else self.state_of(after)
 
     # -- what has changed --------------------------------------------------------------------------
 
@@ -247,7 +284,8 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None or declared.announces is None or self.refusal(command) is not None:
             return ()
-        return declared.announces(by_key(before), by_key(after), command)
+        command, _ = self._as_declared(command)
+        return declared.announces(by_key(before), by_key(after), command, self.coding)
 
     @override
     def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:

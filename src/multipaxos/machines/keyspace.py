@@ -1,13 +1,15 @@
 """The keyspace: all that a command sees of the state."""
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from math import inf
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 from immutables import Map
 
 from multipaxos.machines import texts
+from multipaxos.machines.codings import Coding
 from multipaxos.machines.expiry import (
     TIED,
     Entries,
@@ -23,7 +25,8 @@ from multipaxos.machines.expiry import (
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
 from multipaxos.machines.quota import growth_of, held_in, note_change, size_of
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
+from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
+from multipaxos.machines.state_machine import Command
 from multipaxos.machines.syntax import FailedError
 from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, within
 
@@ -33,23 +36,17 @@ FOUND_WORK = 500
 """... this much more, if the key is found and must be sorted ..."""
 WIDE_WORK = 6
 """... and this much to convert a character of a text that is not ASCII."""
+SPELLING_WORK = 60
+"""The work of spelling a character of keys that are not all ASCII."""
 
-Spared: TypeAlias = Callable[[int, Entries], Iterable[tuple[str, Entry]]]
+_QUOTES = len('""')
+
+Spared: TypeAlias = Callable[[int, Entries, Coding], Iterable[tuple[str, Entry]]]
 """Returns what is left of the entries when all keys are deleted at some time."""
 
 
 class TooCostlyError(Exception):
     """The commands need more work than they may spend. Their keyspace must be dropped."""
-
-
-class Coding(NamedTuple):
-    """How a version of the machine holds bytes as values: see :mod:`multipaxos.machines.texts`."""
-
-    bytes_of: Callable[[str], bytes] = texts.bytes_of
-    value_of: Callable[[bytes], str] = texts.value_of
-    as_value: Callable[[str], str] = texts.as_value
-    length_of: Callable[[str], int] = texts.length_of
-    size_of: Callable[[str], int] = size_of_value
 
 
 class Keyspace:
@@ -60,6 +57,10 @@ class Keyspace:
     its *peak*, and the *exempt* part does not count against the quota. All servers record the same,
     so they refuse the same commands.
 
+    The *command* that is running can store no value above *size_max*, unless it was given or has
+    found one as large: that passed the limit of some server. If it fails, :meth:`undo` takes back
+    what it has written since it set up a *journal*.
+
     State, beside that: the entries, and their copy once one has changed; the keys that are *held*,
     once that has changed; the value that was measured last, with the most that its size can be;
     and the *order* of the keys, if there is one.
@@ -68,6 +69,8 @@ class Keyspace:
     spent = growth = peak = exempt = 0
     work_max: float = inf
     order: ScanOrder | None = None
+    command: Command = ()
+    journal: list[tuple[str, Entry]] | None = None
     _held: Entries | None = None
     _measured = "", 0
 
@@ -75,6 +78,7 @@ class Keyspace:
         """Begin with *entries*, which are never changed."""
         self.time = time
         self.coding = coding
+        self.size_max = coding.size_max
         self._before = entries
         self._entries: Any = entries
         self._changed: Any = None
@@ -102,7 +106,10 @@ class Keyspace:
 
     def holds(self, key: str, value: str) -> bool:
         """Tell whether *key* has the same bytes as *value*."""
-        return self.get(key) == self.coding.as_value(value)
+        found, wanted = self.get(key), self.coding.as_value(value)
+        if found and found != wanted and texts.is_packed(wanted) and len(found) < len(wanted):
+            found = self.coding.as_value(found)  # Version 3 may have left it escaped.
+        return found == wanted
 
     def length(self, key: str) -> int:
         """Return how many bytes the value of *key* has."""
@@ -113,7 +120,7 @@ class Keyspace:
     def read(self, key: str, begin: int = 0, end: int | None = None) -> bytes:
         """Return the bytes of the value of *key*, or those from *begin* up to *end*."""
         text = self.get(key) or ""
-        if text.isascii() and not texts.is_packed(text):
+        if texts.is_plain(text):
             text, begin, end = text[begin:end], 0, None
         self.spend(work_to_copy(text))
         return self.coding.bytes_of(text)[begin:end]
@@ -143,16 +150,25 @@ class Keyspace:
 
     def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
         """Yield the keys that match *pattern* and are in *part* of a scan, a few at a time."""
+        pattern = self.coding.spelled(pattern)
         per_key, per_character = work_to_match(pattern)
         self.spend(work_to_compile(pattern) + (KEY_WORK + per_key) * len(self._entries))
         matches = matcher(pattern)
         for some in self._groups(part, max(1, KEYS_TOGETHER // (1 + per_character // 8))):
             self.spend(per_character and per_character * sum(map(len, some)))
-            found = [
-                key for key in filter(matches, within(part, some)) if self.get(key) is not None
-            ]
+            spelled = self.spelling(some)
+            test = matches if spelled is None else partial(_matches_spelled, matches, spelled)
+            found = [key for key in filter(test, within(part, some)) if self.get(key) is not None]
             self.spend(FOUND_WORK * len(found))
             yield found
+
+    def spelling(self, keys: Iterable[str]) -> Callable[[str], str] | None:
+        """Return what spells *keys* byte by byte, to match or sort them; None if they need none."""
+        joined = "".join(keys)
+        if self.coding.spelled is str or (joined.isascii() and texts.PACKED not in joined):
+            return None
+        self.spend(SPELLING_WORK * len(joined))
+        return self.coding.spelled
 
     # -- writing -----------------------------------------------------------------------------------
 
@@ -166,27 +182,26 @@ class Keyspace:
         if not value.isascii() or ("\0" in value and not value.startswith(texts.PACKED)):
             self.spend(0 if value.isascii() else WIDE_WORK * len(value))
             value = self.coding.as_value(value)
+        if ESCAPE_BYTES_MAX * len(value) + _QUOTES > self.size_max and value not in self.command:
+            self._check_size(value)
         self._store(key, (value, *expiry) if expiry else value)
 
-    def write(self, key: str, data: bytes, *, added: int, size_max: int | None) -> None:
+    def write(self, key: str, data: bytes, *, added: int, size_max: int | None = None) -> None:
         """
         Give *key* the value *data*, which has *added* new bytes, and keep its expiry.
 
-        Raises FailedError if the value would be larger than *size_max*.
+        Raises FailedError if the value would be too large. *size_max* replaces the usual limit.
         """
-        value = self.value_of(data)
-        if size_max is not None and ESCAPE_BYTES_MAX * len(value) + len('""') > size_max:
+        value, limit = self.value_of(data), self.size_max if size_max is None else size_max
+        if ESCAPE_BYTES_MAX * len(value) + _QUOTES > limit:
             # To measure takes much longer than to copy, so a series of changes is measured once.
             last, size = self._measured
             size += ESCAPE_BYTES_MAX * added
-            if not (last and last is self.get(key) and value.isascii() and size <= size_max):
+            if not (last and last is self.get(key) and value.isascii() and size <= limit):
                 self.spend(0 if texts.is_packed(value) else len(data) + work_to_copy(value))
                 size = self.coding.size_of(value)
-            if size > size_max:
-                raise FailedError(
-                    f"ERR the text would be too large: it would take {size} bytes in a message, "
-                    f"and {size_max} is the most"
-                )
+            if size > limit:
+                raise _too_large(size, limit)
             self._measured = value, size
         expiry = self.expiry(key)
         self._store(key, (value, *expiry) if expiry else value)
@@ -216,12 +231,28 @@ class Keyspace:
 
     def clear(self, spared: Spared = survivors) -> None:
         """Delete all keys, except those that are *spared*: by default, held locks are revoked."""
-        left = dict(spared(self.time, self.finish() or self._all()))
+        left = dict(spared(self.time, self.finish() or self._all(), self.coding))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
         self.growth, self._held = -size_of(self._before), Map()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
             self._store(key, entry)
+
+    def undo(self) -> None:
+        """Take back the writes in the journal."""
+        journal, self.journal = self.journal or [], None
+        for key, entry in reversed(journal):
+            self._store(key, entry)
+
+    def _check_size(self, value: str) -> None:
+        replaced = (entry for _, entry in self.journal or ())
+        found = (text_at(0, one) for one in (*replaced, *map(self._entries.get, self.command)))
+        known = [*self.command, *filter(None, found)]
+        if value not in known:
+            self.spend(len(value) + work_to_copy(value))
+            size = self.coding.size_of(value)
+            if size > self.size_max and size > max(map(self.coding.size_of, known), default=0):
+                raise _too_large(size, self.size_max)
 
     # -- the entries themselves --------------------------------------------------------------------
 
@@ -244,6 +275,8 @@ class Keyspace:
             if (holds := is_held(entry)) != is_held(old):
                 held = (held_in(self._before) if self._held is None else self._held).set(key, None)
                 self._held = held if holds else held.delete(key)
+        if self.journal is not None:
+            self.journal.append((key, old))
         if entries is not self._changed:
             entries = self._entries = self._changed = entries.mutate()
         if entry is None:
@@ -268,6 +301,19 @@ class Keyspace:
         for group in map(iter, groups):
             while some := tuple(islice(group, together)):
                 yield some
+
+
+def _matches_spelled(
+    matches: Callable[[str], object], spelled: Callable[[str], str], key: str
+) -> object:
+    return matches(spelled(key))
+
+
+def _too_large(size: int, size_max: float) -> FailedError:
+    return FailedError(
+        f"ERR the text would be too large: it would take {size} bytes in a message, and "
+        f"{size_max} is the most"
+    )
 
 
 def work_to_copy(text: str) -> int:

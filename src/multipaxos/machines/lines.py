@@ -11,11 +11,12 @@ do the same for a lock that keeps a record when it is free, as those of older li
 
 import re
 
+from multipaxos.machines.codings import TODAY, Coding
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import HELD, TIED, Entries, Expiry, Span, text_at
 from multipaxos.machines.keyspace import FOUND_WORK, Keyspace, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
-from multipaxos.machines.texts import as_text, is_packed
+from multipaxos.machines.texts import is_packed
 
 WAITING = "waiting"
 """The text of a ticket. That of an heir goes on with the text for the lock's key."""
@@ -45,15 +46,19 @@ def would_wait(entries: Entries, lock: Command) -> bool:
     return (text_at(0, entries.get(lock[1])) or "").startswith(HELD)
 
 
-def rings(before: Entries, after: Entries, command: Command) -> tuple[Change, ...]:
+def rings(
+    before: Entries, after: Entries, command: Command, coding: Coding = TODAY
+) -> tuple[Change, ...]:
     """Return the changes that tell an heir of its turn: its bell has its name for an instant."""
+    as_text = coding.as_text
     _, key, line, _, text, *free = map(as_text, command)
     old, new = (text_at(0, entries.get(key)) for entries in (before, after))
     if (old and as_text(old)) != text or (new and as_text(new)) in (None, text, *free):
         return ()
     listed, left = (as_text(text_at(0, entries.get(line)) or "") for entries in (before, after))
     heir = listed.removesuffix(left).rstrip().rpartition(" ")[2]
-    return ((bell_key(key, heir), heir), (bell_key(key, heir), None)) if heir else ()
+    bell = coding.joined(key, bell_key("", heir))
+    return ((bell, heir), (bell, None)) if heir else ()
 
 
 @COMMANDS.writes(f"ACQUIRE {_LINE} value milliseconds", is_light=True, waits=would_wait)
@@ -117,14 +122,15 @@ def _enter(
     keys: Keyspace, key: str, line: str, ticket: str, text: str, end: Expiry, *, is_free: bool
 ) -> Result:
     listing, held = _from_first(keys, line), _text(keys, key)
-    if is_free and not listing and keys.entry(key + COUNTER) is None:
+    if is_free and not listing and not _has_counter(keys, key):
         keys.put(key, text, end)
         return True
     if listing.count(" ").bit_count() == 1:  # Whenever the line has doubled.
         listing = "".join(f"{name} " for name in listing.split() if _ticket(keys, line, name))
     ahead = listing.count(" ")
-    keys.put(line, f"{listing}{ticket.removeprefix(f'{line}/')} ")
-    keys.put(ticket, WAITING + as_text(text), end)
+    escaped = keys.coding.as_escaped
+    keys.put(line, f"{listing}{escaped(ticket).removeprefix(f'{escaped(line)}/')} ")
+    keys.put(ticket, WAITING + keys.coding.as_text(text), end)
     return ahead if held.startswith(HELD) and listing.count(HEIR) == ahead else None
 
 
@@ -133,8 +139,8 @@ def _hand_over(keys: Keyspace, key: str, line: str, own_ticket: str) -> bool:
     keys.delete(own_ticket)
     listing = _from_first(keys, line)
     first, _, later = listing.partition(" ")
-    end = keys.expiry(f"{line}/{first}")[:1]
-    if HEIR in first and end not in ((), (TIED,)) and keys.entry(key + COUNTER) is None:
+    end = keys.expiry(keys.coding.joined(line, f"/{first}"))[:1]
+    if HEIR in first and end not in ((), (TIED,)) and not _has_counter(keys, key):
         handed = _ticket(keys, line, first).removeprefix(WAITING)
         keys.put(line, later)
         keys.put(key, handed, end)
@@ -154,13 +160,17 @@ def _from_first(keys: Keyspace, line: str) -> str:
     return ""
 
 
+def _has_counter(keys: Keyspace, key: str) -> bool:
+    return keys.entry(keys.coding.joined(key, COUNTER)) is not None
+
+
 def _ticket(keys: Keyspace, line: str, name: str) -> str:
     keys.spend(FOUND_WORK + len(line))
-    return _text(keys, f"{line}/{name}")
+    return _text(keys, keys.coding.joined(line, f"/{name}"))
 
 
 def _text(keys: Keyspace, key: str) -> str:
     """Return the value of *key* in a form that can be cut and joined."""
     value = keys.get(key) or ""
     keys.spend(ESCAPE_WORK * len(value) if is_packed(value) else 0)
-    return as_text(value)
+    return keys.coding.as_text(value)

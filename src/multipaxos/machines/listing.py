@@ -22,23 +22,26 @@ COMMANDS = Table()
 reads, writes = COMMANDS.reads, COMMANDS.writes
 
 
-def _sorted(groups: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
+def _sorted(keys: Keyspace, groups: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
     found: list[str] = []
+    spelled = None
     for some in groups:
         found += some
+        spelled = keys.spelling(some) or spelled
         yield
-    return tuple((yield from in_order(found)))
+    return tuple((yield from in_order(found, spelled)))
 
 
 @reads("KEYS pattern")
 def _keys(keys: Keyspace, pattern: str) -> Steps[Result]:
-    return (yield from _sorted(keys.matching(pattern)))
+    return (yield from _sorted(keys, keys.matching(pattern)))
 
 
 @reads("GETPREFIX prefix")
 def _get_prefix(keys: Keyspace, prefix: str) -> Steps[Result]:
     """Return the keys that begin with *prefix* in order, each followed by its value."""
-    names = yield from _sorted(keys.matching(f"{literal(prefix[: KEY_CHARACTERS_MAX + 1])}*"))
+    pattern = literal(keys.coding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]) + "*"
+    names = yield from _sorted(keys, keys.matching(keys.coding.from_escaped(pattern)))
     found: list[str] = []
     room = REPLY_CHARACTERS_MAX
     for begin in range(0, len(names), KEYS_TOGETHER):
@@ -78,7 +81,7 @@ def _scan(
     part = range(cursor, min(CURSORS, cursor + CURSORS // calls))
     are_wanted = kind is None or kind.lower() == "string"
     groups = keys.matching("*" if pattern is None else pattern, part) if are_wanted else ()
-    return str(part.stop % CURSORS), (yield from _sorted(groups))
+    return str(part.stop % CURSORS), (yield from _sorted(keys, groups))
 
 
 @reads("RANDOMKEY [draw]")

@@ -3,16 +3,17 @@
 import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
+from itertools import pairwise
 
 PATTERN_CHARACTERS_MAX = 1024
 PATTERNS_REMEMBERED = 128
 NOTHING_MATCHES = "(?!)"
 
-_SIGN = re.compile(r"\\.?|\[(?:\\.|[^\]\\])*\]|.", re.DOTALL)
-"""A part of a pattern: an escaped character, a class, or any other character."""
+_SIGN = re.compile(r"(\\.?|\[(?:\\.|[^\]\\]++)*+\]|[^\[])|(.+)", re.DOTALL)
+"""An escaped character, a class or any other character; or all from an unclosed bracket on."""
+_LITERAL = re.compile(r"\\?.", re.DOTALL)
 _MEMBER = re.compile(r"\\.|.-[^\\]|.", re.DOTALL)
 _WIDE = re.compile(r"[^\x00-\x7f]")
-_RANGE = re.compile(r"(.)-(.)", re.DOTALL)
 
 
 @lru_cache(maxsize=PATTERNS_REMEMBERED)
@@ -35,14 +36,38 @@ def matcher(pattern: str) -> Callable[[str], object]:
 
 def names_matching(pattern: str, names: Sequence[str]) -> list[str]:
     """
-    Return those of the short ASCII *names* that match. No *pattern* is slow to compile then.
+    Return those of the short ASCII *names* that match. Compiling *pattern* would take far longer.
 
     >>> names_matching("[b-é]?", ["at", "by", "c"]), names_matching("???*", ["at"])
     (['by'], [])
     """
-    narrow = _WIDE.sub("\x80", pattern)
-    is_too_long = sum(sign != "*" for sign in _SIGN.findall(narrow)) > max(map(len, names))
-    return [] if is_too_long else [*filter(matcher(narrow), names)]
+    signs = _signs(_WIDE.sub("\x80", pattern))
+    names = [name for name in names if len(name) >= len(signs) - signs.count("*")]
+    if not names:
+        return []
+    needed = [sign for before, sign in pairwise(["", *signs]) if not before == sign == "*"]
+    allowed = [None if sign == "*" else _ascii_in(sign) for sign in needed]
+    return [name for name in names if _fits(name, allowed)]
+
+
+def _fits(name: str, allowed: Sequence[int | None]) -> bool:
+    """Tell whether each character of *name* is *allowed* in its place; None is a star."""
+    ends = {0}
+    for bits in allowed:
+        if bits is None:
+            ends = {*range(min(ends, default=len(name) + 1), len(name) + 1)}
+        else:
+            ends = {end + 1 for end in ends if end < len(name) and bits >> ord(name[end]) & 1}
+    return len(name) in ends
+
+
+def _ascii_in(sign: str) -> int:
+    """Return the ASCII characters that *sign* matches, each as the bit of its number."""
+    is_negated, ranges = _ranges_of(sign)
+    bits = 0
+    for first, last in ranges:
+        bits |= (2 << ord(last)) - (1 << ord(first))
+    return ~bits if is_negated else bits
 
 
 def work_to_compile(pattern: str) -> int:
@@ -66,34 +91,39 @@ def literal(text: str) -> str:
     return "".join(f"\\{sign}" if sign in "*?[]\\" else sign for sign in text)
 
 
+def _signs(pattern: str) -> list[str]:
+    # If one bracket is not closed, no later one is. To try each would take quadratic time.
+    found = _SIGN.findall(pattern)
+    rest = found[-1][1] if found else ""
+    return [sign for sign, _ in found if sign] + _LITERAL.findall(rest)
+
+
 def _parts(pattern: str) -> list[str]:
     """Split *pattern* at its stars into fixed-length regular expressions."""
     parts = [""]
-    for sign in _SIGN.findall(pattern):
+    for sign in _signs(pattern):
         if sign == "*":
             parts.append("")
-        elif sign == "?":
-            parts[-1] += "."
-        elif sign[0] == "[" and len(sign) > 1:
-            parts[-1] += _character_class(sign)
         else:
-            parts[-1] += re.escape(sign.removeprefix("\\") or "\\")
+            parts[-1] += _expression(*_ranges_of(sign))
     return parts
 
 
-def _character_class(sign: str) -> str:
-    negation = "^" if sign[1] == "^" else ""
-    inner = sign[1 + len(negation) : -1]
-    if not inner:
-        return "." if negation else NOTHING_MATCHES
-    members = "".join(_class_member(member) for member in _MEMBER.findall(inner))
-    return f"[{negation}{members}]"
-
-
-def _class_member(member: str) -> str:
-    range_ends = _RANGE.fullmatch(member)
-    if range_ends is None:
-        return re.escape(member[-1])
+def _ranges_of(sign: str) -> tuple[bool, list[list[str]]]:
+    """Return whether *sign* matches what is outside its ranges of characters, and those."""
+    if sign == "?":
+        return True, []
+    if sign[0] != "[" or len(sign) == 1:
+        return False, [[sign[-1], sign[-1]]]
+    is_negated = sign[1] == "^"
+    members = dict.fromkeys(_MEMBER.findall(sign[1 + is_negated : -1]))
     # As in Redis, the ends of a range may be in either order.
-    first, last = sorted(range_ends.groups())
-    return f"{re.escape(first)}-{re.escape(last)}"
+    return is_negated, [sorted(one[::2]) if one[1:-1] else [one[-1], one[-1]] for one in members]
+
+
+def _expression(is_negated: bool, ranges: list[list[str]]) -> str:  # noqa: FBT001 - see above
+    members = "".join(f"{re.escape(first)}-{re.escape(last)}" for first, last in ranges)
+    if not members:
+        return "." if is_negated else NOTHING_MATCHES
+    is_literal = not is_negated and len(ranges) == 1 and ranges[0][0] == ranges[0][1]
+    return re.escape(ranges[0][0]) if is_literal else f"[{'^' * is_negated}{members}]"

@@ -6,12 +6,11 @@ from typing import ClassVar
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines import earlier as old
 from multipaxos.machines.declarations import Commands
+from multipaxos.machines.earlier import NEWEST_VERSION
 from multipaxos.machines.expiry import Entries
-from multipaxos.machines.keyed import COMMANDS, KeyedMachine, forms_of
+from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.state_machine import (
-    FOURTH_VERSION,
     THIRD_VERSION,
     Change,
     Command,
@@ -61,15 +60,6 @@ class FirstRegister(StateMachine):
                 return state, state
 
 
-def _forms_of(commands: Commands) -> dict[str, CommandForm]:
-    """Return the syntax of *commands*, of which those of the first register may lack the key."""
-    forms = forms_of(commands)
-    for name, bare in FirstRegister.forms.items():
-        usage = forms[name].usage.replace("key", "[key]").replace("expected", "[expected]")
-        forms[name] = replace(forms[name], usage=usage, arguments_min=bare.arguments_min)
-    return forms
-
-
 class Register(KeyedMachine):
     """
     Stores one string, like the first register, and supports all dictionary commands.
@@ -79,9 +69,18 @@ class Register(KeyedMachine):
     """
 
     kind = "register"
-    version = FOURTH_VERSION
+    version = NEWEST_VERSION
     is_built_in = True
-    forms: ClassVar = _forms_of(COMMANDS)
+
+    @staticmethod
+    @override
+    def forms_of(commands: Commands) -> dict[str, CommandForm]:
+        """Return the syntax of *commands*. Those of the first register may lack the key."""
+        forms = KeyedMachine.forms_of(commands)
+        for name, bare in FirstRegister.forms.items():
+            usage = forms[name].usage.replace("key", "[key]").replace("expected", "[expected]")
+            forms[name] = replace(forms[name], usage=usage, arguments_min=bare.arguments_min)
+        return forms
 
     @override
     def initial(self) -> State:
@@ -96,11 +95,6 @@ class Register(KeyedMachine):
     @override
     def with_key(self, command: Command) -> Command:
         return with_key(command)
-
-    @override
-    def keys(self, command: Command) -> tuple[str, ...]:
-        """Return the keys that *command* names, each once."""
-        return super().keys(with_key(command))
 
     @override
     def differences(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
@@ -119,17 +113,15 @@ class SecondRegister(Register):
     """The register of the second release."""
 
     version, earlier = 2, FirstRegister
-    commands, coding, forms = old.SECOND, old.ESCAPED, _forms_of(old.SECOND)
 
 
 class ThirdRegister(Register):
     """The register of the third release."""
 
     version, earlier = THIRD_VERSION, SecondRegister
-    commands, coding, forms = old.THIRD, old.ESCAPED, _forms_of(old.THIRD)
 
 
-Register.earlier = ThirdRegister
+Register.succeed(ThirdRegister)
 
 _BARE = {"SET": 2, "GET": 1, "CAS": 3}
 """The maximum word count of a command without a key."""

@@ -3,6 +3,8 @@
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import is_packed, length_of
 
+VALUE_BYTES_DEFAULT = 2 * 2**20
+"""The limit on a value, as JSON, unless a server is configured with another. Links rely on it."""
 COMMAND_BYTES_MAX = 72 * 2**20
 """The limit on a command's arguments in total, which leaves room for the rest of its message."""
 REPLY_CHARACTERS_MAX = 128 * 2**20

@@ -193,6 +193,12 @@ class StateMachine(ABC):
         """
         return state
 
+    def upgraded_from(self, version: int, state: State) -> State:
+        """Convert *state* from an earlier *version* to this one; by default through all between."""
+        for later in range(version + 1, self.version + 1):
+            state = self.of_version(later).upgraded(state)
+        return state
+
     def of_version(self, version: int) -> "StateMachine":
         """Return the machine in that *version*. Raises UnknownVersionError."""
         if version == self.version:

@@ -9,7 +9,6 @@ from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.syntax import FailedError, integer, whole
-from multipaxos.machines.texts import length_of
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
 """The maximum size of a Redis string."""
@@ -244,4 +243,4 @@ def _check_subcommand(command: Command) -> None:
 
 @reads("MEMORY USAGE key [SAMPLES count]", check=_check_subcommand)
 def _memory(keys: Keyspace, _: str, key: str, *_samples: str) -> Result:
-    return None if keys.get(key) is None else length_of(key) + keys.length(key)
+    return None if keys.get(key) is None else keys.coding.length_of(key) + keys.length(key)

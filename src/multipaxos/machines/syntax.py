@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeAlias
 from multipaxos.machines.expiry import INTEGER_MAX, MILLISECOND, SECOND, TIME_MAX, Span
 from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm, Failure
+from multipaxos.machines.texts import PACKED, as_escaped
 
 KEY_CHARACTERS_MAX = 4096
 KEY_AND_VALUE = 3
@@ -25,6 +26,13 @@ Precedes the time of day at the end of a command that has an absolute time.
 
 The chain has no time of day. So the server that is asked adds its own, and the key lives for the
 difference.
+"""
+
+LIMIT = f"{PACKED}<"
+"""
+Begins a last word with the limit on values, which a server adds if its own is not the default.
+
+No bytes are packed like this, so it cannot be mistaken for an argument.
 """
 
 NO_INTEGER = Failure("ERR value is not an integer or out of range")
@@ -51,6 +59,12 @@ def whole(text: str) -> int:
     if number is None:
         raise FailedError(NO_INTEGER.text)
     return number
+
+
+def without_limit(command: Command) -> tuple[Command, int | None]:
+    """Return *command* without the limit on values at its end, and that limit if it has one."""
+    limit = integer(command[-1][len(LIMIT) :]) if command[-1].startswith(LIMIT) else None
+    return (command, None) if limit is None else (command[:-1], limit)
 
 
 class Time(NamedTuple):
@@ -83,11 +97,11 @@ Kind: TypeAlias = Callable[[str], Any] | Time
 """Converts an argument, or raises FailedError."""
 
 
-def short(what: str, characters_max: int) -> Kind:
-    """Return the kind of a text that has at most *characters_max*; errors call it *what*."""
+def short(what: str, characters_max: int, unpacked: Callable[[str], str] = str) -> Kind:
+    """Return the kind of a text with at most *characters_max* when *unpacked*, called *what*."""
 
     def checked(text: str) -> str:
-        if len(text) > characters_max:
+        if len(text) > characters_max and len(unpacked(text)) > characters_max:
             raise FailedError(f"ERR a {what} has at most {characters_max} characters")
         return text
 
@@ -95,8 +109,8 @@ def short(what: str, characters_max: int) -> Kind:
 
 
 KINDS: Mapping[str, Kind] = {
-    "key": short("key", KEY_CHARACTERS_MAX),
-    "pattern": short("pattern", PATTERN_CHARACTERS_MAX),
+    "key": short("key", KEY_CHARACTERS_MAX, as_escaped),
+    "pattern": short("pattern", PATTERN_CHARACTERS_MAX, as_escaped),
     "seconds": Time(SECOND),
     "milliseconds": Time(MILLISECOND),
     "unix-seconds": Time(SECOND, is_absolute=True),
@@ -144,7 +158,7 @@ class Syntax:
         self._positional = [self._kind(name) for name in self.needed]
         used = [*self._positional, *(self._kind(name) for _, name in self.options.values())]
         self.takes_moment = any(isinstance(kind, Time) and kind.is_absolute for kind in used)
-        is_plain = self._positional in ([KINDS["key"]], [KINDS["key"], str])
+        is_plain = self._positional in ([kinds["key"]], [kinds["key"], str])
         is_whole = not (check or self.supplied == "now")
         self.plain_words = 1 + len(self.needed) if is_plain and is_whole else 0
 

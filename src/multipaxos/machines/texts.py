@@ -2,9 +2,12 @@
 Bytes as text: clients send bytes, but commands, states and messages hold text.
 
 There are two forms. Keys, patterns and all that a user's machine gets are *escaped*
-(:mod:`multipaxos.machines.escapes`), which keeps their order and prefixes, but takes four bytes for
-one. So a built-in machine holds a binary value *packed*: :data:`PACKED`, then its bytes in base64.
-Equal bytes give equal texts in each form, and code that stores or sends texts knows of neither.
+(:mod:`multipaxos.machines.escapes`), which people can read, but takes four bytes for one. So a
+built-in machine holds a binary value *packed*: :data:`PACKED`, then its bytes in base64. A key is
+packed only if it would look packed otherwise.
+
+Code that stores, sends or compares texts knows of neither form. Code that looks inside a key must
+convert it first: :func:`as_escaped` to cut or join it, :func:`spelled` to match or sort it.
 """
 
 from collections.abc import Callable
@@ -91,6 +94,36 @@ def as_text(text: str) -> str:
     return text_of(bytes_of(text)) if text.startswith(PACKED) else text
 
 
+def as_escaped(text: str) -> str:
+    """Return the bytes of *text* escaped, even if that looks packed. Versions 1 to 3 held those."""
+    return escapes.text_of(bytes_of(text)) if text.startswith(PACKED) else text
+
+
+def from_escaped(escaped: str) -> str:
+    """Return the text for what is *escaped*, however that looks: see :func:`as_escaped`."""
+    return _pack(escapes.bytes_of(escaped)) if escaped.startswith(PACKED) else escaped
+
+
+def is_misread(text: str) -> bool:
+    """Tell whether *text* looks packed, but is not what any bytes are packed to."""
+    return text.startswith(PACKED) and value_of(bytes_of(text)) != text
+
+
+def spelled(text: str) -> str:
+    """
+    Return one character for each byte of *text*.
+
+    >>> spelled("é")
+    'Ã©'
+    """
+    return text if is_plain(text) else bytes_of(text).decode("latin-1")
+
+
+def is_plain(text: str) -> bool:
+    """Tell whether each character of *text* stands for one byte."""
+    return text.isascii() and not text.startswith(PACKED)
+
+
 def text_from(given: str) -> str:
     r"""
     Return the escaped text for the Python string *given*.
@@ -123,8 +156,7 @@ def each_text(convert: Callable[[str], object], value: Any) -> Any:
 
 
 def _given(text: str) -> str:
-    is_plain = text.isascii() and not text.startswith(PACKED)
-    return text if is_plain else bytes_of(text).decode(errors="surrogateescape")
+    return text if is_plain(text) else bytes_of(text).decode(errors="surrogateescape")
 
 
 def _pack(data: bytes) -> str:

@@ -78,6 +78,7 @@ _UNCHANGED = (
     "is_built_in",
     "keeps_time",
     "upgraded",
+    "upgraded_from",
     "ends",
     "summary",
 )

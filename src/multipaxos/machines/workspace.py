@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 from immutables import Map
 from typing_extensions import override
 
+from multipaxos.machines.conversions import asked_of, told_by
 from multipaxos.machines.expiry import Entries, Entry, Expiry, Span, expiry_of, stamp_of, text_at
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.keyed import KeyedMachine
@@ -21,7 +22,6 @@ from multipaxos.machines.pipelines import AT, expect, expect_value, knows_finger
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.syntax import FailedError
-from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import is_bounded
 from multipaxos.machines.values import freeze
 
@@ -111,8 +111,9 @@ class Workspace(Keyspace):
 
     def apply(self, command: Command) -> Result:
         """Run *command*, and return its result."""
-        if not is_bounded(self.machine):
-            command = tuple(map(as_text, command))
+        return told_by(self.machine, self._apply(asked_of(self.machine, command)))
+
+    def _apply(self, command: Command) -> Result:
         keys = self.machine.keys(command)
         self._load(keys)
         stores, endings, work = self._stores, self._endings, self.spent
@@ -147,7 +148,9 @@ class Workspace(Keyspace):
             # Counted from the link, a time to live that is written back would grow each time.
             conditions.append((AT, str(self.time)))
         is_all = self._patterns or self._is_cleared or self._reads
-        writes = [command for command, _ in self._writes.values()]
+        # They are proposed like a client's commands.
+        conditions = [told_by(self.machine, condition) for condition in conditions]
+        writes = [told_by(self.machine, command) for command, _ in self._writes.values()]
         keys = None if is_all else list(self._found)
         return Effects(conditions, writes, keys, self._reads_time, counts_from_time)
 

@@ -16,7 +16,7 @@ from multipaxos.chain.messages import (
     BACKUP_RELEASE,
     CHARTER_RELEASE,
     CLOCK_RELEASE,
-    PACKING_RELEASE,
+    RELEASE,
     VOTERS_RELEASE,
     CatchUp,
     Envelope,
@@ -214,8 +214,8 @@ class Rejoining(BaseReplicatedValue):
 
     def _too_old_to_found(self) -> Sequence[PeerID]:
         """Return the servers that would not understand link 0 as this one would write it."""
-        # A backup's state is converted to the newest version of its machine.
-        needed = CHARTER_RELEASE if self.backup is None else PACKING_RELEASE
+        # A backup's state is converted to the newest version of its machine, unless that is held.
+        needed = CHARTER_RELEASE if self.backup is None else self.backup.held_at or RELEASE
         return [uid for uid, at in self.whereabouts.items() if at.release < needed]
 
     def _with_chain(self) -> dict[PeerID, Founding]:

@@ -10,8 +10,16 @@ from multipaxos.chain.links import RequestID, Update
 from multipaxos.chain.messages import CHARTER_RELEASE, QUOTA_RELEASE, Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.charter import begin_command, first_quota_command, version_command
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.charter import (
+    begin_command,
+    first_quota_command,
+    quota_mib_of,
+    version_command,
+)
+from multipaxos.machines.conversions import cost_of_packing, is_unpacked
+from multipaxos.machines.expiry import by_key
+from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.state_machine import FOURTH_VERSION, THIRD_VERSION, Command
 
 
 class Upgrading(BaseReplicatedValue):
@@ -37,6 +45,7 @@ class Upgrading(BaseReplicatedValue):
     def start(self) -> None:
         super().start()
         self._ask()
+        self._warn_of_packing()
 
     @override
     def charter_changed(self) -> None:
@@ -61,6 +70,27 @@ class Upgrading(BaseReplicatedValue):
         return self.founding is not None and (
             charter is None or not charter.rules.quota_mib or is_behind
         )
+
+    def _warn_of_packing(self) -> None:
+        """Warn if a server of release 4 could do harm by switching to its version."""
+        if not is_unpacked(self.machine):
+            return
+        seconds, growth = cost_of_packing(by_key(self.snapshot.value))
+        size, quota_mib = size_of(self.snapshot.value), quota_mib_of(self.snapshot.charter)
+        harms = []
+        if seconds > self.settings.lease_seconds / 2:
+            harms.append(f"stop all servers for about {seconds:.1f} s, so that locks are lost")
+        if growth > 0 and 0 < quota_mib * MIB < size + growth:
+            harms.append(
+                f"take the state to {(size + growth) / MIB:.1f} MiB, over its quota of {quota_mib} "
+                "MiB, so that no lock is granted"
+            )
+        if harms:
+            self.warn(
+                "if a member runs release 0.4.0, it may switch the chain to version 4, which would "
+                f"convert all binary values and {', and '.join(harms)}. Upgrade such members to "
+                "this release before the older ones: its version needs no such conversion"
+            )
 
     def _ask(self) -> None:
         self._releases = {}
@@ -93,6 +123,8 @@ class Upgrading(BaseReplicatedValue):
         if len(charter.voters) < len(charter.members) or release < QUOTA_RELEASE:
             return None
         version = self.version_known_in(release)
+        if version == FOURTH_VERSION:  # It packs all binary values at once; a later one does not.
+            version = THIRD_VERSION
         if self.newest_machine.is_built_in and charter.rules.machine_version < version:
             return version_command(charter, version)
         return None if charter.rules.quota_mib else first_quota_command(charter)

@@ -138,9 +138,9 @@ class ChainModel:
     def _upgraded(self, value: State) -> State:
         """Return *value* upgraded to the machine version that the chain now requires."""
         version = version_of_machine(self._charter)
-        while self.machine.version < version:
-            self.machine = self._newest_machine.of_version(self.machine.version + 1)
-            value = self.machine.upgraded(value)
+        if self.machine.version < version:
+            old, self.machine = self.machine, self._newest_machine.of_version(version)
+            value = self.machine.upgraded_from(old.version, value)
         return value
 
     def _master_left(self, master: NewMaster | None) -> NewMaster | None:

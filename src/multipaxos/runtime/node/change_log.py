@@ -15,9 +15,11 @@ from immutables import Map
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.machines.conversions import told_by
 from multipaxos.machines.pipelines import characters_in
 from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import State, changes_of
+from multipaxos.machines.texts import spelled
 
 CHANGES_MAX = 10_000
 """The maximum number of changes kept."""
@@ -58,7 +60,7 @@ class ChangesMissingError(Exception):
 def is_watched(changed: str | None, key: str | None, prefix: str) -> bool:
     """Return whether the key *changed* matches a watch on *key*, on *prefix* or on everything."""
     if prefix and changed is not None:
-        return changed.startswith(prefix)
+        return spelled(changed).startswith(spelled(prefix))
     return key in (None, changed)
 
 
@@ -204,7 +206,7 @@ class ChangeLog:
         while self._applied:
             applied, _, _ = self._applied.popleft()
             found = changes_of(applied.commands, applied.before, applied.machine, applied.after)
-            newest = Changes(link=applied.link, changes=found)
+            newest = Changes(link=applied.link, changes=told_by(applied.machine, found))
             self._remember(newest)
         self._applied_commands = self._applied_characters = 0
         return newest

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
+from multipaxos.machines.conversions import asked_of, told_by
 from multipaxos.machines.expiry import by_key
 from multipaxos.machines.keyed import WALKING, KeyedMachine
 from multipaxos.machines.state_machine import Command, apply_safely
@@ -163,8 +164,8 @@ class LongReads:
             return Chosen(link=link, result=apply_safely(replica.machine, state, command)[1])
         scans = any(one[0] == "SCAN" for one in pipelines.commands_of(command))
         order = self._keep_order(by_key(state)) if scans else None
-        result = yield from walk(machine, state, command, order)
-        return Chosen(link=link, result=result)
+        result = yield from walk(machine, state, asked_of(machine, command), order)
+        return Chosen(link=link, result=told_by(machine, result))
 
     def close(self) -> None:
         """Cancel all reads, and drop the order of the keys."""

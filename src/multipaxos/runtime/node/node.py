@@ -16,6 +16,7 @@ from multipaxos.composition import SHORTCUTS, own_messages
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import Charter
+from multipaxos.machines.conversions import asked_of, told_by
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.driver import Driver, Observer
@@ -305,8 +306,8 @@ class Node:
         if replica.memoryless:
             return None
         machine = replica.machine.at(replica.time_to_read_at())
-        _, result = apply_safely(machine, replica.snapshot.value, command)
-        return Chosen(link=replica.instance - 1, result=result)
+        _, result = apply_safely(machine, replica.snapshot.value, asked_of(machine, command))
+        return Chosen(link=replica.instance - 1, result=told_by(machine, result))
 
     def stale_steps(self, command: Command) -> Steps[Chosen] | None:
         """Return the steps of a stale read if *command* scans all keys, otherwise None."""

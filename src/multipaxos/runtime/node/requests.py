@@ -10,11 +10,12 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.earlier import with_durations, without_bounds
+from multipaxos.machines.conversions import asked_of, is_unpacked, told_by
+from multipaxos.machines.earlier import with_durations, without_bounds, without_limits
 from multipaxos.machines.keyed import HEAVY
 from multipaxos.machines.pipelines import NAMES, knows_fingerprints
 from multipaxos.machines.quota import size_of
-from multipaxos.machines.state_machine import Command, Result
+from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.runtime.driver import Driver
@@ -269,19 +270,28 @@ class Requests:
             return requests
         if replica.founding is None or not knows_fingerprints(replica.machine):
             requests = [(name, with_durations(asked), since) for name, asked, since in requests]
-        if replica.founding is None or not is_bounded(replica.machine):
-            requests = [(name, (*map(as_text, asked),), since) for name, asked, since in requests]
+        if replica.founding is None:  # The version is unknown, but each takes an escaped value.
+            return [
+                (name, (*map(as_text, without_limits(asked)),), since)
+                for name, asked, since in requests
+            ]
+        if replica.machine.version <= FOURTH_VERSION:
+            machine = replica.machine
+            return [(name, asked_of(machine, asked), since) for name, asked, since in requests]
         return requests
 
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""
         if self._costs or self._abandoned:
             self._note_end(answer.request_id)
-        self._trace_return(answer.request_id, answer.outcome)
+        machine, outcome = self._replica.machine, answer.outcome
+        if is_unpacked(machine) and isinstance(outcome, Chosen):
+            outcome = Chosen(link=outcome.link, result=told_by(machine, outcome.result))
+        self._trace_return(answer.request_id, outcome)
         for source in self._sources:
-            if source.answer(answer.request_id, answer.outcome):
+            if source.answer(answer.request_id, outcome):
                 return
-        self._tell(answer.request_id, answer.outcome)
+        self._tell(answer.request_id, outcome)
 
     def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
         """Do not call *on_outcome* for the request, which goes on if the protocol has it."""
@@ -312,10 +322,10 @@ class Requests:
         """Return the results of those *commands* that are reads and need not wait."""
         trace = self._trace
         if trace is None:
-            return self.driver.read_at_once(commands)
+            return self._read_at_once(commands)
         # The process may be paused after the read, so its call must carry an earlier time.
         called_at = trace.seconds()
-        found = self.driver.read_at_once(commands)
+        found = self._read_at_once(commands)
         ids = {key: self._id_of_read(key) for key in found}
         for key, request_id in ids.items():
             trace.called(request_id, commands[key], called_at)
@@ -323,6 +333,13 @@ class Requests:
             outcome = Chosen(link=self._replica.instance - 1, result=found[key])
             trace.returned(request_id, commands[key], outcome)
         return found
+
+    def _read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:
+        machine = self._replica.machine
+        if not is_unpacked(machine):
+            return self.driver.read_at_once(commands)
+        asked = {key: asked_of(machine, command) for key, command in commands.items()}
+        return {key: told_by(machine, one) for key, one in self.driver.read_at_once(asked).items()}
 
     def _id_of_read(self, key: object) -> RequestID:
         """Return *key* if it is a request id; the reads of an I/O worker have none."""

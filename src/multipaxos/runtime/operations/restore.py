@@ -55,9 +55,7 @@ def beginning_of(
     is_held = is_held and machine.is_built_in and header.version >= THIRD_VERSION
     if is_held:
         machine = machine.of_version(header.version)
-    state = state_of(_entries_that_fit(reader))
-    for version in range(header.version + 1, machine.version + 1):
-        state = machine.of_version(version).upgraded(state)
+    state = machine.upgraded_from(header.version, state_of(_entries_that_fit(reader)))
     instance = first_link_after(header.link + 1, now_microseconds)
     return Backup(
         chain_id=header.chain,

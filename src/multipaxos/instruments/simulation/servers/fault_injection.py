@@ -115,9 +115,7 @@ class FaultInjection(Processes):
             first_link_after(state.instance, self._wall_microseconds()),
         )
         assert snapshot.charter is not None, "a backup holds the chain's rules"
-        value = snapshot.value
-        for version in range(snapshot.charter.rules.machine_version, self.machine.version):
-            value = self.machine.of_version(version + 1).upgraded(value)
+        value = self.machine.upgraded_from(snapshot.charter.rules.machine_version, snapshot.value)
         backup = self.servers[uid].backup = Backup(
             chain_id=state.chain_id,
             instance=first,

@@ -14,7 +14,7 @@ from typing_extensions import override
 
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts import PACKED, as_text, bytes_of, each_text
+from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, each_text
 from multipaxos.machines.values import result_to_plain
 
 Reply: TypeAlias = bytes
@@ -154,7 +154,13 @@ def as_json(plain: object, *, is_packed: bool) -> bytes:
     text = msgspec.json.encode(plain)
     if is_packed or b"\\" not in text or _PACKED_IN_JSON not in text:
         return text
-    return msgspec.json.encode(each_text(as_text, plain))
+    return msgspec.json.encode(each_text(_for_any_client, plain))
+
+
+def _for_any_client(text: str) -> str:
+    """Escape *text*, unless that could be taken for packed. Clients of 0.3.0 know only escapes."""
+    escaped = as_escaped(text)
+    return text if escaped.startswith(PACKED) and bytes_of(escaped) != bytes_of(text) else escaped
 
 
 def link_and_result(link: int, result: Result, *, is_packed: bool = False) -> Reply:

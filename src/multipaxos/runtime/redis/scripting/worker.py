@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, NoReturn, Protocol
 
+from multipaxos.machines.conversions import asked_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.earlier import with_durations
 from multipaxos.machines.keyed import KeyedMachine
@@ -108,7 +109,8 @@ class Worker:
 
     def _run_task(self, task: Task, sources: Mapping[str, bytes]) -> list[bytes] | None:
         keys = self._workspace
-        if not all(holds(keys.machine, keys, condition) for condition in task.conditions):
+        conditions = (asked_of(keys.machine, condition) for condition in task.conditions)
+        if not all(holds(keys.machine, keys, condition) for condition in conditions):
             return None
         return [self._run_step(step, sources, task.resp) for step in task.steps]
 

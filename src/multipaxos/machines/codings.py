@@ -1,0 +1,54 @@
+"""How each version of the built-in machines holds bytes: see :mod:`multipaxos.machines.texts`."""
+
+from collections.abc import Callable
+from math import inf
+from typing import NamedTuple
+
+from multipaxos.machines import escapes, texts
+from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT, bytes_in_message, size_of_value
+
+
+class Coding(NamedTuple):
+    """Today's functions of these names, and the limit on values unless a command names another."""
+
+    bytes_of: Callable[[str], bytes] = texts.bytes_of
+    value_of: Callable[[bytes], str] = texts.value_of
+    as_value: Callable[[str], str] = texts.as_value
+    as_text: Callable[[str], str] = texts.as_text
+    as_escaped: Callable[[str], str] = texts.as_escaped
+    from_escaped: Callable[[str], str] = texts.from_escaped
+    spelled: Callable[[str], str] = texts.spelled
+    length_of: Callable[[str], int] = texts.length_of
+    size_of: Callable[[str], int] = size_of_value
+    size_max: float = VALUE_BYTES_DEFAULT
+
+    def joined(self, key: str, ending: str) -> str:
+        """Return the key that consists of *key* and the escaped *ending*."""
+        return self.from_escaped(self.as_escaped(key) + ending)
+
+
+TODAY = Coding()
+
+BY_CHARACTER = TODAY._replace(as_escaped=str, from_escaped=str, spelled=str, size_max=inf)
+"""Version 4 matched and joined keys as texts, and only some commands kept the limit on values."""
+
+
+def _unpacked(bytes_of: Callable[[str], bytes], value_of: Callable[[bytes], str]) -> Coding:
+    def length_of(text: str) -> int:
+        return len(text if text.isascii() else bytes_of(text))
+
+    return BY_CHARACTER._replace(
+        bytes_of=bytes_of,
+        value_of=value_of,
+        as_value=str,
+        as_text=str,
+        length_of=length_of,
+        size_of=bytes_in_message,
+    )
+
+
+ESCAPED = _unpacked(escapes.bytes_of, escapes.text_of)
+"""Versions 2 and 3 packed nothing."""
+
+VERBATIM = _unpacked(str.encode, bytes.decode)
+"""The values of version 1 were texts."""

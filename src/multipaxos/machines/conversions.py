@@ -1,0 +1,131 @@
+"""
+Converts texts between the versions of the built-in machines.
+
+A chain that switches converts its entries within one link, while all clients wait, so it changes as
+few as it can. Until then, a server converts what its clients send and get.
+"""
+
+from itertools import repeat
+from typing import Any, TypeVar
+
+from multipaxos.machines import escapes
+from multipaxos.machines.earlier import without_limits
+from multipaxos.machines.expiry import Entries, Entry, expiry_of, text_at
+from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Failure, StateMachine
+from multipaxos.machines.texts import PACKED, as_escaped, from_escaped, is_misread, value_of
+
+T = TypeVar("T")
+
+PACKING_SECONDS = 5e-8
+"""About how long it takes to pack a character of an escaped value."""
+SWITCHED = Failure("REFUSED the chain has just switched to a new version: send this again")
+"""The result of a command that was converted for version 3, and would be misread after it."""
+
+# ------------------------------------------------------------------------------ before the switch
+
+
+def is_unpacked(machine: StateMachine) -> bool:
+    """Tell whether *machine* is a built-in one that holds all bytes escaped."""
+    return machine.version < FOURTH_VERSION and machine.kind in ("dictionary", "register")
+
+
+def asked_of(machine: StateMachine, command: Command) -> Command:
+    """Return a client's *command* in a form that the version of *machine* knows."""
+    if machine.version <= FOURTH_VERSION:
+        command = without_limits(command)
+    return tuple(map(as_escaped, command)) if is_unpacked(machine) else command
+
+
+def told_by(machine: StateMachine, told: T) -> T:
+    """Return the results, changes or commands that *machine* has *told* with today's texts."""
+    return _from_escaped(told) if is_unpacked(machine) else told
+
+
+def _from_escaped(told: Any) -> Any:
+    if type(told) is not tuple:
+        return from_escaped(told) if type(told) is str else told
+    # A list of a million keys takes too long one by one.
+    is_plain = {*map(type, told)} == {str} and not any(map(str.startswith, told, repeat(PACKED)))
+    return told if is_plain else tuple(map(_from_escaped, told))
+
+
+# ------------------------------------------------------------------------------------ the switch
+
+
+def converted(entries: Entries, *, old: int, new: int) -> Entries:
+    """Return the *entries* of the version *old* as the version *new* holds them."""
+    if old < FOURTH_VERSION == new:
+        return _with_values(entries, {key: _packed(text) for key, text in _binary_in(entries)})
+    if old < FOURTH_VERSION < new:
+        # Other binary values stay escaped until they are written again.
+        values = {
+            key: from_escaped(text)
+            for key, entry in entries.items()
+            if (text := entry if type(entry) is str else entry[0]).startswith(PACKED)
+        }
+        return _with_packed_keys(_with_values(entries, values), _marked_keys(entries))
+    if old == FOURTH_VERSION < new:
+        # The switch to version 4 left the keys as they were, where no client could name them.
+        return _with_packed_keys(entries, [*filter(is_misread, _marked_keys(entries))])
+    return entries
+
+
+def cost_of_packing(entries: Entries) -> tuple[float, int]:
+    """Estimate the seconds that a switch to version 4 takes, and the bytes that it adds."""
+    characters = growth = 0
+    for _, text in _binary_in(entries):
+        data = text.encode(errors="surrogatepass")
+        escaped = data.count(escapes.BEGINNING)
+        if escaped or "\0" in text:
+            characters += len(text)
+            # An escape takes four bytes for one, and base64 four for three.
+            growth += len(PACKED) + (len(data) - 3 * escaped + 2) // 3 * 4 - len(data)
+    return characters * PACKING_SECONDS, growth
+
+
+def _binary_in(entries: Entries) -> list[tuple[str, str]]:
+    return [
+        (key, text)
+        for key, entry in entries.items()
+        if not (text := text_at(0, entry) or "").isascii() or "\0" in text
+    ]
+
+
+def _packed(escaped: str) -> str:
+    return value_of(escapes.bytes_of(escaped))
+
+
+def _with_values(entries: Entries, values: dict[str, str]) -> Entries:
+    changed = {
+        key: (value, *entry[1:]) if type(entry) is tuple else value
+        for key, value in values.items()
+        if value != text_at(0, entry := entries[key])
+    }
+    return entries.update(changed) if changed else entries
+
+
+def _marked_keys(entries: Entries) -> list[str]:
+    return [key for key in entries if key.startswith(PACKED)]
+
+
+def _with_packed_keys(entries: Entries, escaped: list[str]) -> Entries:
+    """Pack the *escaped* keys, also where they are anchors. A key that is packed already wins."""
+    if not escaped:
+        return entries
+    names = {key: from_escaped(key) for key in escaped}
+    after = entries.mutate()
+    for key in names:
+        del after[key]
+    for key, entry in entries.items():
+        moved = _with_anchor(entry, names)
+        if names[key] not in after if key in names else moved is not entry:
+            after[names.get(key, key)] = moved
+    return after.finish()
+
+
+def _with_anchor(entry: Entry, names: dict[str, str]) -> Entry:
+    match entry, expiry_of(entry):
+        case (value, end, _, *stamp), (_, str(anchor)) if anchor in names:
+            return (value, end, names[anchor], *stamp)
+        case _:
+            return entry

@@ -1,0 +1,54 @@
+"""
+A released version of the state machine never changes: servers of that release run it too.
+
+Each line of ``tests/releases/commands`` is a declaration, after the first version that has it.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from multipaxos.chain.messages import RELEASE
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.register import Register
+
+RELEASED = [
+    (int(version), declaration)
+    for line in (Path(__file__).parents[1] / "releases/commands").read_text().splitlines()
+    for version, _, declaration in [line.partition(" ")]
+]
+LAST = max(5, *(version for version, _ in RELEASED))
+"""The newest frozen version. The fifth changed what commands do, but none of their declarations."""
+
+STEPS = """
+Version {version} differs from what its release has: {difference}.
+A server of that release would apply the same link differently, and lose acknowledged writes.
+1. If version {version} is the newest, begin a new one. In src/multipaxos/machines/earlier.py, add
+   one line where it says so, with the names that version {version} had:
+       VERSION_{version} = _before("{names}", TODAY)
+   The machines, the protocol's release and the switch of old chains follow from that line.
+2. If you have changed a command, put its old declaration into that table.
+3. When the new version is released, add its new declarations to tests/releases/commands.
+"""
+
+
+@pytest.mark.parametrize("version", range(1, LAST + 1))
+def test_a_released_version_has_the_commands_of_its_release(version: int) -> None:
+    """No more, no fewer, and with the same arguments."""
+    released = {line.split()[1]: line for since, line in RELEASED if since <= version}
+    forms = Dictionary().of_version(version).forms.values()
+
+    found = {f"{'reads' if form.reads else 'writes'} {form.usage}" for form in forms}
+
+    if difference := found ^ {*released.values()}:
+        names = " ".join(released)
+        steps = STEPS.format(version=version, difference=sorted(difference), names=names)
+        pytest.fail(steps, pytrace=False)
+
+
+def test_both_machines_have_every_version_up_to_the_release() -> None:
+    """Servers tell by each other's release which versions they have."""
+    for machine in (Dictionary(), Register()):
+        versions = range(1, RELEASE + 1)
+        assert [machine.of_version(one).version for one in versions] == [*versions]
+        assert machine.version == RELEASE
