@@ -135,9 +135,9 @@ def test_the_store_is_told_when_patroni_shuts_down() -> None:
 import multipaxos.patroni, unittest.mock
 multipaxos.patroni.register()
 from patroni.daemon import AbstractPatroniDaemon
-daemon = unittest.mock.MagicMock()
-AbstractPatroniDaemon.shutdown(daemon)
-names = [call[0] for call in daemon.mock_calls]
-assert names.index("dcs.hurry_to_stop") < names.index("_shutdown")
+for method in (AbstractPatroniDaemon.api_sigterm, AbstractPatroniDaemon.shutdown):
+    daemon = unittest.mock.MagicMock()
+    method(daemon)
+    assert "dcs.hurry_to_stop" in [call[0] for call in daemon.mock_calls[:2]]
 """
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -62,14 +62,18 @@ def _validate(schema: Any, section: object) -> None:
 
 def _add_shutdown(daemon: Any) -> None:
     """Tell our store when Patroni begins to shut down, which ``AbstractDCS`` has no method for."""
-    its_shutdown = daemon.AbstractPatroniDaemon.shutdown
 
-    def shutdown(self: Any) -> None:
-        if hurry := getattr(getattr(self, "dcs", None), "hurry_to_stop", None):
-            hurry()
-        its_shutdown(self)
+    def announced(method: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        def announcing(patroni: Any) -> Any:
+            if hurry := getattr(getattr(patroni, "dcs", None), "hurry_to_stop", None):
+                hurry()
+            return method(patroni)
 
-    daemon.AbstractPatroniDaemon.shutdown = shutdown
+        return announcing
+
+    # After SIGTERM, the interrupted loop makes one more call before the shutdown proper.
+    base = daemon.AbstractPatroniDaemon
+    base.api_sigterm, base.shutdown = announced(base.api_sigterm), announced(base.shutdown)
 
 
 _ADDITIONS: dict[str, Callable[[Any], None]] = {

@@ -1,7 +1,6 @@
 """Tells Patroni's log when the store is one failure from stopping, and how to mend that."""
 
 import logging
-import time
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
@@ -31,14 +30,15 @@ def watch_health(section: Section, key: str, ended: Event) -> None:
         # Patroni's own calls log why no server can be used.
         with suppress(ClientError), section.connect() as store:
             for number in count():
-                trouble = why_fragile(*_probe(store, key), listed=section.config.servers)
+                trouble = why_fragile(*_probe(store, key, ended), listed=section.config.servers)
+                if ended.is_set():
+                    return
                 if trouble and (trouble != logged or number % CHECKS_PER_REMINDER == 0):
                     _log.warning("%s", with_options(trouble, {"--config": section.path or "FILE"}))
                 elif logged and not trouble:
                     _log.info("the multipaxos store can bear a failure again")
                 logged = trouble
-                if ended.wait(PAUSE_SECONDS):
-                    return
+                ended.wait(PAUSE_SECONDS)
 
 
 def ask_members(store: Value, *, asks_around: bool = False) -> MemberList:
@@ -46,14 +46,14 @@ def ask_members(store: Value, *, asks_around: bool = False) -> MemberList:
     return finish(store._run(partial(member_list, asks_around=asks_around)))  # noqa: SLF001
 
 
-def _probe(store: Value, key: str) -> tuple[MemberList, float]:
+def _probe(store: Value, key: str, ended: Event) -> tuple[MemberList, float]:
     """Return the members, and for how many seconds they were asked."""
     with suppress(ClientError):
         store.exists(key)  # This leaves a server that is cut off from the majority.
     began = boot_seconds()
     for _ in range(PROBES):
         ask_members(store, asks_around=True)
-        time.sleep(PROBE_SECONDS)
+        ended.wait(PROBE_SECONDS)
     return ask_members(store), boot_seconds() - began
 
 

@@ -70,7 +70,8 @@ def check_host(section: Section, postgresql_directory: str | None) -> None:
 
 def _patronis_file() -> Path | None:
     """Return the argument of the command ``patroni``, if this is that program."""
-    is_patroni = "patroni" in (Path(sys.argv[0]).name, Path(sys.argv[0]).parent.name)
+    program = Path(sys.argv[0])
+    is_patroni = program.stem == "patroni" or program.match("patroni/__main__.py")
     return Path(sys.argv[-1]).absolute() if is_patroni and sys.argv[1:] else None
 
 
