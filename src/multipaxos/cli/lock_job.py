@@ -37,7 +37,9 @@ class Witness:
 
     def __init__(self, helpers: ExitStack) -> None:
         """Start it, as one of the *helpers*."""
-        traps = "".join(f"trap 'echo {n:d}; hit=1' {n:d}; " for n in PASSED_ON)
+        traps = "".join(
+            f"trap 'echo {n:d}; hit=1' {n:d}; " for n in PASSED_ON if n != signal.SIGCONT
+        )
         script = traps + 'while hit=; read line && echo || [ "$hit" ]; do :; done'
         pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         self._shell = _start(helpers, ["/bin/sh", "-c", script], bufsize=0, env={}, **pipes)
@@ -117,8 +119,8 @@ class Job:
         """Run the command while the lock is *held*. Raises NotBegunError and FailedError."""
         if self._watchdog.poll() is not None:
             raise NotBegunError("its watchdog process has died")
-        self._witness.ask()
         signals = self._signals = []
+        self._witness.ask()  # It is ready, and forgets what came before.
         lease_seconds, seen = held.leases.lease_seconds, set[int]()
         self._send(
             **self._first,

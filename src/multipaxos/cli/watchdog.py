@@ -62,7 +62,8 @@ class Family:
     """
     The processes that descend from this one from now on; on Linux, even daemons.
 
-    State: the *names* of those last seen, by id; the pipes that tie them to this process.
+    State: the *names* of those last seen, by id; the *head*, which counts even if the system does
+    not list it; the pipes that tie them to this process.
     """
 
     def __init__(self) -> None:
@@ -71,6 +72,7 @@ class Family:
         if sys.platform == "linux":
             ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
         self.names: dict[int, str] = {}
+        self.head: dict[int, str] = {}
         self._ties: dict[int, tuple[int, int]] = {}
         self._spared = {pid for pid, parent, _ in _processes() if parent == os.getpid()}
 
@@ -84,7 +86,7 @@ class Family:
         family = children.pop(os.getpid(), [])
         for pid, _ in family:
             family += children.pop(pid, [])
-        self.names = dict(family)
+        self.names = self.head | dict(family)
         return self.names
 
     def send(self, *numbers: int) -> dict[int, str]:
@@ -164,6 +166,7 @@ class Watchdog:
         os.setsid()
         for number in signal.sigpending() & set(ENDING):  # The group got it before the command ran.
             os.kill(self.process.pid, number)
+        self.family.head = {self.process.pid: self.first["path"]}
         self._answer(pid=self.process.pid)
         while self.process.returncode is None and self._now() < self.stop_at:
             if self._now() >= self._look_at:
@@ -192,22 +195,25 @@ class Watchdog:
 
     def _look(self) -> None:
         began_at = self._now()
-        self.family.tie([self.process.pid, *self.family.look()])
+        self.family.tie(list(self.family.look()))
         self._look_at = began_at + min((self._now() - began_at) / LOOKING_SHARE, LOOK_SECONDS_MAX)
 
-    def _take_orders(self) -> None:
-        wait_seconds = POLL_SECONDS
+    def _take_orders(self) -> set[int]:
+        """Follow the orders that have come; return the signals among them."""
+        wait_seconds, numbers = POLL_SECONDS, set()
         while select.select([self.line], [], [], wait_seconds)[0]:
             try:
                 order = json.loads(self.orders.readline())
             except (OSError, ValueError):
                 self.stop_at = min(self.stop_at, self._now())  # The wrapper is gone.
-                return
+                break
             self.stop_at, wait_seconds = order["stop_at"], 0
             for number, is_for_group in order["signals"]:
+                numbers.add(number)
                 self._look()  # The signal may end the command, and orphan its children.
                 with suppress(OSError):
                     self._pass_on(number, is_for_group=is_for_group)
+        return numbers
 
     def _pass_on(self, number: int, *, is_for_group: bool) -> None:
         pid = self.process.pid
@@ -233,7 +239,7 @@ class Watchdog:
     def _note(self, status: int) -> None:
         was_stopped, self.is_stopped = self.is_stopped, os.WIFSTOPPED(status)
         if not (self.is_stopped or os.WIFCONTINUED(status)):
-            self.process.returncode = os.waitstatus_to_exitcode(status)
+            self.process.returncode, self.family.head = os.waitstatus_to_exitcode(status), {}
         # The shell sees only the wrapper, so that stops and continues with the command.
         if self.is_job and (was_stopped or self.is_stopped) and os.getppid() == self.wrapper:
             os.kill(self.wrapper, os.WSTOPSIG(status) if self.is_stopped else signal.SIGCONT)
@@ -252,6 +258,8 @@ class Watchdog:
         foreign = {pid: name for pid, name in self.family.names.items() if pid not in killed}
         _say("waits for {}, which it may not end.", foreign)
         while self._outlasts(self._now() + FLUSHING_SECONDS):
+            if self._take_orders().intersection(ENDING) and foreign:
+                return
             self.family.send(signal.SIGKILL)
 
     def _outlasts(self, end: float) -> bool:
