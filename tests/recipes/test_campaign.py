@@ -8,10 +8,10 @@ from multipaxos.instruments.cli.simulate_recipes import play
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 
 FIRST_SEEDS = {
-    "waiters-lease": 5,
+    "waiters-lease": 20,
     "object-owns-lock": 3,
     "endless-lease": 1,
-    "impatient-standby": 19,
+    "impatient-standby": 21,
     "silent-loss": 34,
     "period-first": 1,
     "no-line": 2,
@@ -19,7 +19,7 @@ FIRST_SEEDS = {
     "flushed-lock": 13,
     "forgotten-anchor": 3,
     "poll-without-renewal": 2,
-    "read-covers-its-link": 3,
+    "read-covers-its-link": 8,
 }
 """Where the search for a mistake begins, if not at 0. This only saves time."""
 RUNS_MAX = 100
