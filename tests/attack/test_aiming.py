@@ -14,7 +14,7 @@ from multipaxos.instruments.attack.run import Run, play
 from multipaxos.instruments.attack.steps import Action, Setup
 from multipaxos.instruments.attack.workload import Workload
 
-SECONDS = 18.0
+SECONDS = 32.0
 MISTAKES = {
     "a deposed leader reads its own copy": {
         "on_read = on_write = on_cas = on_request": """on_write = on_cas = on_request
@@ -38,6 +38,9 @@ MISTAKES = {
             'self.leader, self.asked = self.name, getattr(self, "asked", {})'
         )
     },
+    "a node votes twice in a term": {" and not self.voted_for": ""},
+    "a vote is not recorded": {"self.voted_for = sender": "pass"},
+    "the longest log wins": {'body["last"] >= self.last()': 'body["last"][1] >= len(self.log)'},
     "the leader does not count itself": {"[len(self.log) - 1, *self": "[0, *self"},
 }
 

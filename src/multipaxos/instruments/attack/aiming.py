@@ -17,6 +17,7 @@ from typing_extensions import override
 
 from multipaxos.instruments.attack.cluster import Cluster, Packet
 from multipaxos.instruments.attack.nemesis import WIRE_FAULTS, Nemesis
+from multipaxos.instruments.attack.protocol import Body
 from multipaxos.instruments.attack.steps import Action, ScheduleStep
 from multipaxos.instruments.attack.tactics import USUAL, Tactic
 from multipaxos.instruments.attack.workload import Workload
@@ -24,13 +25,19 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import between, draw_fault
 
 NETWORK = replace(USUAL, loss=0.03, duplication=0.03, detour=0.05, detour_seconds_max=0.3)
-ELECTION_SECONDS_MAX = 6.0
+ELECTION_SECONDS_MAX = 8.5
+"""Two attempts with the timeouts of Maelstrom's tutorial."""
+
 OUTAGE_SECONDS_MAX = 3.0
 BEAT_SECONDS = 0.35
 """Long enough for a few heartbeats, and shorter than the usual election timeouts."""
 
 BROADCASTS_MIN = 3
 LOOKS_MAX = 7
+CATCH_UP_BEATS_MAX = 10
+POLL_SECONDS = 0.01
+TAIL_LENGTH = 10
+"""So many writes make a log longer than what the next leader adds to its own."""
 
 Plot: TypeAlias = Generator[float, str | None, None]
 """Yields how long to wait. If it waits for a new leader, it gets that node's name."""
@@ -48,14 +55,18 @@ class AimingNemesis(Nemesis):
     Plays one plot after the other, and heals the network in between.
 
     State: the *broadcasts* since then, by sender, kind and receiver; the leader's kind of message,
-    and each node's latest; the nodes that the plot watches; and the messages that it holds back.
+    and each node's latest; the latest body on each wire, and whether one has changed; the nodes
+    that the plot watches; and the messages that it holds back from the deaf ones.
     """
 
     def __init__(self, cluster: Cluster, workload: Workload, seconds: float) -> None:
         super().__init__(cluster, workload, seconds, Tactic(network=NETWORK))
         self._broadcasts: Counter[tuple[str, str, str]] = Counter()
-        self._leader = self._kind = self._deaf = ""
+        self._leader = self._kind = ""
+        self._deaf: Sequence[str] = ()
         self._latest_kinds: dict[str, str] = {}
+        self._latest_bodies: dict[tuple[str, str], Body] = {}
+        self._has_news = False
         self._candidates: Sequence[str] = ()
         self._held: list[Packet] = []
         self._is_unrivalled = self._elects = False
@@ -72,16 +83,58 @@ class AimingNemesis(Nemesis):
 
     def _all_plots(self) -> Plot:
         faults = self._cluster.setup.faults
-        for plot in cycle((self._depose, self._overwrite, self._reinstate, self._strike_blindly)):
-            with suppress(_NoLeaderError):
-                leader = yield from self._find_leader()
-                if "partitions" in faults or plot == self._strike_blindly:
-                    yield from plot(leader)
-            self.is_quiet, self._deaf = False, ""
+        if "partitions" in faults:
+            self._write(*self._names)  # Some nodes run for office only when they are asked.
+            yield from self._duel("")
+        plots = (self._outgrow, self._depose, self._duel, self._overwrite, self._reinstate)
+        for plot in cycle((*plots, self._strike_blindly)):
+            self.is_quiet, self._deaf = False, ()
             self._isolate()
             self._release(len(self._held))
+            with suppress(_NoLeaderError):
+                leader = yield from self._find_leader()
+                yield from self._let_catch_up()
+                if "partitions" in faults or plot == self._strike_blindly:
+                    yield from plot(leader)
 
     # -- plots -------------------------------------------------------------------------------------
+
+    def _duel(self, first: str) -> Plot:
+        """Hold all messages until two nodes run for office. Then let both reach only the voters."""
+        if "delay" not in self._cluster.setup.faults:
+            return
+        self.is_quiet, self._deaf = True, self._names
+        self._broadcasts.clear()
+        for _ in range(round(ELECTION_SECONDS_MAX / POLL_SECONDS)):
+            yield POLL_SECONDS
+            senders = (key[0] for key in self._broadcasts if self._lead(*key[:2])[0])
+            rivals = [name for name in dict.fromkeys(senders) if name != first][:2]
+            if rivals[1:]:
+                break
+        else:
+            return
+        self._set_cut("plot", between(rivals[:1], rivals[1:]))
+        self._held = [p for p in self._held if p.sender in rivals and p.receiver not in rivals]
+        self._deaf = ()
+        self._release(len(self._held))
+        for _ in range(2):
+            yield BEAT_SECONDS
+            self._write(*rivals)
+        yield BEAT_SECONDS
+        self._workload.audit(self.scheduler)
+        yield BEAT_SECONDS
+
+    def _outgrow(self, first: str) -> Plot:
+        """Let the leader run for office again, with a longer but older log than its successor's."""
+        self.is_quiet = True
+        # It hears the election, so its next term is high enough.
+        self._set_cut("plot", tuple((first, other) for other in self._others(first)))
+        self._write(*[first] * TAIL_LENGTH)
+        second = yield from self._successor(besides=first)
+        # The voters go on hearing the second, so none of them runs before the first does.
+        self._set_cut("plot", between([first], [second]))
+        self._write(second, second)
+        yield from self._successor(besides=second)
 
     def _depose(self, first: str) -> Plot:
         """Cut off the leader while answers are on their way to it. Clients go on asking it."""
@@ -108,7 +161,6 @@ class AimingNemesis(Nemesis):
         at last it leads again, so that clients see what it has applied.
         """
         self.is_quiet = True
-        yield BEAT_SECONDS
         self._isolate(first)
         self._write(first, first, first)
         second = yield from self._successor(besides=first)
@@ -149,6 +201,7 @@ class AimingNemesis(Nemesis):
             self._broadcasts.clear()
             self._workload.audit(self.scheduler)
             yield 1.5 * BEAT_SECONDS
+            self._workload.check()
             leads = {key[:2]: self._lead(*key[:2]) for key in self._broadcasts}
             busy = {
                 key: own - rival for key, (own, rival) in leads.items() if own >= BROADCASTS_MIN
@@ -159,6 +212,16 @@ class AimingNemesis(Nemesis):
                 return self._leader
         yield from self._strike_blindly("")
         raise _NoLeaderError
+
+    def _let_catch_up(self) -> Plot:
+        """Keep the clients quiet until the nodes only repeat themselves: then none is behind."""
+        self.is_quiet = True
+        for _ in range(CATCH_UP_BEATS_MAX):
+            self._has_news = False
+            yield BEAT_SECONDS
+            if not self._has_news:
+                break
+        self.is_quiet = False
 
     def _lead(self, name: str, kind: str) -> tuple[int, int]:
         """Return how many broadcasts of *kind* came from *name*, and at most from another node."""
@@ -182,11 +245,14 @@ class AimingNemesis(Nemesis):
         is_between_nodes = packet.message.src in self._names and sender != packet.receiver
         if is_between_nodes:
             self._broadcasts[sender, kind, packet.receiver] += 1
+            body = packet.message.body | {"msg_id": None, "in_reply_to": None}
+            self._has_news |= body != self._latest_bodies.get((sender, packet.receiver))
+            self._latest_bodies[sender, packet.receiver] = body
             before, self._latest_kinds[sender] = self._latest_kinds.get(sender), kind
             if sender in self._candidates and kind == self._kind and kind != before:
                 self._go_on(sender)
         is_open = self.scheduler.network.wires.carry(sender, packet.receiver)
-        if is_between_nodes and is_open and packet.receiver == self._deaf:
+        if is_between_nodes and is_open and packet.receiver in self._deaf:
             self._held.append(packet)
         else:
             self.scheduler.send(packet)
@@ -218,9 +284,9 @@ class AimingNemesis(Nemesis):
     def _hold_answers(self, name: str) -> Plot:
         """Hold back what is sent to *name* for a while."""
         if "delay" in self._cluster.setup.faults:
-            self._deaf = name
+            self._deaf = [name]
             yield BEAT_SECONDS
-        self._deaf = ""
+        self._deaf = ()
 
     def _tempt(self, name: str, *, answers: int) -> Plot:
         """Cut off *name*, ask it to write, and give it *answers* that are about something else."""

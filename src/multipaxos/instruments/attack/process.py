@@ -1,5 +1,6 @@
 """The processes of the program under attack, and what to say when one misbehaves."""
 
+import json
 import math
 import os
 import shutil
@@ -46,6 +47,7 @@ LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
 LAST_LINES = 12
 ADVICE = "It must read its input line by line, and flush its output"
+NEWLINE_ADVICE = "End each message with a newline"
 LOCKSTEP_ADVICE = 'It must end each event with a "done" to "attack", and flush its output'
 
 
@@ -68,7 +70,8 @@ class Process:
         self.awaited: str | None = None
         self.inputs: list[Body] = []
         self._last: Message | None = None
-        self._waited_seconds = 0.0
+        self._waited_seconds = self._line_seconds = 0.0
+        self._is_mid_line = False
         self._lines = self._bytes = self._run_bytes = 0
         self._is_killed = False
         self._complaint: tuple[str, str] | None = None
@@ -107,7 +110,7 @@ class Process:
 
     def read(self) -> Message:
         """Wait for its next message. Raises Violation."""
-        while line := self.output.readline(LINE_BYTES_MAX):
+        while line := self._read_line():
             self._lines += 1
             self._bytes += len(line)
             if len(line) == LINE_BYTES_MAX:
@@ -153,6 +156,7 @@ class Process:
         """Kill it if it takes or logs too much. Another thread calls this at every tick."""
         # Counting ticks leaves out the time in which the whole machine stood still.
         self._waited_seconds += TICK_SECONDS
+        self._line_seconds += TICK_SECONDS
         awaited = self.awaited
         if self._complaint or self._is_killed:
             return
@@ -164,6 +168,8 @@ class Process:
             late = f"did not {awaited} within {timeout_seconds:g} s."
             last = f" Its last line was {shown(self._last)}." if self._last else ""
             self._complaint = STUCK, f"{late}{last} {LOCKSTEP_ADVICE if self.inputs else ADVICE}"
+        elif self._is_mid_line and self._line_seconds > max(timeout_seconds, TIMEOUT_SECONDS):
+            self._complaint = STUCK, f"stopped in the middle of a line. {ADVICE}"
         if self._complaint:
             reaper.kill_tree(self.pid)
 
@@ -186,6 +192,19 @@ class Process:
             with suppress(OSError):
                 cleanup()
 
+    def _read_line(self) -> bytes:
+        line = self.output.read(1)
+        if line != b"\n":
+            self._line_seconds, self._is_mid_line = 0.0, True
+            line += self.output.readline(LINE_BYTES_MAX - 1)
+            self._is_mid_line = False
+        if self._complaint and not line.endswith(b"\n"):  # It was killed, which ended the line.
+            if self._complaint[0] == STUCK and _begins_with_object(line):
+                what = f"printed {_quoted(line)} and never ended the line. {NEWLINE_ADVICE}"
+                raise self.fault(PROTOCOL, what)
+            raise self._ended()
+        return line
+
     def _parse(self, line: bytes) -> Message:
         try:
             return decode(line)
@@ -193,10 +212,10 @@ class Process:
             why = f"A message needs src, dest and body: {error}"
         except (ValueError, RecursionError):
             why = "Standard output is for JSON, one object per line; log to standard error"
-            if line.startswith(b"{") and b"}{" in line:
-                why = "End each message with a newline, and let only one thread print at a time"
-        text = printable(line.decode(errors="replace").strip(), length_max=SHOWN_LENGTH_MAX)
-        raise self.fault(PROTOCOL, f"printed something that is not a message: {text}\n{why}")
+            if _begins_with_object(line):
+                why = f"{NEWLINE_ADVICE}, and let only one thread print at a time"
+        what = f"printed something that is not a message: {_quoted(line)}"
+        raise self.fault(PROTOCOL, f"{what}\n{why}")
 
     def _ended(self) -> Violation:
         try:
@@ -216,6 +235,17 @@ class Process:
             start = log.seek(max(start, end - LOG_BYTES_READ))
             lines = log.read(end - start).decode(errors="replace").expandtabs(4).splitlines()
         return [printable(line, length_max=SHOWN_LENGTH_MAX) for line in lines if line.strip()]
+
+
+def _begins_with_object(line: bytes) -> bool:
+    try:
+        return isinstance(json.JSONDecoder().raw_decode(line.decode().lstrip())[0], dict)
+    except (ValueError, RecursionError):
+        return False
+
+
+def _quoted(line: bytes) -> str:
+    return printable(line.decode(errors="replace").strip(), length_max=SHOWN_LENGTH_MAX)
 
 
 class Program:

@@ -32,7 +32,9 @@ FAULTY_STEPS_MAX = 3000
 LINGER = 1.5
 """The faults last this much longer than the requests, so that they hit the last one too."""
 
-REAL_TIME_SECONDS = 30.0
+REAL_TIME_SECONDS = 50.0
+"""Enough for most plots, even if an election takes three seconds."""
+
 REAL_TIME_REQUESTS_PER_SECOND = 30
 
 EVEN = replace(USUAL, delay_seconds_min=0.005, delay_seconds_max=0.005)

@@ -54,7 +54,7 @@ DRAWING = ("workload", "nodes", "faults", "seconds")
 )
 @seconds_option(
     "--seconds",
-    help="How long the clients of a run ask under faults. Default: 30 in real time, at most 3 in "
+    help="How long the clients of a run ask under faults. Default: 50 in real time, at most 3 in "
     "lockstep.",
 )
 @seconds_option(
