@@ -78,6 +78,7 @@ def test_every_student_gets_a_row_and_a_result() -> None:
     files = {
         "zoë.zip": zipped({"paxos/Server.py": RIGHT, "paxos/test_it.py": b""}),
         "=hasty/mine.py": source_of(HASTY).encode(),
+        "=hasty/test_mine.py": b"",
         "empty/": b"",
         "essay.pdf": b"",
         "twice/a.py": b"",
@@ -97,6 +98,23 @@ def test_every_student_gets_a_row_and_a_result() -> None:
         ("zoë", "2.5", ""),
     ]
     assert len([*Path("results").glob("*/results.json")]) == len(rows)
+
+
+def test_students_whose_server_never_ran_are_listed() -> None:
+    """Their 0 may be our mistake, or a forgotten file. Late work is marked, and still graded."""
+    files = {
+        "al_LATE_1_5_server.py": RIGHT,
+        "bo_2_6_server.py": b"import paxos",
+        "cy_3_7_essay.pdf": b"",
+        "di_4_8_server.py": source_of(HASTY).encode(),
+    }
+
+    result = course(f"grade {export(files)} {QUICKLY}")
+
+    graded, _, listed = result.output.partition("before they get 0:\n")
+    assert "al_1: 2.5 of 2.5 points\n  Canvas marks this upload as LATE." in graded
+    assert [line.split(":")[0] for line in listed.splitlines()] == ["  bo_2", "  cy_3"]
+    assert "No module named 'paxos'" in listed
 
 
 def test_the_topmost_server_is_graded() -> None:

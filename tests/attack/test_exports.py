@@ -10,6 +10,7 @@ import pytest
 from multipaxos.instruments.course import hand_ins
 from multipaxos.instruments.course.exports import read_export
 from multipaxos.instruments.course.hand_ins import ExportError, one_hand_in
+from multipaxos.instruments.course.starter import LANGUAGES
 
 UUID = "3f2b8c1e-7a44-4d0b-9c55-1b2e6f7a8d90"
 BY_HAND = ("a_3_1_al", "A_3_2_bo", "a_3_3_cy")
@@ -26,7 +27,7 @@ def zipped(files: Mapping[str, bytes]) -> bytes:
     contents = io.BytesIO()
     with zipfile.ZipFile(contents, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, data in files.items():
-            archive.writestr(name, data)
+            archive.writestr(zipfile.ZipInfo(name), data, zipfile.ZIP_DEFLATED)
     return contents.getvalue()
 
 
@@ -63,16 +64,16 @@ def students_in(path: Path, layout: str | None = None) -> dict[str, str]:
         ),
         (
             ["lial_LATE_7_100_server-2.py", "lial_LATE_7_101_1_log.py", "wubo_8_102_hw.zip"],
-            {"lial_7": "1_log.py server.py", "wubo_8": "hw.zip"},
+            {"lial_7": "1_log.py server-2.py", "wubo_8": "hw.zip"},
         ),
         (
             [f"LATE_anon_Xk3pQ_5_server-{UUID}.py", "LATE_anon_Xk3pQ_6_Makefile", "anon_12345_7_a"],
-            {"anon_Xk3pQ": "Makefile server.py", "anon_12345": "a"},
+            {"anon_Xk3pQ": f"Makefile server-{UUID}.py", "anon_12345": "a"},
         ),
         (
             ["al_7_text.html", "bo_8_link.html", "cy_9_1_server (1).py", "late.zip", "index.html"],
-            {"al_7": "text.html", "bo_8": "link.html", "cy_9": "server.py", "late": "late.zip"}
-            | {"": "index.html"},
+            {"al_7": "text.html", "bo_8": "link.html", "cy_9": "server (1).py"}
+            | {"late": "late.zip", "": "index.html"},
         ),
         ([f"HW 1_al_attempt_2026-01-0{day}-10-00-00_{day}.py" for day in "21"], {"al": "2.py"}),
         (
@@ -94,6 +95,26 @@ def students_in(path: Path, layout: str | None = None) -> dict[str, str]:
         ),
         (["a_3_1_al.py", "A_3_2_bo.py", "a_3_3_cy.py"], {n: f"{n}.py" for n in BY_HAND}),
         (["al.zip", "bo.zip", "cy_3_1_a.zip"], {n: f"{n}.zip" for n in ("al", "bo", "cy_3_1_a")}),
+        (
+            ["team_1_1234_5678_server.py", "team_1_1234_5679_2_b.py", "team_2_LATE_1235_5690_a.py"],
+            {"team_1_1234": "2_b.py server.py", "team_2_1235": "a.py"},
+        ),
+        (
+            ["al_71_500_20260001_a.py", "bo_72_501_a.py", "lab_26_73_502_a.py"],
+            {"al_71": "20260001_a.py", "bo_72": "a.py", "lab_26_73": "a.py"},
+        ),
+        (
+            [".NET fans_7_assignsubmission_file/a.py", "Al_8_assignsubmission_file/a.py"],
+            {".NET fans_7": "a.py", "Al_8": "a.py"},
+        ),
+        (
+            [".al/a.py", ".bo.zip", ".venv/bin/activate.py"],
+            {".al": "a.py", ".bo": "bo.zip", "": ".venv"},
+        ),
+        (
+            ["al_7_1_a.py", "al_LATE_7_1_a.py", "bo_8_2_a.py", "server.py"],
+            {"al_7": "a.py", "bo_8": "a.py", "server": "server.py"},
+        ),
         (["all/al_7_1_server.py"], {"al_7": "server.py"}),
         (["all/al.py", "all/bo.py", "all/.a"], {"al": "al.py", "bo": "bo.py", "": ".a"}),
         (["al/server.py", "al/notes.txt"], {"al": "notes.txt server.py"}),
@@ -171,6 +192,64 @@ submission_2:
         "submission_3": "server.py",
         "": "submission_metadata.yml",
     }
+
+
+@pytest.mark.parametrize(
+    "oddity",
+    ["...\n", "---\n", "    output: \x1b[0m\n", "  :a: *9\n", "submission_9: [\n", "a: b\n"],
+)
+def test_an_odd_line_in_gradescope_s_index_costs_nobody_their_name(oddity: str) -> None:
+    """An autograder's output is in there, too."""
+    entry = "submission_{}:\n  :score: 1\n  :submitters:\n  - :name: {}\n  :results:\n    a: b\n"
+    index = entry.format(1, "Al") + oddity + entry.format(2, "Bo")
+    files = {f"submission_{n}/server.py": b"" for n in "12"}
+
+    found = students_in(export(files | {"submission_metadata.yml": index.encode()}))
+
+    assert (found["Al"], found["Bo"]) == ("server.py", "server.py")
+
+
+@pytest.mark.parametrize(
+    "names, used",
+    [
+        ("7_10_server.py 7_11_a.py 7_12_server-1.py 7_13_a-1.py", "a-1.py server-1.py"),
+        ("7_10_a.py 7_11_server.py 7_12_a-1.py 7_13_server-1.py", "a-1.py server-1.py"),
+        ("7_10_server.py 7_11_old.py 7_90_new.py 7_91_server-1.py", "new.py server-1.py"),
+        ("7_10_server.py 7_11_a.py 7_50_server-1.py 7_51_a-1.py 7_90_server-2.py", "server-2.py"),
+        ("7_10_server.py 7_11_a.py LATE_7_12_b.py", "b.py"),
+        ("7_10_a.py 7_90_a-1.py", "a-1.py"),
+        ("7_10_server.py 7_90_all.zip", "all.zip"),
+        ("7_10_all.zip 7_90_server.py", "server.py"),
+        ("7_10_server.py LATE_7_90_report.pdf", "server.py"),
+        ("7_10_server.py 7_11_a.py 7_12_a-1.py", "a-1.py a.py server.py"),
+    ],
+)
+def test_one_of_canvas_uploads_is_used_as_a_whole(names: str, used: str) -> None:
+    """Two downloads in one folder hold both uploads, and no name says which file is of which."""
+    files = {f"al_{name}": zipped({"hw/server.py": b""}) for name in names.split()}
+
+    assert students_in(export(files), "canvas") == {"al_7": used}
+
+
+def test_two_versions_in_zip_files_are_not_merged() -> None:
+    """The later one counts, and a module that only the earlier one has is not there."""
+    files = {"hw.zip": {"server.py": b"1", "old.py": b""}, "hw (1).zip": {"server.py": b"2"}}
+    hand_in = one_hand_in(export({name: zipped(inner) for name, inner in files.items()}))
+
+    assert [*map(str, hand_in.unpack(Path("here")))] == ["server.py"]
+    assert Path("here/server.py").read_bytes() == b"2"
+    assert hand_in.remarks == ["hw.zip was left out: it holds another version."]
+
+
+@pytest.mark.parametrize("own", ["server (1).py", "paxos.py", "1: Paxos/server.py", "server.js"])
+def test_an_untouched_starter_never_counts(own: str) -> None:
+    """A name in a comment does not make it the student's work."""
+    starter = b"# Ada\r\n" + LANGUAGES["python"].files[0].read_bytes().replace(b"\n", b"\r\n")
+    hand_in = one_hand_in(export({"server.py": starter, own: b"mine"}))
+
+    (path,) = hand_in.unpack(Path("here"))
+
+    assert Path("here", path).read_bytes() == b"mine"
 
 
 @pytest.mark.parametrize("index", [b"", b"[", b"a: b", b"a: {':submitters': [1]}", b"\xff"])

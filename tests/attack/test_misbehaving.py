@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -90,6 +91,29 @@ def test_a_line_between_two_events_is_named(slip: str, said: str, is_reusable: b
     assert violation is not None
     assert violation.rule == "Protocol"
     assert said in violation.sentence
+
+
+@pytest.mark.parametrize(
+    "end, awaited, said",
+    [
+        ("}", "answer init", "never ended the line. End each message with a newline."),
+        ("}\r", None, "never ended the line. End each message with a newline."),
+        ("", None, "stopped in the middle of a line"),
+    ],
+)
+def test_a_line_without_an_end_is_named(end: str, awaited: str | None, said: str) -> None:
+    """A whole message lacks its newline, and half of one a flush; also where none is awaited."""
+    text = '{"src":"n1","dest":"c0","body":{}' + end
+    with Program(script(f"print({text!r}, end='', flush=True); input()")) as program:
+        node = program.start()
+        node.output.peek()  # type: ignore[attr-defined]
+        node.awaited = awaited
+        with ThreadPoolExecutor() as pool:
+            reading = pool.submit(node.read)
+            while not reading.done():
+                node.watch(1.0, is_overdue=False)
+
+    assert said in str(reading.exception())
 
 
 def test_a_report_to_the_client_is_named(tmp_path: Path) -> None:

@@ -14,7 +14,10 @@ from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.simulation.delta_debugging import leave_out
 
 EFFORT_MAX = 100_000
-"""The steps that all attempts may take together."""
+"""The steps that all attempts may take together, once the run is short enough to read."""
+
+READABLE_STEPS_MAX = 150
+LONG_RUN_EFFORT_MAX = 10 * EFFORT_MAX
 
 START_EFFORT = 200
 """Starting a process takes about as long as this many steps."""
@@ -70,10 +73,15 @@ class _Shrinking:
     def script(self) -> tuple[ScheduleStep, ...]:
         return script_of(self.run)
 
+    @property
+    def is_exhausted(self) -> bool:
+        is_long = len(self.script) > READABLE_STEPS_MAX
+        return self.effort >= (LONG_RUN_EFFORT_MAX if is_long else EFFORT_MAX)
+
     def shortest(self) -> Run:
         """Try all ways to make the run shorter, again and again, until none helps."""
         before = None
-        while self.script != before and self.effort < EFFORT_MAX:
+        while self.script != before and not self.is_exhausted:
             before = self.script
             self._take_fewer_nodes()
             self._leave_out_groups()
@@ -84,7 +92,7 @@ class _Shrinking:
         return self.run
 
     def _accepts(self, steps: Sequence[ScheduleStep], setup: Setup | None = None) -> bool:
-        if self.effort >= EFFORT_MAX:
+        if self.is_exhausted:
             return False
         starts = self._program.starts
         run = replay(self._program, setup or self.run.setup, steps, settles=self._settles)

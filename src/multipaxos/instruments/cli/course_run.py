@@ -97,10 +97,15 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
     results = _Results(scheme, options)  # A file that cannot be written shows now, not in an hour.
     click.echo("The students' programs run unconfined, with all your rights.")
     total = sum(scheme.points.values())
+    not_run = []
     for hand_in in students:
         graded = grade(hand_in, scheme)
         _tell(f"{graded.student}: {graded.points:g} of {total:g} points", graded.notes)
         results.add(graded)
+        if not graded.has_run:
+            not_run.append(f"{graded.student}: {' '.join(graded.notes)}")
+    if not_run:
+        _tell("No server of these students ran, so look at their files before they get 0:", not_run)
 
 
 def _class_in(path: Path, options: dict[str, Any]) -> list[HandIn]:

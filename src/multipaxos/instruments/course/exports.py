@@ -12,6 +12,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
+from statistics import median
+from typing import Any
 
 import yaml
 
@@ -26,6 +28,7 @@ from multipaxos.instruments.course.hand_ins import (
     shared_start,
 )
 from multipaxos.instruments.course.starter import SERVERS, sources_among
+from multipaxos.instruments.course.uploads import Claim, latest_upload
 from multipaxos.text_file import decoded
 
 PATTERNS = {
@@ -34,10 +37,16 @@ PATTERNS = {
     # Paxos_ada_attempt_2026-01-31-23-59-00_server.py, and a receipt that ends in -00.txt
     "blackboard": r"(?P<student>[^/]+?)_attempt_(?P<attempt>\d{4}(-\d\d){5})[_/]?(?P<file>.+)",
     # lovelaceada_LATE_1234_5678_server.py, LATE_anon_Xk3pQ_5678_server.py, ada_1234_text.html
-    "canvas": r"(?:(?:LATE_)?(?P<anonymous>anon_[A-Za-z0-9]{5})"
-    r"|(?P<student>[^/]*?)(?:_LATE|_late)?(?P<id>_\d+))"
-    r"_(?:(?P<upload>\d+)_|(?=(?:text|link)\.html$))(?P<file>.+)",
+    "canvas": r"(?:(?P<anon_late>LATE_)?(?P<anonymous>anon_[A-Za-z0-9]{5})"
+    r"|(?P<student>[^/]*?)(?P<late>_LATE|_late)?(?P<id>_\d+))"
+    r"_(?:(?P<number>\d+)_|(?=(?:text|link)\.html$))(?P<file>.+)",
 }
+CANVAS_GROUP = re.compile(PATTERNS["canvas"].replace("[^/]*?", r"[^/]*?_\d+"))
+"""The name of a group may end in a number: team_1_1234_5678_server.py."""
+
+CANVAS_DIGITS = (4, 6)
+"""The usual lengths of a user's id and a file's number."""
+
 LAYOUTS = (*PATTERNS, "gradescope", "plain")
 PLACEHOLDERS = {
     "{student}": "(?P<student>[^/]+?)",
@@ -46,28 +55,12 @@ PLACEHOLDERS = {
     "*": "[^/]*?",
 }
 GRADESCOPE_INDEX = "submission_metadata.yml"
+GRADESCOPE_DETAIL = re.compile(r"\n  :(?!submitters).*(?:\n(?:  [- ].*|$))*", re.MULTILINE)
 INDEXES = (".csv", ".html", ".xlsx", ".yml")
 """A loose file with one of these endings is the platform's or the teacher's."""
 
 RECEIPT = ".txt"
 INDEX_BYTES_MAX = 500 * 2**20
-
-
-@dataclass(frozen=True, slots=True)
-class Claim:
-    """The name of *file* says that *student* handed it in as *path*, in some *attempt*."""
-
-    file: File
-    layout: str
-    student: str
-    path: PurePosixPath
-    attempt: str = ""
-    upload: int = 0
-
-    @property
-    def entry(self) -> str:
-        """The file or folder at the top of the export."""
-        return self.file.path.parts[0]
 
 
 @dataclass(slots=True)
@@ -87,17 +80,17 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
     teacher *has_command*, a program need not have a file that is called server.
     """
     unused: dict[str, str] = {}
-    files = _visible(files_in(path), unused)
+    files = _visible(files_in(path), layout, unused)
     is_template = layout is not None and layout not in LAYOUTS
     if not is_template:
-        files = _visible(_without_wrapper(files, is_sure=layout is not None), unused)
+        files = _visible(_without_wrapper(files, is_sure=layout is not None), layout, unused)
     index = next((file for file in files if str(file.path) == GRADESCOPE_INDEX), None)
     if layout == "gradescope" and index is None:
         raise ExportError(f"{path} has no {GRADESCOPE_INDEX}, which names the students.")
     names = _submitters(index) if index and layout in (None, "gradescope") else {}
     patterns = _patterns("gradescope" if names else layout)
-    claims = [_claim(file, patterns) for file in files]
-    if layout is None:
+    claims = _with_groups([_claim(file, patterns) for file in files])
+    if layout is None and not names:
         claims = _without_doubt(claims, has_command=has_command)
     elif patterns and all(claim.layout == "plain" for claim in claims):
         raise ExportError(f"No name in {path} fits the layout {layout}.")
@@ -112,17 +105,26 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
     return Export(_hand_ins(claims, names), layouts, lines)
 
 
-def _visible(files: list[File], unused: dict[str, str]) -> list[File]:
+def _visible(files: list[File], layout: str | None, unused: dict[str, str]) -> list[File]:
     """Return those of *files* that may be a student's, and note the others as *unused*."""
+    patterns = _patterns(layout)
+    dotted = [_claim(file, patterns) for file in files if file.path.parts[0].startswith(".")]
+    hidden = _entries(dotted) - _entries(filter(_is_work, dotted))
     visible = []
     for file in files:
         if leads_out(file.path):
             unused[str(file.path)] = "its path leads out of the export"
-        elif file.path.parts[0].startswith("."):
+        elif file.path.parts[0] in hidden:
             unused[file.path.parts[0]] = "it is hidden"
         else:
             visible.append(file)
     return visible
+
+
+def _is_work(claim: Claim) -> bool:
+    """Tell a student whose name begins with a dot from a folder such as ``.git`` or ``.venv``."""
+    is_source = len(claim.path.parts) == 1 and sources_among([claim.path])
+    return claim.layout in PATTERNS or bool(is_source or _programs([claim]))
 
 
 def _patterns(layout: str | None) -> dict[str, re.Pattern[str]]:
@@ -146,11 +148,29 @@ def _claim(file: File, patterns: dict[str, re.Pattern[str]]) -> Claim:
             parts = defaultdict(str, match.groupdict(""))
             student = parts["anonymous"] or parts["student"] + parts["id"]
             path = PurePosixPath(parts["file"] or file.path.name)
-            if layout == "canvas" and first_name(path).name in SERVERS:
-                path = first_name(path)  # So the later of two uploads replaces the earlier.
-            return Claim(file, layout, student, path, parts["attempt"], int(parts["upload"] or 0))
+            number, is_late = int(parts["number"] or 0), bool(parts["late"] or parts["anon_late"])
+            return Claim(file, layout, student, path, parts["attempt"], number, is_late)
     first, *rest = file.path.parts
-    return Claim(file, "plain", first if rest else file.path.stem, PurePosixPath(*rest or [first]))
+    path = PurePosixPath(*rest or [first.lstrip(".")])
+    return Claim(file, "plain", first if rest else file.path.stem, path)
+
+
+def _with_groups(claims: list[Claim]) -> list[Claim]:
+    """Read each of Canvas' names with three numbers so that it looks like the rest of the class."""
+
+    def digits(claim: Claim) -> tuple[int, int]:
+        return len(claim.student.rpartition("_")[2]), len(str(claim.number))
+
+    def oddness(claim: Claim) -> float:
+        id_digits, number_digits = digits(claim)
+        return abs(id_digits - usual[0]) + (abs(number_digits - usual[1]) if claim.number else 0)
+
+    canvas = [claim for claim in claims if claim.layout == "canvas"]
+    groups = {claim: _claim(claim.file, {"canvas": CANVAS_GROUP}) for claim in canvas}
+    sure = [digits(c) for c in canvas if groups[c].layout == "plain" and c.number]
+    usual = [*map(median, zip(*sure or [CANVAS_DIGITS], strict=True))]
+    better = {c: min(c, groups[c], key=oddness) for c in canvas if groups[c].layout == "canvas"}
+    return [better.get(claim, claim) for claim in claims]
 
 
 def _is_loose(claim: Claim) -> bool:
@@ -200,10 +220,12 @@ def _without_doubt(claims: list[Claim], *, has_command: bool) -> list[Claim]:
     if not _is_canvas(claims, has_command=has_command):
         claims = [_claim(c.file, {}) if c.layout == "canvas" else c for c in claims]
     plain = [claim for claim in claims if claim.layout == "plain"]
+    if 2 * len(_by_student(plain)) <= len(_by_student(claims)):
+        return claims  # The platform has named most of the class.
     if crowded := _crowded(_by_student(plain).values(), counts_sources=False):
         why = f"{crowded[0].entry} holds several programs, which may be several students'"
         raise _doubt(why, "--layout plain, or a template such as '*/{student}/{file}'")
-    _refuse_scattered_files(sorted(_entries(plain)))
+    _refuse_scattered_files(plain)
     return claims
 
 
@@ -211,12 +233,13 @@ def _is_canvas(claims: list[Claim], *, has_command: bool) -> bool:
     """Tell Canvas' names from ones like ``lab_3_20260001_ada.zip``. Raises ExportError."""
     canvas = [claim for claim in claims if claim.layout == "canvas"]
     students, entries = _by_student(canvas), _entries(canvas)
-    uploads = Counter({claim.entry: claim.upload for claim in canvas if claim.upload}.values())
+    numbers = [*{claim.entry: claim.number for claim in canvas if claim.number}.values()]
+    first_uploads = _by_student(c for c in canvas if not c.is_late and first_name(c.path) == c.path)
     names = {student.rpartition("_")[0].lower() for student in students}
     have_one_name = len(names) == 1 and names != {"anon"}
     if not (
-        _crowded(students.values(), counts_sources=not has_command)
-        or max(uploads.values(), default=0) > 1
+        _crowded(first_uploads.values(), counts_sources=not has_command)
+        or 0 < 2 * len({*numbers}) <= len(numbers)
         or (have_one_name and len(students) > 1)
         or 2 * len(entries) < len(_entries(claims))
     ):
@@ -250,25 +273,29 @@ def _crowded(students: Iterable[list[Claim]], *, counts_sources: bool) -> list[C
     return crowded[0] if is_most else []
 
 
-def _refuse_scattered_files(entries: list[str]) -> None:
-    """Refuse sorted *entries* among which one student seems to have several."""
+def _refuse_scattered_files(claims: list[Claim]) -> None:
+    """Refuse plain *claims* if many of their entries seem to be only parts of hand-ins."""
+    entries = sorted(_entries(claims))
+    whole = [own for own in _by_student(claims).values() if _programs(own)]
+    pairs = []
     for entry in entries:
         name = first_name(PurePosixPath(entry)).name
-        if name.lower() in SERVERS:
+        if name.lower() in SERVERS and 2 * (len(whole) - 1) <= len(entries):
             raise _doubt(f"{entry} seems to be part of one hand-in", "--one, or --layout plain")
         if start := re.fullmatch(r"(.+)(?:[_ -]server\.(?:py|js)|\.txt)", name):
             place = bisect_left(entries, f"{start[1]}_")
-            for other in entries[place : place + 2]:
-                if other != entry and other.startswith(f"{start[1]}_"):
-                    why = f"{entry} and {other} may be one student's"
-                    raise _doubt(why, "--layout plain, or a template such as '{student}_{file}'")
+            others = (other for other in entries[place : place + 2] if other != entry)
+            pairs += [(entry, other) for other in others if other.startswith(f"{start[1]}_")][:1]
+    if pairs and 4 * len(pairs) >= len(entries):
+        why = f"{' and '.join(pairs[0])} may be one student's"
+        raise _doubt(why, "--layout plain, or a template such as '{student}_{file}'")
 
 
 # -- students --------------------------------------------------------------------------------------
 
 
 def _hand_ins(claims: list[Claim], submitters: dict[str, str]) -> list[HandIn]:
-    students = _by_student(sorted(claims, key=lambda claim: (claim.upload, claim.file.path)))
+    students = _by_student(claims)
     names = submitters | _blackboard_users([c for c in claims if c.layout == "blackboard"])
     is_mixed = bool(submitters) or any(claim.layout != "plain" for claim in claims)
     namesakes = Counter(names.values())
@@ -282,10 +309,14 @@ def _hand_ins(claims: list[Claim], submitters: dict[str, str]) -> list[HandIn]:
             hand_in.remarks.append("The platform did not name this, so it counts as a student.")
         if len(entries) > 1:
             hand_in.remarks.append(f"{' and '.join(entries)} count as one student's.")
-        latest = max((claim.attempt for claim in own), default="")
-        for attempt in sorted({claim.attempt for claim in own} - {latest}):
-            hand_in.remarks.append(f"The attempt of {attempt} was replaced by a later one.")
-        hand_in.files += [(claim.path, claim.file) for claim in own if claim.attempt == latest]
+        if submitters.get(key) == key:
+            hand_in.remarks.append(f"{GRADESCOPE_INDEX} does not say whose this is.")
+        upload = latest_upload(own)
+        if others := sorted({claim.attempt or claim.entry for claim in {*own} - {*upload}}):
+            hand_in.remarks.append(f"Not used, as part of another upload: {', '.join(others)}.")
+        if any(claim.is_late for claim in upload):
+            hand_in.remarks.append("Canvas marks this upload as LATE.")
+        hand_in.files += [(claim.path, claim.file) for claim in upload]
         found.append(hand_in)
     return found
 
@@ -308,15 +339,29 @@ def _blackboard_users(claims: list[Claim]) -> dict[str, str]:
 
 def _submitters(index: File) -> dict[str, str]:
     """Return who has handed in each folder, by Gradescope's *index*. Ruby begins keys with ":"."""
-    loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
-    try:
-        return {
-            folder: " & ".join(map(_person, about[":submitters"])) or folder
-            for folder, about in yaml.load(index.read(INDEX_BYTES_MAX), loader).items()  # noqa: S506 - it only builds strings
-        }
-    except (yaml.YAMLError, AttributeError, KeyError, TypeError, *ZIP_ERRORS) as error:
+    entries: dict[str, Any] = {}
+    with suppress(*ZIP_ERRORS):
+        text = decoded(index.read(INDEX_BYTES_MAX)).read()
+        entries = _mapping_in(text)
+        # One entry at a time, and only its submitters, if the whole is not one valid document.
+        for entry in () if entries else re.split(r"\n(?=\S)", text):
+            entries |= _mapping_in(GRADESCOPE_DETAIL.sub("", entry))
+    names = {folder: folder for folder in entries}
+    for folder, about in entries.items():
+        with suppress(AttributeError, KeyError, TypeError):
+            names[folder] = " & ".join(map(_person, about[":submitters"])) or folder
+    if all(name == folder for folder, name in names.items()):
         why = f"{GRADESCOPE_INDEX} is damaged, or does not name each folder's submitters"
-        raise _doubt(why, "--layout plain to grade without names") from error
+        raise _doubt(why, "--layout plain to grade without names")
+    return names
+
+
+def _mapping_in(text: str) -> dict[str, Any]:
+    with suppress(yaml.YAMLError, UnicodeError):
+        found = yaml.load(text, getattr(yaml, "CBaseLoader", yaml.BaseLoader))  # noqa: S506 - it only builds strings
+        if isinstance(found, dict):
+            return found
+    return {}
 
 
 def _person(submitter: dict[str, str]) -> str:

@@ -2,13 +2,14 @@
 
 import csv
 import io
+import re
 import shutil
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-from multipaxos.instruments.attack.campaign import campaign
+from multipaxos.instruments.attack.campaign import Outcome, campaign
 from multipaxos.instruments.attack.process import CannotStartError, Program
 from multipaxos.instruments.course.hand_ins import HandIn, shared_start
 from multipaxos.instruments.course.milestones import Milestone
@@ -18,6 +19,7 @@ FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """A spreadsheet would evaluate a cell that begins with one of these."""
 
 CELL_LENGTH_MAX = 32_000
+RUN_CALL = re.compile(rb"\brun\(\w+\)")
 
 
 class NoProgramError(Exception):
@@ -57,11 +59,12 @@ class Mark:
 
 @dataclass(frozen=True, slots=True)
 class Grade:
-    """A *student*'s *marks*, and *remarks* about their files."""
+    """A *student*'s *marks*, *remarks* about their files, and whether their server *has_run*."""
 
     student: str
     marks: Sequence[Mark]
     remarks: Sequence[str]
+    has_run: bool
 
     @property
     def points(self) -> float:
@@ -90,27 +93,35 @@ def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
         paths = hand_in.unpack(Path(name))
         try:
             folder, command = _program_in(Path(name), paths, scheme.command)
-            failures = [_failure(command, folder, milestone, scheme) for milestone in scheme.points]
+            outcomes = [_attack(command, folder, milestone, scheme) for milestone in scheme.points]
+            failures, has_run = [*map(_failure, outcomes)], any(each.runs for each in outcomes)
         except (NoProgramError, CannotStartError) as error:
-            failures = [f"Not run: {error}"] * len(scheme.points)
+            failures, has_run = [f"Not run: {error}"] * len(scheme.points), False
     marks = [Mark(*item, why) for item, why in zip(scheme.points.items(), failures, strict=True)]
-    return Grade(hand_in.student, marks, hand_in.remarks)
+    return Grade(hand_in.student, marks, hand_in.remarks, has_run)
 
 
-def _failure(command: Sequence[str], folder: Path, milestone: Milestone, scheme: Scheme) -> str:
+def _attack(command: Sequence[str], folder: Path, milestone: Milestone, scheme: Scheme) -> Outcome:
     with Program(
         command,
         folder=folder,
         timeout_seconds=scheme.timeout_seconds,
         seconds_max=scheme.seconds_max,
     ) as program:
-        outcome = campaign(
+        return campaign(
             program,
             lambda is_lockstep: milestone.setups(scheme.seed, scheme.runs, is_lockstep=is_lockstep),
             shrinks=False,
         )
+
+
+def _failure(outcome: Outcome) -> str:
     violation = outcome.last.violation
-    return "" if violation is None else "\n".join([str(violation), *violation.log])
+    if violation is None:
+        return ""
+    # The first line goes into the table, and a missing module shows only in the log.
+    errors = [line for line in violation.log if "Error" in line and not outcome.runs]
+    return "\n".join([" ".join([str(violation), *errors[-1:]]), *violation.log])
 
 
 def _program_in(
@@ -122,7 +133,7 @@ def _program_in(
         raise NoProgramError("nothing was handed in that can be used.")
     if command:
         return folder.joinpath(*shared_start([path.parts[:-1] for path in own])), command
-    server = _server_among(own)
+    server = _server_among(own, folder)
     ending = server.suffix.lower()
     language = next(each for each in LANGUAGES.values() if each.server.endswith(ending))
     folder /= server.parent
@@ -131,12 +142,14 @@ def _program_in(
     return folder, language.command(f"./{server.name}")
 
 
-def _server_among(paths: Sequence[PurePosixPath]) -> PurePosixPath:
-    """Return the topmost file named like a starter's server, or else the only source file."""
+def _server_among(paths: Sequence[PurePosixPath], folder: Path) -> PurePosixPath:
+    """Return the topmost file named like a starter's server, or else the only one that runs one."""
     sources = sources_among(paths)
     named = [path for path in sources if path.name.lower() in SERVERS]
     depth = min((len(path.parts) for path in named), default=0)
     candidates = [path for path in named if len(path.parts) == depth] or sources
+    running = [path for path in candidates if RUN_CALL.search((folder / path).read_bytes())]
+    candidates = running or candidates
     if len(candidates) == 1:
         return candidates[0]
     listed = ", ".join(path.as_posix() for path in (candidates or paths)[:10])

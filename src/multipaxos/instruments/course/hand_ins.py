@@ -1,10 +1,11 @@
 """The files of one student: reading them from a folder or a zip file, and unpacking them."""
 
+import os
 import re
 import unicodedata
 import zipfile
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from io import BytesIO
@@ -12,7 +13,12 @@ from itertools import takewhile
 from lzma import LZMAError
 from pathlib import Path, PurePosixPath
 
-from multipaxos.instruments.course.starter import is_dependency
+from multipaxos.instruments.course.starter import (
+    SERVERS,
+    is_dependency,
+    is_untouched,
+    sources_among,
+)
 
 MIB = 2**20
 HAND_IN_BYTES_MAX = 50 * MIB
@@ -21,6 +27,7 @@ ARCHIVES_BYTES_MAX = 500 * MIB
 """So much of a student's zip files is opened, to choose the files that fit."""
 
 NESTING_MAX = 3
+STARTER_BYTES_MAX = 4096
 UTF_8_FLAG = 0x800
 LITTER = re.compile(r"__MACOSX|__pycache__|Thumbs\.db|desktop\.ini|\.DS_Store|\._.*")
 OTHER_ARCHIVES = (".7z", ".rar", ".tar", ".tgz", ".gz", ".bz2", ".xz")
@@ -50,12 +57,17 @@ class File:
     size: int
     source: Path | tuple[zipfile.ZipFile, zipfile.ZipInfo] | None
 
+    @property
+    def date(self) -> tuple[int, ...]:
+        """When it was last changed, if it is in a zip file."""
+        return self.source[1].date_time if isinstance(self.source, tuple) else ()
+
     def read(self, bytes_max: int) -> bytes:
         """Return its contents, up to *bytes_max*. Raises one of ZIP_ERRORS."""
         if isinstance(self.source, tuple):
             file = self.source[0].open(self.source[1])
         elif self.source is None or self.source.is_symlink() or not self.source.is_file():
-            raise ValueError("it is a link or a special file")
+            raise ValueError("it is a link, a special file or a locked folder")
         else:
             file = self.source.open("rb")
         with file:
@@ -78,8 +90,8 @@ class HandIn:
         Return their paths. ``server (1).py`` is also written, and returned, as ``server.py``.
         """
         files: dict[PurePosixPath, File] = {}
-        for outer in self.files:
-            for path, file in self._opened(*outer, 0):
+        for outer in self._without_rivals():
+            for path, file in self.opened(*outer):
                 if path in files:
                     self.remarks.append(f"There are two of {path}; that of {outer[1].path} counts.")
                 files[path] = file
@@ -95,6 +107,19 @@ class HandIn:
             elif path not in names and name.stem.lower() == "server":
                 self.remarks.append(f"{names[name]} was taken for {name}, and {path} was not.")
         return sorted(names)
+
+    def _without_rivals(self) -> list[tuple[PurePosixPath, File]]:
+        """Of the zip files with a server, keep only the newest; beside a loose server, none."""
+        if len(self.files) == 1:
+            return self.files
+        code = {path: code_in(path, file) for path, file in self.files}
+        servers = [path for path in code if has_server(code[path])]
+        rivals = [path for path in servers if path.suffix.lower() == ".zip"]
+        if rivals and rivals == servers:
+            dates = {path: max(file.date for file in code[path].values()) for path in rivals}
+            rivals.remove(max(rivals, key=lambda path: (dates[path], len(path.name), path)))
+        self.remarks += [f"{path} was left out: it holds another version." for path in rivals]
+        return [(path, file) for path, file in self.files if path not in rivals]
 
     def _fitting(self, files: dict[PurePosixPath, File]) -> list[PurePosixPath]:
         """Return what fits the limits. The student's own files go first, and small ones."""
@@ -122,17 +147,21 @@ class HandIn:
             return False
         return True
 
-    def _opened(
-        self, path: PurePosixPath, file: File, depth: int
+    def opened(
+        self, path: PurePosixPath, file: File, depth: int = 0
     ) -> Iterator[tuple[PurePosixPath, File]]:
+        """Yield *file*, or the files in it, with their paths. Remark on what is left out."""
         if file.source is None:
             return
-        if leads_out(path) or ":" in str(path):
+        path = PurePosixPath(str(path).replace(":", "_"))  # On Windows, C:x is on another drive.
+        if leads_out(path):
             self.remarks.append(f"{path} was left out: its path leads out of the folder.")
         elif is_dependency(path):
             yield path, file
         elif path.suffix.lower() in OTHER_ARCHIVES:
             self.remarks.append(f"{path} was left out: only zip files are unpacked.")
+        elif _is_starter(path, file):
+            self.remarks.append(f"{path} was left out: it is the untouched starter.")
         elif path.suffix.lower() != ".zip":
             yield path, file
         elif depth >= NESTING_MAX or self._archive_bytes + file.size > ARCHIVES_BYTES_MAX:
@@ -145,7 +174,24 @@ class HandIn:
                 self.remarks.append(f"{path} cannot be unpacked: {error}.")
                 return
             for member in members:
-                yield from self._opened(path.parent / member.path, member, depth + 1)
+                yield from self.opened(path.parent / member.path, member, depth + 1)
+
+
+def _is_starter(path: PurePosixPath, file: File) -> bool:
+    with suppress(*ZIP_ERRORS):
+        return bool(sources_among([path])) and is_untouched(file.read(STARTER_BYTES_MAX))
+    return False
+
+
+def code_in(path: PurePosixPath, file: File) -> dict[PurePosixPath, File]:
+    """Return the student's own source files in *file*, which may be a zip file."""
+    files = dict(HandIn("").opened(path, file))
+    return {path: files[path] for path in sources_among(files)}
+
+
+def has_server(paths: Iterable[PurePosixPath]) -> bool:
+    """Tell whether one of *paths* is named like a starter's server."""
+    return any(first_name(path).name.lower() in SERVERS for path in paths)
 
 
 def first_name(path: PurePosixPath) -> PurePosixPath:
@@ -185,7 +231,7 @@ def _walk(folder: Path, inside: PurePosixPath) -> Iterator[File]:
         path = inside / entry.name
         if LITTER.fullmatch(entry.name):
             continue
-        if entry.is_dir() and not entry.is_symlink():
+        if entry.is_dir() and not entry.is_symlink() and os.access(entry, os.R_OK | os.X_OK):
             yield from [*_walk(entry, path)] or [File(path / "nothing", 0, None)]
         else:
             yield File(path, entry.lstat().st_size, entry)

@@ -1,5 +1,7 @@
 """The files that a student begins with, and how to tell their code from other files."""
 
+import codecs
+import re
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -41,6 +43,15 @@ DEPENDENCIES = frozenset({"node_modules", "site-packages", "venv", "env"})
 def is_dependency(path: PurePosixPath) -> bool:
     """Tell whether a tool has put *path* into a student's folder: a library, or a hidden file."""
     return any(part in DEPENDENCIES or part.startswith(".") for part in path.parts)
+
+
+def is_untouched(contents: bytes) -> bool:
+    """Tell whether *contents* are a starter's server, apart from comments and white space."""
+
+    def words(source: bytes) -> list[bytes]:
+        return re.sub(rb"(#|//).*", b"", source.removeprefix(codecs.BOM_UTF8)).split()
+
+    return any(words(contents) == words(each.files[0].read_bytes()) for each in LANGUAGES.values())
 
 
 def sources_among(paths: Iterable[PurePosixPath]) -> list[PurePosixPath]:
