@@ -168,7 +168,7 @@ def _with_groups(claims: list[Claim]) -> list[Claim]:
     canvas = [claim for claim in claims if claim.layout == "canvas"]
     groups = {claim: _claim(claim.file, {"canvas": CANVAS_GROUP}) for claim in canvas}
     sure = [digits(c) for c in canvas if groups[c].layout == "plain" and c.number]
-    usual = [*map(median, zip(*sure or [CANVAS_DIGITS], strict=True))]
+    usual: list[float] = [*map(median, zip(*sure or [CANVAS_DIGITS], strict=True))]
     better = {c: min(c, groups[c], key=oddness) for c in canvas if groups[c].layout == "canvas"}
     return [better.get(claim, claim) for claim in claims]
 
