@@ -17,9 +17,11 @@ from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.conversions import SWITCHED
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import TIED, by_key
+from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.quota import size_of
 from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.texts import PACKED, text_of, value_of
+from multipaxos.machines.units import TOO_COSTLY
 from multipaxos.runtime.node.change_log import is_watched
 
 ODD = sorted({*BINARY, MARK, MARK + b"key", text_of(MARK + b"key").encode(), b"z"})
@@ -76,34 +78,54 @@ def test_the_switch_from_version_3_packs_only_what_it_must() -> None:
     )
 
 
+def test_a_value_that_stayed_escaped_counts_the_work_that_it_takes() -> None:
+    """That is many times that of other text, so a short transaction could stall all servers."""
+    reads = pack_conditional([], [("STRLEN", "k")] * 31)
+
+    for value, is_refused in (("é", False), (escapes.text_of(b"\xff"), True)):
+        _, result = find_machine("dictionary").apply(Map(k=value * 100_000), reads)
+        assert (result == TOO_COSTLY) == is_refused
+
+
+def test_the_work_of_a_listing_does_not_depend_on_the_order_of_its_keys() -> None:
+    """Each process has another order, but all must refuse the same transactions."""
+
+    def spent(*names: str) -> int:
+        keys = Dictionary().keyspace_of(Map(dict.fromkeys(names, "")))
+        Dictionary().results_in(keys, [("KEYS", "*")])
+        return keys.spent
+
+    assert spent("plain", "é") - spent("plain") == spent("é") - spent()
+
+
 def test_keys_that_version_4_left_out_of_reach_come_back() -> None:
     """Unless a client has set the same key again since. Even the longest can be named."""
     longest = MARK.ljust(KEY_CHARACTERS_MAX, b"!")
-    old = Map({escapes.text_of(key): "old" for key in (MARK + b"QUJD", MARK + b"again", longest)})
+    old = Map({escapes.text_of(key): "old" for key in (MARK + b"/w==", MARK + b"again", longest)})
     state = FOURTH.upgraded(old).set(text_of(MARK + b"again"), "new")
 
     state = Dictionary().upgraded(state)
 
-    read = ("MGET", *map(text_of, (MARK + b"QUJD", MARK + b"again", longest)))
+    read = ("MGET", *map(text_of, (MARK + b"/w==", MARK + b"again", longest)))
     assert (Dictionary().apply(state, read)[1], len(state)) == (("old", "new", "old"), 3)
     assert size_of(state) == size_of(Map(dict(state)))
     assert FOURTH.refusal(read) is not None
 
 
 def test_a_request_for_version_3_that_comes_too_late_is_refused() -> None:
-    """It would set another key than its client has named."""
+    """It would set another key or value than its client has sent."""
     rules = Rules(sessions_max=9, machine_version=RELEASE)
     snapshot = Snapshot(value=Map(), charter=Charter(members=(), rules=rules, since=7))
     updates = tuple(
-        Update(request_id=RequestID(key, 1), command=("SET", key, "v"), since=7)
-        for key in (PACKED + "key", text_of(MARK + b"key"))
+        Update(request_id=RequestID(key, 1), command=("SET", key, value), since=7)
+        for key, value in [(PACKED + "/w==", ""), ("k", PACKED + "QUJD"), (text_of(MARK),) * 2]
     )
 
     effect: Any = apply_link(
         snapshot, 8, Updates(updates=updates), machine=find_machine("dictionary"), sessions_max=9
     )
 
-    assert [outcome.result for _, outcome in effect.outcomes] == [SWITCHED, True]
+    assert [outcome.result for _, outcome in effect.outcomes] == [SWITCHED, SWITCHED, True]
 
 
 def test_keys_are_listed_and_watched_by_their_bytes() -> None:

@@ -16,7 +16,7 @@ from multipaxos.machines import units
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import SECOND, TIED, by_key
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, held_in, size_of
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, notable_in, size_of
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
@@ -339,7 +339,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         changed = {key for key in {*state, *after} if state.get(key) != after.get(key)}
         assert declared.clears or changed <= {*machine.keys(command)}, command
         assert not (changed and (declared.reads or isinstance(result, Failure))), command
-        assert held_in(after) == held_in(Map(dict(after))), command
+        assert notable_in(after) == notable_in(Map(dict(after))), command
         assert size + keys.growth == size_of(Map(dict(after))), command
         # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
         has_line = "linekey" in declared.syntax.needed

@@ -10,6 +10,7 @@ import pytest
 
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.earlier import FOURTH
 from multipaxos.machines.register import Register
 
 RELEASED = [
@@ -25,7 +26,7 @@ Version {version} differs from what its release has: {difference}.
 A server of that release would apply the same link differently, and lose acknowledged writes.
 1. If version {version} is the newest, begin a new one. In src/multipaxos/machines/earlier.py, add
    one line where it says so, with the names that version {version} had:
-       VERSION_{version} = _before("{names}", TODAY)
+       VERSION_{version} = _before({names}, TODAY)
    The machines, the protocol's release and the switch of old chains follow from that line.
 2. If you have changed a command, put its old declaration into that table.
 3. When the new version is released, add its new declarations to tests/releases/commands.
@@ -41,7 +42,8 @@ def test_a_released_version_has_the_commands_of_its_release(version: int) -> Non
     found = {f"{'reads' if form.reads else 'writes'} {form.usage}" for form in forms}
 
     if difference := found ^ {*released.values()}:
-        names = " ".join(released)
+        later = " ".join(name for name in released if name not in FOURTH)
+        names = f'f"{{_IN_FOURTH}} {later}"' if later else "_IN_FOURTH"
         steps = STEPS.format(version=version, difference=sorted(difference), names=names)
         pytest.fail(steps, pytrace=False)
 

@@ -69,7 +69,7 @@ def test_a_connection_watches_a_limited_number_of_keys(monkeypatch: pytest.Monke
     connection.dataReceived(request("WATCH", "c") + request("WATCH", "a"))
 
     assert transport.take() == b"+OK\r\n-REFUSED a connection watches at most 2 keys\r\n"
-    assert service.commands() == [("FINGERPRINT", "a", "b")]
+    assert service.commands() == [("FINGERPRINT", "a")]
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from immutables import Map
 from tests.chain.support import CHARTER, FOUNDING, Hand, stored
 
 from multipaxos.chain.effects import Timer
@@ -55,13 +56,14 @@ def release_told(hand: Hand, chain_id: str) -> int:
     [
         (3, "\0" + "x" * 900_000, "to 1.1 MiB, over its quota of 1 MiB"),
         (3, "\U0010ffff" * 900_000, "stop all servers for about 0.0 s"),
+        (3, Map(dict.fromkeys(map(str, range(50_000)), "")), "visits all keys"),
         (3, "é" * 900_000, None),
         (4, "\0" + "x" * 900_000, None),
     ],
-    ids=["a pickle", "random bytes", "text", "packed already"],
+    ids=["a pickle", "random bytes", "many keys", "text", "packed already"],
 )
 def test_a_server_warns_of_what_a_switch_to_version_4_would_do(
-    version: int, value: str, harm: str | None
+    version: int, value: object, harm: str | None
 ) -> None:
     """When it starts. A member of that release would propose it, once the oldest has left."""
     rules = Rules(sessions_max=9, machine_version=version, quota_mib=1)

@@ -19,19 +19,16 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
-from multipaxos.machines.conversions import SWITCHED
+from multipaxos.machines.conversions import SWITCHED, is_too_late
 from multipaxos.machines.pipelines import PIPELINE, TRANSACTION
 from multipaxos.machines.sizes import TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import (
-    FOURTH_VERSION,
     Command,
     Result,
     StateMachine,
     apply_safely,
     digest_after,
 )
-from multipaxos.machines.syntax import LIMIT
-from multipaxos.machines.texts import is_misread
 from multipaxos.machines.units import apply_within
 
 RESULT_CHARACTERS_MAX = 1024
@@ -115,6 +112,8 @@ def _apply_updates(
     time = snapshot.time + link.passed
     rules = Rules(sessions_max=sessions_max) if charter is None else charter.rules
     machine, quota_mib = newest.of_version(rules.machine_version).at(time), rules.quota_mib
+    # Only a request that was under way at the last change of the rules can have missed a switch.
+    changed_at = charter.since if charter is not None and charter.since else -1
     outcomes: list[tuple[RequestID, Outcome]] = []
     applied: list[Command] = []
     done: list[Command] = []
@@ -126,7 +125,7 @@ def _apply_updates(
             result: Result
             if command[0] == MULTIPAXOS:
                 charter, result = amend(charter, number, command)
-            elif _is_of_earlier_version(update, charter, machine):
+            elif update.since <= changed_at and is_too_late(machine, command):
                 result = SWITCHED
             elif is_read:
                 _, result = apply_safely(machine, value, command)
@@ -169,17 +168,6 @@ def _amended(after: Snapshot, charter: Charter, version: int, newest: StateMachi
     value = newest.of_version(charter.rules.machine_version).upgraded_from(version, after.value)
     is_master_left = after.master is not None and charter.member(after.master.uid) is None
     return replace(after, value=value, master=None if is_master_left else after.master)
-
-
-def _is_of_earlier_version(update: Update, charter: Charter | None, machine: StateMachine) -> bool:
-    """Tell whether *update* was on its way at a switch, with a text that only version 3 holds."""
-    return (
-        charter is not None
-        and update.since <= charter.since > 0
-        and machine.is_built_in
-        and machine.version > FOURTH_VERSION
-        and any(is_misread(word) and not word.startswith(LIMIT) for word in update.command)
-    )
 
 
 def _is_pipeline(command: Command, charter: Charter | None, quota_mib: int) -> bool:

@@ -5,19 +5,23 @@ A chain that switches converts its entries within one link, while all clients wa
 few as it can. Until then, a server converts what its clients send and get.
 """
 
+from collections.abc import Callable
 from itertools import repeat
 from typing import Any, TypeVar
 
 from multipaxos.machines import escapes
 from multipaxos.machines.earlier import without_limits
 from multipaxos.machines.expiry import Entries, Entry, expiry_of, text_at
+from multipaxos.machines.quota import notable_in
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Failure, StateMachine
-from multipaxos.machines.texts import PACKED, as_escaped, from_escaped, is_misread, value_of
+from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, from_escaped, text_of, value_of
 
 T = TypeVar("T")
 
 PACKING_SECONDS = 5e-8
-"""About how long it takes to pack a character of an escaped value."""
+"""About how long it takes to pack a character of an escaped value ..."""
+VISIT_SECONDS = 1e-6
+"""... and to see whether a value needs that."""
 SWITCHED = Failure("REFUSED the chain has just switched to a new version: send this again")
 """The result of a command that was converted for version 3, and would be misread after it."""
 
@@ -39,6 +43,20 @@ def asked_of(machine: StateMachine, command: Command) -> Command:
 def told_by(machine: StateMachine, told: T) -> T:
     """Return the results, changes or commands that *machine* has *told* with today's texts."""
     return _from_escaped(told) if is_unpacked(machine) else told
+
+
+def is_too_late(machine: StateMachine, command: Command) -> bool:
+    """Tell whether *command* was converted for version 3, and *machine* would misread it."""
+    if not machine.is_built_in or machine.version <= FOURTH_VERSION:
+        return False
+    keys = machine.keys_of_all([command]) or ()
+    words = without_limits(command)
+    return any(map(_is_escaped, keys)) or any(_is_escaped(word, value_of) for word in words)
+
+
+def _is_escaped(text: str, form: Callable[[bytes], str] = text_of) -> bool:
+    """Tell whether *text* only looks packed: no bytes have it as their key, or in that *form*."""
+    return text.startswith(PACKED) and form(bytes_of(text)) != text
 
 
 def _from_escaped(told: Any) -> Any:
@@ -66,7 +84,7 @@ def converted(entries: Entries, *, old: int, new: int) -> Entries:
         return _with_packed_keys(_with_values(entries, values), _marked_keys(entries))
     if old == FOURTH_VERSION < new:
         # The switch to version 4 left the keys as they were, where no client could name them.
-        return _with_packed_keys(entries, [*filter(is_misread, _marked_keys(entries))])
+        return _with_packed_keys(entries, [*filter(_is_escaped, _marked_keys(entries))])
     return entries
 
 
@@ -105,7 +123,7 @@ def _with_values(entries: Entries, values: dict[str, str]) -> Entries:
 
 
 def _marked_keys(entries: Entries) -> list[str]:
-    return [key for key in entries if key.startswith(PACKED)]
+    return [key for key in notable_in(entries) if key.startswith(PACKED)]
 
 
 def _with_packed_keys(entries: Entries, escaped: list[str]) -> Entries:

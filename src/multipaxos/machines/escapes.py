@@ -48,5 +48,10 @@ def bytes_of(text: str) -> bytes:
     return twice.decode().encode("latin-1")
 
 
+def has_escapes(text: str) -> bool:
+    """Tell whether *text* may have any."""
+    return BEGINNING in text.encode(errors="surrogatepass")
+
+
 def _escaped(character: re.Match[bytes]) -> bytes:
     return "".join(chr(_FIRST + byte) for byte in character[0]).encode()

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator
 
 from multipaxos.machines.codings import TODAY, Coding
-from multipaxos.machines.expiry import TIED, Entries, Entry, due
-from multipaxos.machines.quota import held_in
+from multipaxos.machines.expiry import TIED, Entries, Entry, due, is_held
+from multipaxos.machines.quota import notable_in
 
 READERS = "#readers/"
 """A reader holds a key that consists of the lock's key, this, and a name that the lock lists."""
@@ -31,8 +31,8 @@ def revoked(text: str) -> str | None:
 
 def survivors(time: int, entries: Entries, coding: Coding = TODAY) -> Iterator[tuple[str, Entry]]:
     """Yield what FLUSHDB leaves of *entries*: revoked keys, and the locks of revoked readers."""
-    for key in held_in(entries):
-        if text := revoked((entry := entries[key])[0]):
+    for key in notable_in(entries):
+        if is_held(entry := entries[key]) and (text := revoked(entry[0])):
             end = due(entries.get, entry)
             end = due(entries.get, entries[end]) if isinstance(end, str) else end
             if isinstance(end, int) and time < end < TIED:

@@ -1,8 +1,7 @@
 """The keyspace: all that a command sees of the state."""
 
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import islice
+from itertools import compress, filterfalse, islice
 from math import inf
 from typing import Any, TypeAlias
 
@@ -10,6 +9,7 @@ from immutables import Map
 
 from multipaxos.machines import texts
 from multipaxos.machines.codings import Coding
+from multipaxos.machines.escapes import has_escapes
 from multipaxos.machines.expiry import (
     TIED,
     Entries,
@@ -18,13 +18,12 @@ from multipaxos.machines.expiry import (
     Span,
     due,
     expiry_of,
-    is_held,
     stamp_of,
     text_at,
 )
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
-from multipaxos.machines.quota import growth_of, held_in, note_change, size_of
+from multipaxos.machines.quota import growth_of, is_notable, notable_in, note_change, size_of
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.syntax import FailedError
@@ -36,8 +35,10 @@ FOUND_WORK = 500
 """... this much more, if the key is found and must be sorted ..."""
 WIDE_WORK = 6
 """... and this much to convert a character of a text that is not ASCII."""
-SPELLING_WORK = 60
-"""The work of spelling a character of keys that are not all ASCII."""
+ESCAPE_WORK = 50
+"""The work of converting a character of a text with escapes."""
+SPELLED_TOGETHER = 25
+"""The keys visited in one step, if they are not all plain."""
 
 _QUOTES = len('""')
 
@@ -61,7 +62,7 @@ class Keyspace:
     found one as large: that passed the limit of some server. If it fails, :meth:`undo` takes back
     what it has written since it set up a *journal*.
 
-    State, beside that: the entries, and their copy once one has changed; the keys that are *held*,
+    State, beside that: the entries, and their copy once one has changed; the *notable* keys,
     once that has changed; the value that was measured last, with the most that its size can be;
     and the *order* of the keys, if there is one.
     """
@@ -71,7 +72,7 @@ class Keyspace:
     order: ScanOrder | None = None
     command: Command = ()
     journal: list[tuple[str, Entry]] | None = None
-    _held: Entries | None = None
+    _notable: Entries | None = None
     _measured = "", 0
 
     def __init__(self, entries: Entries, time: int, coding: Coding) -> None:
@@ -94,7 +95,7 @@ class Keyspace:
         if self._changed is None:
             return None
         after = self._all()
-        note_change(self._before, after, self.growth, self._held)
+        note_change(self._before, after, self.growth, self._notable)
         return after
 
     # -- reading -----------------------------------------------------------------------------------
@@ -114,7 +115,7 @@ class Keyspace:
     def length(self, key: str) -> int:
         """Return how many bytes the value of *key* has."""
         text = self.get(key) or ""
-        self.spend(0 if text.isascii() else WIDE_WORK * len(text))
+        self.spend(0 if text.isascii() else self._work_to_convert(text))
         return self.coding.length_of(text)
 
     def read(self, key: str, begin: int = 0, end: int | None = None) -> bytes:
@@ -122,7 +123,7 @@ class Keyspace:
         text = self.get(key) or ""
         if texts.is_plain(text):
             text, begin, end = text[begin:end], 0, None
-        self.spend(work_to_copy(text))
+        self.spend(self._work_to_convert(text))
         return self.coding.bytes_of(text)[begin:end]
 
     def value_of(self, data: bytes) -> str:
@@ -156,19 +157,19 @@ class Keyspace:
         matches = matcher(pattern)
         for some in self._groups(part, max(1, KEYS_TOGETHER // (1 + per_character // 8))):
             self.spend(per_character and per_character * sum(map(len, some)))
-            spelled = self.spelling(some)
-            test = matches if spelled is None else partial(_matches_spelled, matches, spelled)
-            found = [key for key in filter(test, within(part, some)) if self.get(key) is not None]
+            named = [*within(part, some)]
+            matched = compress(named, map(matches, self.spelled(named)))
+            found = [key for key in matched if self.get(key) is not None]
             self.spend(FOUND_WORK * len(found))
             yield found
 
-    def spelling(self, keys: Iterable[str]) -> Callable[[str], str] | None:
-        """Return what spells *keys* byte by byte, to match or sort them; None if they need none."""
-        joined = "".join(keys)
-        if self.coding.spelled is str or (joined.isascii() and texts.PACKED not in joined):
-            return None
-        self.spend(SPELLING_WORK * len(joined))
-        return self.coding.spelled
+    def spelled(self, keys: list[str]) -> list[str]:
+        """Return *keys* with a character for each byte; the same list if they are all plain."""
+        if self.coding.spelled is str or _are_plain(keys):
+            return keys
+        # Plain keys count nothing: which of them come together differs from server to server.
+        self.spend(ESCAPE_WORK * sum(map(len, filterfalse(texts.is_plain, keys))))
+        return [*map(self.coding.spelled, keys)]
 
     # -- writing -----------------------------------------------------------------------------------
 
@@ -180,7 +181,7 @@ class Keyspace:
     def put(self, key: str, value: str, expiry: Expiry = ()) -> None:
         """Give *key* this *value* and *expiry*; one that has passed deletes the key."""
         if not value.isascii() or ("\0" in value and not value.startswith(texts.PACKED)):
-            self.spend(0 if value.isascii() else WIDE_WORK * len(value))
+            self.spend(0 if value.isascii() else self._work_to_convert(value))
             value = self.coding.as_value(value)
         if ESCAPE_BYTES_MAX * len(value) + _QUOTES > self.size_max and value not in self.command:
             self._check_size(value)
@@ -233,7 +234,7 @@ class Keyspace:
         """Delete all keys, except those that are *spared*: by default, held locks are revoked."""
         left = dict(spared(self.time, self.finish() or self._all(), self.coding))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
-        self.growth, self._held = -size_of(self._before), Map()
+        self.growth, self._notable = -size_of(self._before), Map()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
             self._store(key, entry)
@@ -272,9 +273,10 @@ class Keyspace:
             if entry is None and old is None:
                 return
             growth = growth_of(key, old, entry)
-            if (holds := is_held(entry)) != is_held(old):
-                held = (held_in(self._before) if self._held is None else self._held).set(key, None)
-                self._held = held if holds else held.delete(key)
+            if (is_noted := is_notable(key, entry)) != is_notable(key, old):
+                known = notable_in(self._before) if self._notable is None else self._notable
+                noted = known.set(key, None)
+                self._notable = noted if is_noted else noted.delete(key)
         if self.journal is not None:
             self.journal.append((key, old))
         if entries is not self._changed:
@@ -286,6 +288,11 @@ class Keyspace:
         if growth:
             self.growth += growth
             self.peak = max(self.peak, self.growth)
+
+    def _work_to_convert(self, text: str) -> int:
+        # Version 3 may have left escaped values. Earlier versions counted them like other texts.
+        is_slow = self.coding.spelled is not str and not text.isascii() and has_escapes(text)
+        return ESCAPE_WORK * len(text) if is_slow else work_to_copy(text)
 
     def _all(self) -> Entries:
         if self._entries is self._changed:
@@ -300,13 +307,13 @@ class Keyspace:
             groups = self.order.between(part)
         for group in map(iter, groups):
             while some := tuple(islice(group, together)):
-                yield some
+                step = len(some) if _are_plain(some) else SPELLED_TOGETHER
+                yield from (some[begin : begin + step] for begin in range(0, len(some), step))
 
 
-def _matches_spelled(
-    matches: Callable[[str], object], spelled: Callable[[str], str], key: str
-) -> object:
-    return matches(spelled(key))
+def _are_plain(keys: Iterable[str]) -> bool:
+    joined = "".join(keys)
+    return joined.isascii() and texts.PACKED not in joined
 
 
 def _too_large(size: int, size_max: float) -> FailedError:

@@ -14,7 +14,7 @@ import re
 from multipaxos.machines.codings import TODAY, Coding
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import HELD, TIED, Entries, Expiry, Span, text_at
-from multipaxos.machines.keyspace import FOUND_WORK, Keyspace, work_to_copy
+from multipaxos.machines.keyspace import ESCAPE_WORK, FOUND_WORK, Keyspace, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
 from multipaxos.machines.texts import is_packed
 
@@ -24,8 +24,6 @@ HEIR = ":"
 """An heir's name consists of the id of its bell, this, and an id of its own."""
 COUNTER = "#token"
 """A lock has a key with this ending if its tokens are not link numbers. It is then never given."""
-ESCAPE_WORK = 50
-"""The work of escaping a character of a packed value."""
 CLAIM_BYTES_MAX = 2048
 """The most that a claim may add to a full state."""
 

@@ -23,13 +23,20 @@ reads, writes = COMMANDS.reads, COMMANDS.writes
 
 
 def _sorted(keys: Keyspace, groups: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
+    """Return the keys in *groups*, in the order of their bytes."""
     found: list[str] = []
-    spelled = None
+    unspelled: dict[str, str] = {}
     for some in groups:
-        found += some
-        spelled = keys.spelling(some) or spelled
+        spelled = keys.spelled(some)
+        found += spelled
+        unspelled.update(() if spelled is some else zip(spelled, some, strict=True))
         yield
-    return tuple((yield from in_order(found, spelled)))
+    ordered = yield from in_order(found)
+    for begin in range(0, len(ordered) if unspelled else 0, KEYS_TOGETHER):
+        some = ordered[begin : begin + KEYS_TOGETHER]
+        ordered[begin : begin + KEYS_TOGETHER] = map(unspelled.pop, some, some)
+        yield
+    return tuple(ordered)
 
 
 @reads("KEYS pattern")

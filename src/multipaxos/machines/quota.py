@@ -12,6 +12,7 @@ from immutables import Map
 
 from multipaxos.machines.expiry import Entries, Entry, is_held, text_at
 from multipaxos.machines.state_machine import Failure, State
+from multipaxos.machines.texts import PACKED
 
 MIB = 2**20
 ENTRY_BYTES = 128
@@ -23,11 +24,11 @@ _OVER_QUOTA = "OOM the state would exceed its quota"
 
 
 class _Tally(ref[Entries]):
-    """A state's size, and its keys that recipes hold. It is forgotten with the state."""
+    """A state's size, and its notable keys. It is forgotten with the state."""
 
-    __slots__ = ("bytes", "held", "identity")
+    __slots__ = ("bytes", "identity", "notable")
     bytes: int
-    held: Entries
+    notable: Entries
     identity: int
 
 
@@ -47,16 +48,21 @@ def size_of(state: State) -> int:
         return known.bytes
     size = _size_of_item(state)
     if isinstance(state, Map):
-        _remember(state, size, held_in(state))
+        _remember(state, size, notable_in(state))
     return size
 
 
-def held_in(entries: Entries) -> Entries:
-    """Return a Map whose keys are those of *entries* that look held."""
+def is_notable(key: str, entry: Entry) -> bool:
+    """Tell whether FLUSHDB or a switch of versions must find *key* without visiting all others."""
+    return entry is not None and (key.startswith(PACKED) or is_held(entry))
+
+
+def notable_in(entries: Entries) -> Entries:
+    """Return a Map whose keys are those of *entries* that are notable."""
     known = _tallies.get(id(entries))
     if known is not None:
-        return known.held
-    return Map({key: None for key, entry in entries.items() if is_held(entry)})
+        return known.notable
+    return Map({key: None for key, entry in entries.items() if is_notable(key, entry)})
 
 
 def growth_of(key: str, old: Entry, new: Entry) -> int:
@@ -71,16 +77,16 @@ def growth_of(key: str, old: Entry, new: Entry) -> int:
     return _size_of_item(new) - _size_of_item(old)
 
 
-def note_change(before: State, after: Entries, growth: int, held: Entries | None) -> None:
-    """If the size of *before* is known, record that of *after*; and what is *held*, if new."""
+def note_change(before: State, after: Entries, growth: int, notable: Entries | None) -> None:
+    """If the size of *before* is known, record that of *after*; and what is *notable*, if new."""
     known = _tallies.get(id(before))
     if known is not None:
-        _remember(after, known.bytes + growth, known.held if held is None else held)
+        _remember(after, known.bytes + growth, known.notable if notable is None else notable)
 
 
-def _remember(state: Entries, size: int, held: Entries) -> None:
+def _remember(state: Entries, size: int, notable: Entries) -> None:
     known = _tallies[id(state)] = _Tally(state, _forget)
-    known.bytes, known.held, known.identity = size, held, id(state)
+    known.bytes, known.notable, known.identity = size, notable, id(state)
 
 
 def _forget(known: _Tally, tallies: dict[int, _Tally] = _tallies) -> None:

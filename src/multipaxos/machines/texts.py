@@ -85,7 +85,7 @@ def is_packed(text: str) -> bool:
 
 def as_value(text: str) -> str:
     """Return the value for the bytes of *text*; *text* itself, if it is that."""
-    is_binary = "\0" in text or escapes.BEGINNING in text.encode(errors="surrogatepass")
+    is_binary = "\0" in text or escapes.has_escapes(text)
     return _pack(escapes.bytes_of(text)) if is_binary and not text.startswith(PACKED) else text
 
 
@@ -102,11 +102,6 @@ def as_escaped(text: str) -> str:
 def from_escaped(escaped: str) -> str:
     """Return the text for what is *escaped*, however that looks: see :func:`as_escaped`."""
     return _pack(escapes.bytes_of(escaped)) if escaped.startswith(PACKED) else escaped
-
-
-def is_misread(text: str) -> bool:
-    """Tell whether *text* looks packed, but is not what any bytes are packed to."""
-    return text.startswith(PACKED) and value_of(bytes_of(text)) != text
 
 
 def spelled(text: str) -> str:

@@ -1,7 +1,7 @@
 """What a read of all keys needs to work in steps, so that others are served in between."""
 
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from collections.abc import Collection, Generator, Iterable, Iterator
 from itertools import islice
 from typing import TypeAlias, TypeVar
 from zlib import crc32
@@ -82,20 +82,20 @@ class ScanOrder:
             groups[crc32(key.encode()) >> shift].append(key)
 
 
-def in_order(texts: list[str], key: Callable[[str], str] | None = None) -> Steps[list[str]]:
+def in_order(texts: list[str]) -> Steps[list[str]]:
     """
-    Return *texts* sorted by *key*, in steps; this consumes the list.
+    Return *texts* sorted, in steps; this consumes the list.
 
     Chunks are sorted first. Sampled boundaries then cut all chunks, and the items between two
     boundaries are sorted separately (Shi and Schaeffer, Parallel sorting by regular sampling,
     1992).
     """
-    samples = sorted(map(key or str, texts[::SAMPLED]))
+    samples = sorted(texts[::SAMPLED])
     borders = ["", *samples[SORTED_TOGETHER // SAMPLED :: SORTED_TOGETHER // SAMPLED]]
     # Shrink the lists gradually: freeing a million strings at once would also take too long.
     runs = []
     while texts:
-        runs.append(sorted(texts[-SORTED_TOGETHER:], key=key))
+        runs.append(sorted(texts[-SORTED_TOGETHER:]))
         del texts[-SORTED_TOGETHER:]
         yield
     parts = []
@@ -103,10 +103,10 @@ def in_order(texts: list[str], key: Callable[[str], str] | None = None) -> Steps
         border = borders.pop()
         part: list[str] = []
         for run in runs:
-            begin = bisect_left(run, border, key=key)
+            begin = bisect_left(run, border)
             part += run[begin:]
             del run[begin:]
-        parts.append(sorted(part, key=key))
+        parts.append(sorted(part))
         yield
     ordered: list[str] = []
     while parts:

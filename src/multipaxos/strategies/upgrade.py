@@ -16,7 +16,7 @@ from multipaxos.machines.charter import (
     quota_mib_of,
     version_command,
 )
-from multipaxos.machines.conversions import cost_of_packing, is_unpacked
+from multipaxos.machines.conversions import VISIT_SECONDS, cost_of_packing, is_unpacked
 from multipaxos.machines.expiry import by_key
 from multipaxos.machines.quota import MIB, size_of
 from multipaxos.machines.state_machine import FOURTH_VERSION, THIRD_VERSION, Command
@@ -72,10 +72,11 @@ class Upgrading(BaseReplicatedValue):
         )
 
     def _warn_of_packing(self) -> None:
-        """Warn if a server of release 4 could do harm by switching to its version."""
+        """Warn if the switch from a version that packs nothing could do harm."""
         if not is_unpacked(self.machine):
             return
-        seconds, growth = cost_of_packing(by_key(self.snapshot.value))
+        entries = by_key(self.snapshot.value)
+        seconds, growth = cost_of_packing(entries)
         size, quota_mib = size_of(self.snapshot.value), quota_mib_of(self.snapshot.charter)
         harms = []
         if seconds > self.settings.lease_seconds / 2:
@@ -90,6 +91,11 @@ class Upgrading(BaseReplicatedValue):
                 "if a member runs release 0.4.0, it may switch the chain to version 4, which would "
                 f"convert all binary values and {', and '.join(harms)}. Upgrade such members to "
                 "this release before the older ones: its version needs no such conversion"
+            )
+        elif (seconds := VISIT_SECONDS * len(entries)) > self.settings.lease_seconds / 2:
+            self.warn(
+                "when the last member is upgraded, the chain visits all keys. That stops all "
+                f"servers for about {seconds:.1f} s, and locks may be lost: choose a quiet time"
             )
 
     def _ask(self) -> None:
