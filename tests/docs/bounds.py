@@ -91,7 +91,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.redis.commands.request_reader.STRANGERS_ARGUMENTS_MAX> arguments of "
             "<runtime.redis.commands.request_reader.STRANGERS_ARGUMENT_BYTES_MAX> bytes."
         ),
-        "The password: <configuration.password.PASSWORD_BYTES_MAX> bytes.",
+        (
+            "A password in a file: <configuration.password.PASSWORD_BYTES_MAX> bytes. The users' "
+            "file: <configuration.users.FILE_BYTES_MAX> bytes."
+        ),
         (
             "Pipelined commands in one update: <machines.pipelines.PIPELINE_COMMANDS_MAX>, with "
             "<machines.pipelines.PIPELINE_CHARACTERS_MAX> characters after the first."
@@ -246,6 +249,7 @@ INTERNAL = frozenset(
         "CLAIM_BYTES_MAX",
         "KEPT_MAX",
         "KEPT_VALUE_MAX",
+        "MISMATCHES_MAX",
         "NARROW_MAX",
         "COMPILED_BYTES_MAX",
         "COST_MAX",

@@ -24,6 +24,7 @@ from tests.docs.wire import expanded, messages
 from multipaxos import trace
 from multipaxos.composition import compose, describe, strategy_names
 from multipaxos.configuration.config import load_config
+from multipaxos.configuration.users import parse_users
 from multipaxos.instruments.attack.cluster import init_line
 from multipaxos.instruments.attack.protocol import Message, notice_in
 from multipaxos.patroni.section import read_section
@@ -47,6 +48,11 @@ def check_toml(block: Block, directory: Path) -> None:
     path = directory / "cluster.toml"
     path.write_text(block.text, encoding="utf-8")
     assert load_config(path, reads_password=False).servers
+
+
+def check_users(block: Block, _directory: Path) -> None:
+    """Load it as a users' file."""
+    assert parse_users(block.text)
 
 
 def check_pyproject(block: Block, _directory: Path) -> None:
@@ -164,6 +170,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "python embedded": check_live_python,
     "text output embedded": check_python,
     "toml": check_toml,
+    "toml users": check_users,
     "toml pyproject": check_pyproject,
     "yaml prometheus": check_prometheus,
     "yaml patroni": check_patroni,

@@ -1,6 +1,7 @@
 """A client port without sockets: its transport and its server are played by the test."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeAlias
@@ -17,6 +18,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.ports import StorageError
@@ -96,6 +98,16 @@ class Transport:
         return written
 
 
+class KeptLog(list[str]):
+    """An operator's log that keeps its sentences."""
+
+    def note(self, event: str, text: str, **_: object) -> None:
+        """Keep *text*."""
+        self.append(f"{event}: {text}")
+
+    alert = note
+
+
 def with_replica(service: "Service") -> "Service":
     """Give *service* what INFO describes."""
     config = built_in_config()
@@ -130,10 +142,11 @@ class Service:
         value_bytes_max: int = 100,
     ) -> None:
         """Begin without requests."""
-        self.password = password
         self.value_bytes_max = value_bytes_max
         self.clock = Clock()
         server: Any = self
+        self.log = KeptLog()
+        self.logins = Logins(replace(self.config, client_password=password), server.clock, server.log)
         self.port = ClientPort(
             server,
             clock=self.clock,

@@ -25,6 +25,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
 )
 from multipaxos.machines.units import Pipelining
+from multipaxos.runtime.node import logins
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -46,11 +47,9 @@ from multipaxos.runtime.redis.port.context import Info
 from multipaxos.runtime.redis.port.replies import info_text, role_reply, welcome
 
 RULES = Rules(machine=Register(), value_bytes_max=100)
-PROTECTED = replace(RULES, password="sésame")
 DICTIONARY = replace(RULES, machine=Dictionary())
-STRANGER = ConnectionState(number=7, is_trusted=False)
+STRANGER = ConnectionState(number=7, login=logins.STRANGER, first_login=logins.STRANGER)
 IN_RESP3 = ConnectionState(encoding=resp.Encoding(3))
-NOBODY = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
 
 
 def ask(
@@ -195,8 +194,8 @@ def test_a_stale_read_of_all_keys_in_a_transaction_takes_steps() -> None:
 @given(st.lists(st.binary(max_size=30), min_size=1, max_size=5), st.booleans(), st.booleans())
 def test_no_request_raises(request: list[bytes], is_trusted: bool, is_dictionary: bool) -> None:
     """Each becomes an action or is refused."""
-    rules = DICTIONARY if is_dictionary else PROTECTED
-    interpret(request, session=ConnectionState(is_trusted=is_trusted), rules=rules)
+    rules = DICTIONARY if is_dictionary else RULES
+    interpret(request, session=ConnectionState() if is_trusted else STRANGER, rules=rules)
 
 
 def test_the_size_limit_applies_to_each_argument() -> None:
@@ -416,30 +415,11 @@ def test_hello_without_a_version_keeps_the_protocol() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments", [["AUTH", "sésame"], ["AUTH", "default", "sésame"], ["auth", "default", "sésame"]]
-)
-def test_the_right_password_authenticates(arguments: list[str]) -> None:
-    """With or without the default user's name."""
-    assert become(*arguments, session=STRANGER, rules=PROTECTED).is_trusted
-
-
-def test_hello_takes_the_password() -> None:
-    """As client libraries give it; without it HELLO is refused."""
-    hello = ["HELLO", "3", "AUTH", "default", "sésame"]
-
-    assert become(*hello, session=STRANGER, rules=PROTECTED).is_trusted
-    assert say(*hello[:-1], "x", session=STRANGER, rules=PROTECTED) == NOBODY
-    assert say("HELLO", "3", session=STRANGER, rules=PROTECTED).startswith(b"-NOAUTH HELLO must")
-
-
-@pytest.mark.parametrize(
     "arguments, reply",
     [
-        (["AUTH", "wrong"], NOBODY),
-        (["AUTH", ""], NOBODY),
-        (["AUTH", "root", "sésame"], NOBODY),
         (["AUTH", "a", "b", "c"], b"-ERR syntax error\r\n"),
         (["AUTH"], b"-ERR wrong number of arguments for 'auth' command\r\n"),
+        (["HELLO", "3"], b"-NOAUTH HELLO must"),
         (["GET"], b"-NOAUTH Authentication required.\r\n"),
         (["PING"], b"-NOAUTH Authentication required.\r\n"),
         (["NONSENSE"], b"-NOAUTH Authentication required.\r\n"),
@@ -448,29 +428,13 @@ def test_hello_takes_the_password() -> None:
 )
 def test_commands_are_refused_before_authentication(arguments: list[str], reply: bytes) -> None:
     """A client can only authenticate or quit."""
-    assert say(*arguments, session=STRANGER, rules=PROTECTED) == reply
-    assert ask("QUIT", session=STRANGER, rules=PROTECTED) == Quit(reply=b"+OK\r\n")
-
-
-def test_reset_asks_for_the_password_again() -> None:
-    """A connection that returns to a pool must authenticate again."""
-    assert not become("RESET", rules=PROTECTED).is_trusted
-
-
-def test_auth_without_a_configured_password_is_an_error() -> None:
-    """The exception is the form that client libraries send."""
-    assert say("AUTH", "x") == (
-        b"-ERR AUTH <password> called without any password configured for the default user. "
-        b"Are you sure your configuration is correct?\r\n"
-    )
-    assert become("AUTH", "default", "x").is_trusted
-    assert say("AUTH", "root", "x") == NOBODY
+    assert say(*arguments, session=STRANGER).startswith(reply)
+    assert ask("QUIT", session=STRANGER) == Quit(reply=b"+OK\r\n")
 
 
 def test_a_password_is_not_shown() -> None:
-    """Neither where the rules are printed nor in an error."""
-    assert "sésame" not in repr(PROTECTED)
-    assert b"wrong" not in say("AUTH", "wrong", session=STRANGER, rules=PROTECTED)
+    """Not even where its action is printed."""
+    assert "sésame" not in repr(ask("AUTH", "sésame", session=STRANGER))
 
 
 # -- replies ---------------------------------------------------------------------------------------

@@ -21,6 +21,7 @@ from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
 from multipaxos.runtime.node.health import Health
+from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.options import ServerOptions
@@ -56,7 +57,6 @@ class Watched:
     uid = "A"
     machine = Register()
     value_bytes_max = 100
-    password = None
     faulty = None
     certificate: Any = None
     problems: tuple[str, ...] = ()
@@ -78,7 +78,7 @@ class Watched:
             state=None,
             rng=Random(0),
         )
-        clock = BootTimeClock(self.reactor, seconds=self.reactor.seconds)
+        self.clock = clock = BootTimeClock(self.reactor, seconds=self.reactor.seconds)
         self.options = ServerOptions(config=config, uid="A", directory=directory)
         self.monitor = Monitor(HTTP, seconds=clock.seconds, machine=self.replica.machine)
         self.watching = self.monitor.watching(Silence())
@@ -87,6 +87,8 @@ class Watched:
         self._saves: Counter[bool] = Counter()
         self.health = Health(self.replica, self._saves, self.messenger.refused, clock.seconds)
         server: Any = self
+        self.config = config
+        self.logins = Logins(config, server.reactor, server.log)
         self.port = ClientPort(
             server,
             clock=self.reactor,

@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 import hiredis
 import pytest
 from msgspec import msgpack
-from tests.runtime.clients import Transport, request
+from tests.runtime.clients import KeptLog, Transport, request
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import DurableState
@@ -23,6 +23,7 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.redis.commands.script_messages import (
@@ -106,7 +107,6 @@ class LocalWorker:
 class Server:
     """What the client port and the scripts use of a server."""
 
-    password = None
     value_bytes_max = 2**21
     read_stale, stale_steps = Node.read_stale, Node.stale_steps
 
@@ -122,6 +122,8 @@ class Server:
             rng=Random(uid),
         )
         self.machine = self.replica.newest_machine
+        self.uid, self.config, self.log = uid, replace(config, **cluster.settings), KeptLog()
+        self.logins = Logins(self.config, reactor, itself.log)
         self.scripts = Scripts(itself, LocalWorker)
         self.port = ClientPort(
             itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, observer=None
@@ -210,9 +212,9 @@ class Client:
 class Cluster:
     """The *servers*, and the network between them. It loses all messages of those *cut off*."""
 
-    def __init__(self, *, has_master: bool = True, uids: str = UIDS) -> None:
-        """Start the servers, and wait until they have a chain."""
-        self.has_master, self.uids = has_master, uids
+    def __init__(self, *, has_master: bool = True, uids: str = UIDS, **settings: Any) -> None:
+        """Start the servers with these *settings* of a Config; wait until they have a chain."""
+        self.has_master, self.uids, self.settings = has_master, uids, settings
         clock: Any = Clock()
         self.clock = clock
         self.cut_off: set[str] = set()

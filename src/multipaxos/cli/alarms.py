@@ -119,6 +119,7 @@ def alarm_lines(found: Found, width: int) -> Iterator[Text]:
     if turnout is not None and turnout.unknown:
         said = f"It is unknown whether these servers take part: {names(turnout.unknown)}."
         yield from wrapped(said, WAITS_STYLE, width)
+    yield from wrapped(_differing_users(found), WAITS_STYLE, width)
     statuses = answered(found)
     for uid, status in statuses.items():
         for said in (status.get("alarms") or {}).values():
@@ -130,6 +131,16 @@ def alarm_lines(found: Found, width: int) -> Iterator[Text]:
 
 def _is_cut_off(status: Mapping[str, Any]) -> bool:
     return "MultipaxosServerMissing" in (status.get("alarms") or {})
+
+
+def _differing_users(found: Found) -> str:
+    """Say which servers have which users' file; nothing if all have the same."""
+    keepers: dict[str, list[str]] = {}
+    for uid, status in answered(found).items():
+        keepers.setdefault(printable(status.get("users") or "none"), []).append(uid)
+    kept = "; ".join(f"{digest} at {names(uids)}" for digest, uids in keepers.items())
+    advice = "Copy the newest to each host; 'multipaxos users FILE' shows a file's digest."
+    return f"The servers' users files differ: {kept}. {advice}" if len(keepers) > 1 else ""
 
 
 def names(uids: Iterable[str]) -> str:

@@ -84,8 +84,8 @@ class Config:
     as measured by :func:`multipaxos.runtime.codec.value_bytes`. Servers seal their messages with
     the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
     Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
-    and means nothing to servers. *path* is the configuration file, if any, and *patroni* is our
-    section if that is Patroni's.
+    and means nothing to servers. They record each write in *audit_file*. *path* is the
+    configuration file, if any, and *patroni* is our section if that is Patroni's.
     """
 
     cluster: str
@@ -98,6 +98,7 @@ class Config:
     tls: TlsFiles | None = None
     users_file: Path | None = None
     client_user: str | None = None
+    audit_file: Path | None = None
     path: Path | None = field(default=None, compare=False)
     patroni: PatroniSection | None = field(default=None, compare=False, repr=False)
 
@@ -228,6 +229,7 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
         cluster_key_file=read_path(document, "cluster_key_file", path.parent, "cluster.key"),
         tls=read_tls(document, path.parent),
         users_file=read_path(document, "users_file", path.parent, "users.toml"),
+        audit_file=read_path(document, "audit_file", path.parent, "audit.jsonl"),
         client_user=None if user is None else check_name(user, "client_user"),
         path=path,
     )

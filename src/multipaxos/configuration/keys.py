@@ -24,6 +24,7 @@ KEYS = {
         "none", "The user that clients log in as. The password is then that user's own."
     ),
     "users_file": Key("none", "The users and their rights. It is reloaded within two seconds."),
+    "audit_file": Key("none", "The audit log: a line of JSON for each write."),
     "cluster_key_file": Key("none", "The servers' key. It is reloaded within two seconds."),
     "servers.UID.peer": Key(
         "required", '`"host:port"` for other servers. A uid has letters, digits, `_` or `-`.'

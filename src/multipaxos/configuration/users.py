@@ -15,6 +15,7 @@ import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
+from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
@@ -25,6 +26,8 @@ from multipaxos.configuration.private_file import read_private
 from multipaxos.configuration.toml_values import read_table
 from multipaxos.text_file import decoded
 
+DEFAULT_USER = "default"
+"""The user of a client that names none."""
 FILE_BYTES_MAX = 2**20
 DIGEST_CHARACTERS = 8
 HEADING = "# Who may use the cluster. Each server needs a copy; see 'multipaxos users --help'.\n"
@@ -102,6 +105,7 @@ def read_text_and_users(path: Path, key: str) -> tuple[str, Users]:
         raise ConfigError(f"{key}: in {path}: {error}") from error
 
 
+@lru_cache(maxsize=1)  # Servers read the same file again and again.
 def parse_users(text: str) -> Users:
     """Return the users in *text*, or raise ConfigError."""
     try:

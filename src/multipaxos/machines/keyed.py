@@ -43,6 +43,8 @@ WALKING = frozenset(name for name, declared in COMMANDS.items() if declared.walk
 """Those that visit all keys."""
 HEAVY = frozenset(name for name, declared in COMMANDS.items() if not declared.is_light)
 """Those whose work may grow with the state."""
+CLEARING = frozenset(name for name, declared in COMMANDS.items() if declared.clears)
+"""Those that change keys without naming them."""
 ANNOUNCING = frozenset(name for name, declared in COMMANDS.items() if declared.announces)
 
 

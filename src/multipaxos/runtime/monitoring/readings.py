@@ -87,8 +87,11 @@ class Readings(Collector):
         )
         yield _gauge(
             "files_refused",
-            "Key or certificate files that failed to reload; the old ones stay in use.",
+            "Files of keys, users or TLS that failed to reload; the old ones stay in use.",
             len(server.refused_files()),
+        )
+        yield CounterMetricFamily(
+            "multipaxos_wrong_passwords", "Logins that were refused.", server.logins.wrong
         )
         yield from self._quota()
         yield from self._room()

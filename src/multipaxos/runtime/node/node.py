@@ -29,11 +29,13 @@ from multipaxos.runtime.node.absences import Absences
 from multipaxos.runtime.node.alarms import alarms_of
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
+from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, Majority
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.role import Role, role_of
 from multipaxos.runtime.node.status import Addresses
+from multipaxos.runtime.node.users_watch import UsersWatch
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
@@ -125,6 +127,8 @@ class Node:
         )
         self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
+        self.logins = Logins(self.config, reactor, self.log)
+        self.users_watch = UsersWatch(self.config, self.logins, reactor, tell)
         self.faulty = self._make_faulty() if options.takes_faults else None
         is_watched = watching is not None or options.is_managed
         self.certificate = certificate
@@ -209,6 +213,7 @@ class Node:
         self.log.started()
         self.driver.start()
         self.key_watch.start()
+        self.users_watch.start()
         self._plan_look()
         if self.certificate is not None:
             self.certificate.start(self.reactor)
@@ -218,6 +223,8 @@ class Node:
         is_running = self._started_at is not None and not self.driver.halted
         self.driver.stop()
         self.key_watch.stop()
+        self.users_watch.stop()
+        self.logins.close()
         if self._look is not None:
             self._look.cancel()
             self._look = None
@@ -286,11 +293,6 @@ class Node:
         return self.replica.instance
 
     @property
-    def password(self) -> str | None:
-        """The clients' password, or None if none is required."""
-        return self.config.client_password
-
-    @property
     def lacks_majority(self) -> bool:
         """Whether nothing can be decided now, as far as this server knows."""
         return self._majority.is_missing
@@ -326,6 +328,7 @@ class Node:
             addresses=self.addresses(),
             alarms=self.alarms(),
             cluster_keys=names_of(self.messenger.seals.keys),
+            users=self.logins.digest,
         )
 
     def alarms(self) -> dict[str, str]:
@@ -412,8 +415,8 @@ class Node:
         return status.addresses(charter, self.config, book.address_of)
 
     def refused_files(self) -> tuple[str, ...]:
-        """Return an error for each changed key or certificate file that could not be loaded."""
-        watches = (self.key_watch, self.certificate)
+        """Return an error for each changed file of keys, users or TLS that was not loaded."""
+        watches = (self.key_watch, self.users_watch, self.certificate)
         return tuple(each.trouble for each in watches if each is not None and each.trouble)
 
     def silence_seconds(self) -> dict[str, float | None]:

@@ -56,7 +56,7 @@ def addresses(
     return found
 
 
-def status(
+def status(  # noqa: PLR0913 - all that it reports
     replica: BaseReplicatedValue,
     *,
     seconds_left: Callable[[Timer], float],
@@ -66,6 +66,7 @@ def status(
     addresses: Mapping[PeerID, Addresses],
     alarms: Mapping[str, str],
     cluster_keys: Sequence[str],
+    users: str | None = None,
 ) -> str:
     """
     Return the server's status as JSON.
@@ -73,7 +74,8 @@ def status(
     *seconds_left* queries the driver's timers. *silence_seconds* has the time since each peer was
     last heard from, or None if it never was. *refused* counts refused messages by reason. *faults*
     are the injected network faults, or None if injection is off. *addresses* covers all servers,
-    *alarms* are the active alarms, and *cluster_keys* names the valid keys.
+    *alarms* are the active alarms, *cluster_keys* names the valid keys, and *users* is the digest
+    of the users, if there are any.
     """
     acceptor = replica.paxos.state
     return json.dumps(
@@ -97,6 +99,7 @@ def status(
             "refused_datagrams": refused.total(),
             "refused_by_reason": {reason.value: count for reason, count in refused.items()},
             "cluster_keys": cluster_keys,
+            "users": users,
             **_charter(replica.snapshot.charter, addresses),
             "fault_layer": "off" if faults is None else faults.plain(),
             "alarms": alarms,

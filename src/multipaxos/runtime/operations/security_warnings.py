@@ -18,14 +18,15 @@ def why_exposed(options: ServerOptions) -> str | None:
     """Describe what an attacker could do to a server with these *options*, or return None."""
     config = options.config
     asks_for_certificates = config.tls is not None and config.tls.client_ca_file is not None
+    asks_for_passwords = config.client_password is not None or config.users_file is not None
     is_open = {
         "pose as another server": config.cluster_key_file is None
         and len(config.servers) > 1
         and _is_reachable(options.peer_address),
-        "read and change everything": config.client_password is None
+        "read and change everything": not asks_for_passwords
         and not asks_for_certificates
         and _is_reachable(options.client_address),
-        "read the password on its way": config.client_password is not None
+        "read the password on its way": asks_for_passwords
         and config.tls is None
         and _is_reachable(options.client_address),
     }

@@ -17,20 +17,22 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.keyed import COMMANDS, HEAVY
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
+from multipaxos.runtime.node.logins import Login
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
 from multipaxos.runtime.redis.commands.interpreter import plain_command
 from multipaxos.runtime.redis.commands.request_reader import read_alone
 from multipaxos.runtime.redis.port.connection import GIVEN_UP_SECONDS, ClientConnection
 from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.recorder import ACTS
 from multipaxos.runtime.redis.port.replies import not_done
 
 SOCKETS_TOGETHER = 128
 """So many sockets are read in one turn, so that votes and timers do not wait for long."""
 READ_BYTES = 16 * 1024
 """A longer request is left to its connection ..."""
-LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads)
-"""... and so are reads that may cost much, because a whole turn's are answered at once."""
+LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads) | ACTS
+"""... and so are acts to be logged, and costly reads: a whole turn's are answered at once."""
 
 
 @dataclass(slots=True, eq=False)
@@ -40,6 +42,7 @@ class _Client:
     connection: ClientConnection
     socket: socket.socket
     encoding: resp.Encoding
+    login: Login
     is_leaving: bool = False
 
 
@@ -75,7 +78,8 @@ class IoWorker:
 
     def take_over(self, connection: ClientConnection) -> bool:
         """Serve *connection*, which has nothing under way; False if the system has no room."""
-        client = _Client(connection, connection.tcp.getHandle(), connection.intake.session.encoding)
+        session = connection.intake.session
+        client = _Client(connection, connection.tcp.getHandle(), session.encoding, session.login)
         try:
             self._poll.register(client.socket, select.EPOLLIN)
         except OSError:
@@ -95,7 +99,9 @@ class IoWorker:
         client = self._clients.pop(connection)
         self._stop_reading(client)
         if self.waiting.pop(client, None) is not None:
-            self._on_served([self._withdraw(client)], Unknown, 0.0)
+            command = self._withdraw(client)
+            self._on_served([command], Unknown, 0.0)
+            self._audit({client: command}, Unknown(reason="the connection closed"))
 
     def majority_lost(self) -> None:
         """Answer all who wait, as their connections would."""
@@ -132,7 +138,9 @@ class IoWorker:
             except OSError:
                 received = b""
             request = read_alone(received)
-            command = None if request is None else plain_command(request, rules)
+            command = (
+                None if request is None else plain_command(request, rules, client.login.rights)
+            )
             if command is None or command[0] in LEFT_TO_CONNECTION:
                 self._give_back(client, unread=received)
             else:
@@ -172,10 +180,16 @@ class IoWorker:
         return command
 
     def _answer(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
+        self._audit(commands, outcome)
         if isinstance(outcome, Chosen):
             self._reply(commands, results_of(outcome, len(commands)))
         else:
             self._reply(commands, repeat(None), failure=outcome)
+
+    def _audit(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
+        if self._port.recorder.is_auditing:
+            sessions = (client.connection.intake.session for client in commands)
+            self._port.recorder.ended(zip(sessions, commands.values(), strict=True), outcome)
 
     def _reply(
         self,

@@ -2,6 +2,7 @@
 
 from typing import Any, cast
 
+from cryptography.x509 import NameOID
 from twisted.internet.interfaces import IAddress, IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
@@ -84,6 +85,13 @@ class _Connection(BufferingTLSTransport):
         if self._patience.active():
             self._patience.cancel()
         super().connectionLost(reason)
+
+    def common_name(self) -> str | None:
+        """Return the one common name in the client's certificate, which its CA has confirmed."""
+        certificate = self._tlsConnection.get_peer_certificate()
+        subject = certificate and certificate.to_cryptography().subject
+        names = subject.get_attributes_for_oid(NameOID.COMMON_NAME) if subject else []
+        return str(names[0].value) if len(names) == 1 else None
 
     def _lose_patience(self) -> None:
         if not self._handshakeDone:

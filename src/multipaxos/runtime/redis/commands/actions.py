@@ -12,6 +12,8 @@ from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.syntax import VALUES
 from multipaxos.machines.units import is_bounded
 from multipaxos.runtime.node.change_log import Position
+from multipaxos.runtime.node.logins import ANYBODY, Login
+from multipaxos.runtime.node.rights import EVERY_KEY, NO_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.script_messages import Call, Compile
@@ -29,8 +31,8 @@ class ConnectionState:
     The per-connection state that commands can read or change.
 
     *number* counts connections from 1 since the server started; *peer* and *own* are the remote and
-    local addresses. *is_trusted* is true once the client has authenticated, or if there is no
-    password. Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
+    local addresses. *login* says who the client is; it was *first_login* before any password.
+    Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
     *is_spoilt*. *watched* maps keys to the conditions that they are unchanged, and is None once one
     has changed. *transaction_bytes* is the size of the conditions and the queue. The client is
     subscribed to *channels* and *patterns*, each with the channels that it matches. If *is_packed*
@@ -40,7 +42,8 @@ class ConnectionState:
     number: int = 0
     peer: str = ""
     own: str = ""
-    is_trusted: bool = True
+    login: Login = ANYBODY
+    first_login: Login = ANYBODY
     encoding: Encoding = field(default_factory=Encoding)
     queued: "Queued | None" = None
     is_spoilt: bool = False
@@ -52,6 +55,16 @@ class ConnectionState:
     library_name: str = ""
     library_version: str = ""
     is_packed: bool = False
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether the client has logged in, or need not."""
+        return self.login.rights is not NO_RIGHTS
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the connection must end, because its user has lost something."""
+        return self.login.is_revoked or self.first_login.is_revoked
 
     @property
     def subscriptions(self) -> int:
@@ -73,17 +86,15 @@ class Rules:
     """
     The settings shared by a server's clients: the state *machine* and the limits.
 
-    Each argument may take up to *value_bytes_max* bytes as JSON. If *password* is None, clients
-    need not authenticate. *names* maps the common spellings of the machine's commands to their
-    canonical names; to the number of words with which one that has a short key needs no check; and
-    to whether a value follows that key.
+    Each argument may take up to *value_bytes_max* bytes as JSON. *names* maps the common spellings
+    of the machine's commands to their canonical names; to the number of words with which one that
+    has a short key needs no check; to whether a value follows that key; and to whether it reads.
     """
 
     machine: StateMachine
     value_bytes_max: int
-    password: str | None = field(default=None, repr=False)
     connections_max: int = 0
-    names: Mapping[bytes, tuple[str, int, bool]] = field(init=False, repr=False)
+    names: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Index the machine's commands by their upper-case and lower-case names."""
@@ -94,7 +105,7 @@ class Rules:
             if one.plain_words and not one.syntax.supplied
         }
         cases = {
-            written.encode(): (name, *plain.get(name, (0, False)))
+            written.encode(): (name, *plain.get(name, (0, False)), self.machine.is_read((name,)))
             for name in self.machine.forms.keys() - TELLING_STATUS - DRAWN
             for written in (name, name.lower())
         }
@@ -121,6 +132,15 @@ class Welcome:
     """Switch to *session*, and send the reply to HELLO."""
 
     session: ConnectionState
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogIn:
+    """Check the *password* of *user*. If it is right, *then* follows, with the new login."""
+
+    user: str
+    password: bytes = field(repr=False)
+    then: Become | Welcome
 
 
 class Propose(NamedTuple):
@@ -166,13 +186,14 @@ class Watch:
     """
     Dedicate the connection to streaming the changes after *position*.
 
-    The watch covers *key*, all keys that start with *prefix*, or everything. *is_packed* is that
-    of the connection.
+    The watch covers *key*, all keys that start with *prefix*, or everything; but only keys
+    with one of the *readable* prefixes. *is_packed* is that of the connection.
     """
 
     position: Position
     key: str | None
     prefix: str = ""
+    readable: tuple[str, ...] = (EVERY_KEY,)
     is_packed: bool = False
 
 
@@ -208,7 +229,7 @@ Question: TypeAlias = Say | ReadStale | Ask
 """An action that a transaction may hold, and that needs no link."""
 
 Action: TypeAlias = (
-    Question | Become | Welcome | Propose | Evaluate | Watch | WatchKeys | Execute | Quit
+    Question | Become | Welcome | LogIn | Propose | Evaluate | Watch | WatchKeys | Execute | Quit
 )
 
 Queued: TypeAlias = tuple[()] | tuple["Queued", Action]

@@ -12,6 +12,7 @@ from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
+from multipaxos.runtime.node.rights import ALL_RIGHTS, LOGIN, Rights
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Ask,
@@ -64,6 +65,12 @@ def integer(argument: bytes | str, name: str, maximum: int, *, minimum: int = 1)
     raise RefusedError(f"ERR {name} must be a whole number from {minimum} to {maximum}")
 
 
+def require(refusal: str | None) -> None:
+    """Raise RefusedError if there is a *refusal*."""
+    if refusal is not None:
+        raise RefusedError(refusal)
+
+
 def unknown_command(name: bytes, arguments: Sequence[bytes]) -> RefusedError:
     """Return the error for the unknown command *name*."""
     beginning = ""
@@ -93,9 +100,10 @@ Interpret: TypeAlias = Callable[[Request], Action]
 
 
 class Entry(NamedTuple):
-    """A command's syntax, and the function that turns a request into an action."""
+    """A command's syntax, the rights that it *needs*, and the function that makes its action."""
 
     form: CommandForm
+    needs: Rights
     interpret: Interpret
 
 
@@ -106,8 +114,14 @@ class Table(dict[str, dict[str, Entry]]):
     A usage line gives both, and the number of arguments.
     """
 
-    def serves(self, *usages: str, is_open: bool = False) -> Callable[[Interpret], Interpret]:
-        """Declare a function. One that *is_open* judges by itself whether there are too many."""
+    def serves(
+        self, *usages: str, needs: Rights = ALL_RIGHTS, is_open: bool = False
+    ) -> Callable[[Interpret], Interpret]:
+        """
+        Declare a function. One that *is_open* judges by itself whether there are too many.
+
+        It *needs* these rights, and those to the keys that its action names.
+        """
 
         def declare(interpret: Interpret) -> Interpret:
             for usage in usages:
@@ -120,7 +134,7 @@ class Table(dict[str, dict[str, Entry]]):
                     arguments_min=len(needed),
                     arguments_max=None if is_open or "..." in usage else most,
                 )
-                self.setdefault(name, {})[subcommand] = Entry(form, interpret)
+                self.setdefault(name, {})[subcommand] = Entry(form, needs, interpret)
             return interpret
 
         return declare
@@ -138,7 +152,10 @@ class Table(dict[str, dict[str, Entry]]):
             raise RefusedError(
                 f"ERR wrong number of arguments for '{request.name.lower()}' command"
             )
-        return rows[subcommand].interpret(request)
+        _, needs, interpret = rows[subcommand]
+        if needs is not LOGIN:
+            require(request.session.login.rights.refusal_of_any(needs))
+        return interpret(request)
 
 
 def ask(request: Request) -> Ask:

@@ -15,6 +15,7 @@ from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.texts import text_of, value_of
 from multipaxos.machines.units import command_from
+from multipaxos.runtime.node.rights import ALL_RIGHTS, LOGIN, Rights
 from multipaxos.runtime.redis.commands import (
     own_commands,
     redis_commands,
@@ -36,6 +37,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Say,
 )
 from multipaxos.runtime.redis.commands.command_table import Request, Table, shown
+from multipaxos.runtime.redis.commands.permission import permitted
 from multipaxos.runtime.redis.commands.request_reader import (
     LIMITS_OF_STRANGERS,
     RequestError,
@@ -52,7 +54,7 @@ TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_com
 YIELDING = frozenset({"TIME", "UNWATCH", "WATCH", *_LATER})
 """Commands added after the first release: a custom machine's command of the same name wins."""
 
-_UNKNOWN = "", 0, False
+_UNKNOWN = "", 0, False, False
 _OF_BROWSERS = frozenset({"POST", "HOST:"})
 
 
@@ -150,14 +152,14 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
 
     *session* describes the client, and *rules* the available commands.
     """
-    is_ordinary = session.is_trusted and not session.is_only_listening
-    command = plain_command(request, rules) if is_ordinary else None
+    rights = session.login.rights
+    command = None if session.is_only_listening else plain_command(request, rules, rights)
     if command is not None:
         propose = Propose(None, command, session.encoding)
         return propose if session.queued is None else queue(propose, session)
     name, *arguments = request
     try:
-        action = _interpret(name, arguments, session, rules)
+        action = permitted(_interpret(name, arguments, session, rules), rights, rules.machine)
     except RefusedError as refused:
         action = Say(reply=resp.error(str(refused)))
     if session.queued is None or shown(name).upper() in AT_ONCE:
@@ -165,9 +167,10 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
     return queue(action, session)
 
 
-def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
-    """Return the state machine's command in *request*; None if it needs a closer look."""
-    (name, words, has_value), whole = rules.names.get(request[0], _UNKNOWN), b"".join(request)
+def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Command | None:
+    """Return the machine's command in *request* if *rights* allow it; None for a closer look."""
+    name, words, has_value, reads = rules.names.get(request[0], _UNKNOWN)
+    whole = b"".join(request)
     # As JSON, no character takes more bytes than a control character, which takes six.
     if not name or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
         return None
@@ -179,9 +182,13 @@ def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
     else:
         command = command_from(rules.machine, name, request[1:])
     if len(command) == words and len(command[1]) <= KEY_CHARACTERS_MAX:
-        return command
-    command = rules.machine.bounded(command, rules.value_bytes_max)
-    return command if rules.machine.refusal(command) is None else None
+        return command if command[1].startswith(rights.read if reads else rights.write) else None
+    machine = rules.machine
+    command = machine.bounded(command, rules.value_bytes_max)
+    is_refused = machine.refusal(command) or (
+        rights is not ALL_RIGHTS and rights.refusal(command, machine)
+    )
+    return None if is_refused else command
 
 
 def _interpret(
@@ -218,7 +225,7 @@ def _forms(rules: Rules) -> Mapping[str, CommandForm]:
     return {**rules.machine.forms, **own}
 
 
-@TABLE.serves("COMMAND", "COMMAND INFO [command ...]")
+@TABLE.serves("COMMAND", "COMMAND INFO [command ...]", needs=LOGIN)
 def _command_info(request: Request) -> Action:
     forms = _forms(request.rules)
     names = [shown(name).upper() for name in request.arguments] or list(forms)
@@ -231,7 +238,7 @@ def _command_info(request: Request) -> Action:
     return Say(reply=resp.array(rows))
 
 
-@TABLE.serves("COMMAND DOCS [command ...]")
+@TABLE.serves("COMMAND DOCS [command ...]", needs=LOGIN)
 def _command_docs(request: Request) -> Action:
     forms, encoding = _forms(request.rules), request.session.encoding
     names = [shown(name).upper() for name in request.arguments] or list(forms)
@@ -243,7 +250,7 @@ def _command_docs(request: Request) -> Action:
     return Say(reply=encoding.mapping(docs))
 
 
-@TABLE.serves("COMMAND LIST [FILTERBY PATTERN pattern]")
+@TABLE.serves("COMMAND LIST [FILTERBY PATTERN pattern]", needs=LOGIN)
 def _command_list(request: Request) -> Action:
     names = sorted(name.lower() for name in _forms(request.rules))
     match [shown(word) for word in request.arguments]:
@@ -256,7 +263,7 @@ def _command_list(request: Request) -> Action:
     return Say(reply=resp.array([resp.bulk(name) for name in found]))
 
 
-@TABLE.serves("COMMAND GETKEYS command argument [argument ...]")
+@TABLE.serves("COMMAND GETKEYS command argument [argument ...]", needs=LOGIN)
 def _command_getkeys(request: Request) -> Action:
     name, *arguments = request.arguments
     machine, known = request.rules.machine, shown(name).upper()
@@ -270,7 +277,7 @@ def _command_getkeys(request: Request) -> Action:
     return Say(reply=resp.array([resp.bulk(key) for key in keys]))
 
 
-@TABLE.serves("COMMAND COUNT")
+@TABLE.serves("COMMAND COUNT", needs=LOGIN)
 def _command_count(request: Request) -> Action:
     return Say(reply=resp.integer(len(_forms(request.rules))))
 

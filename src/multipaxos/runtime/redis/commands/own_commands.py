@@ -27,6 +27,7 @@ from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.units import TOO_COSTLY, Pipelining, command_from, inner
 from multipaxos.runtime.codec import is_client_id
 from multipaxos.runtime.node.change_log import Position
+from multipaxos.runtime.node.rights import ADMIN, LOGIN, READING_ALL
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     DRAWN,
@@ -51,14 +52,11 @@ from multipaxos.runtime.redis.commands.command_table import (
 from multipaxos.system.clock import wall_milliseconds
 
 COMMANDS = Table()
-COMMANDS.serves(
-    "MULTIPAXOS HELLO [cluster uid]",
-    "MULTIPAXOS STATUS",
-    "MULTIPAXOS HISTORY count",
-    "MULTIPAXOS BACKUP [STALE|NEXT]",
-    "MULTIPAXOS RECOVER chain",
-    "MULTIPAXOS HANDOVER uid",
-)(ask)
+COMMANDS.serves("MULTIPAXOS HELLO [cluster uid]", "MULTIPAXOS STATUS", needs=LOGIN)(ask)
+COMMANDS.serves("MULTIPAXOS HISTORY count", "MULTIPAXOS BACKUP [STALE|NEXT]", needs=READING_ALL)(
+    ask
+)
+COMMANDS.serves("MULTIPAXOS RECOVER chain", "MULTIPAXOS HANDOVER uid", needs=ADMIN)(ask)
 
 
 def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Command:
@@ -132,7 +130,7 @@ def _fault_of_addresses(peer: str, client: str) -> str | None:
     return None
 
 
-@COMMANDS.serves("MULTIPAXOS PROPOSE client sequence since command [argument ...]")
+@COMMANDS.serves("MULTIPAXOS PROPOSE client sequence since command [argument ...]", needs=LOGIN)
 def _propose(request: Request) -> Action:
     client, sequence, since, name, *arguments = request.arguments
     if not is_client_id(shown(client)):
@@ -148,12 +146,12 @@ def _propose(request: Request) -> Action:
     )
 
 
-@COMMANDS.serves("MULTIPAXOS PACKED")
+@COMMANDS.serves("MULTIPAXOS PACKED", needs=LOGIN)
 def _pack(request: Request) -> Action:
     return Become(session=replace(request.session, is_packed=True), reply=resp.OK)
 
 
-@COMMANDS.serves("MULTIPAXOS STALE command [argument ...]")
+@COMMANDS.serves("MULTIPAXOS STALE command [argument ...]", needs=LOGIN)
 def _read_stale(request: Request) -> Action:
     name, *arguments = request.arguments
     command = machine_command(name, arguments, request.rules)
@@ -162,7 +160,7 @@ def _read_stale(request: Request) -> Action:
     return ReadStale(command=command)
 
 
-@COMMANDS.serves("MULTIPAXOS WATCH link index [key | PREFIX prefix]")
+@COMMANDS.serves("MULTIPAXOS WATCH link index [key | PREFIX prefix]", needs=LOGIN)
 def _watch(request: Request) -> Action:
     link, place, *words = request.arguments
     position = Position(
@@ -181,7 +179,7 @@ def _watch(request: Request) -> Action:
 
 
 @COMMANDS.serves(
-    "MULTIPAXOS MEMBERS [word [argument ...]]", "MULTIPAXOS RULES SET since name value"
+    "MULTIPAXOS MEMBERS [word [argument ...]]", "MULTIPAXOS RULES SET since name value", needs=LOGIN
 )
 def _change(request: Request) -> Action:
     if [word.upper() for word in request.arguments] in ([], [b"CHECK"]):

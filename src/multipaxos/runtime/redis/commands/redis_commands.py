@@ -3,17 +3,18 @@
 import re
 import time
 from dataclasses import replace
-from hmac import compare_digest
 
-from multipaxos.configuration.password import spellings
+from multipaxos.configuration.users import DEFAULT_USER
+from multipaxos.runtime.node.logins import NO_PROOF
+from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Become,
     ConnectionState,
+    LogIn,
     Quit,
     RefusedError,
-    Rules,
     Say,
     Welcome,
 )
@@ -22,7 +23,6 @@ from multipaxos.runtime.redis.commands.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
 """The Redis version whose syntax and messages these commands follow."""
-USER = "default"
 NAME_BYTES_MAX = 1024
 
 OPEN_TO_STRANGERS = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
@@ -32,13 +32,14 @@ _NAME = re.compile(r"[!-~]*")
 _INTEGER = re.compile(rb"-?[0-9]{1,18}")
 
 COMMANDS = Table()
-COMMANDS.serves("CLIENT LIST [TYPE type | ID id ...]", "INFO [section ...]", "ROLE")(ask)
+COMMANDS.serves("CLIENT LIST [TYPE type | ID id ...]", needs=ADMIN)(ask)
+COMMANDS.serves("INFO [section ...]", "ROLE", needs=LOGIN)(ask)
 
 
 # ----------------------------------------------------------------------------------- basic commands
 
 
-@COMMANDS.serves("PING [message]")
+@COMMANDS.serves("PING [message]", needs=LOGIN)
 def _ping(request: Request) -> Action:
     if request.session.is_only_listening:
         return Say(reply=resp.array([resp.bulk("pong"), resp.bulk(b"".join(request.arguments))]))
@@ -47,17 +48,17 @@ def _ping(request: Request) -> Action:
     return Say(reply=resp.simple("PONG"))
 
 
-@COMMANDS.serves("ECHO message")
+@COMMANDS.serves("ECHO message", needs=LOGIN)
 def _echo(request: Request) -> Action:
     return Say(reply=resp.bulk(request.arguments[0]))
 
 
-@COMMANDS.serves("QUIT", is_open=True)
+@COMMANDS.serves("QUIT", needs=LOGIN, is_open=True)
 def _quit(_: Request) -> Action:
     return Quit(reply=resp.OK)
 
 
-@COMMANDS.serves("SELECT 0")
+@COMMANDS.serves("SELECT 0", needs=LOGIN)
 def _select(request: Request) -> Action:
     if not _INTEGER.fullmatch(request.arguments[0]):
         raise RefusedError("ERR value is not an integer or out of range")
@@ -69,9 +70,9 @@ def _select(request: Request) -> Action:
 # ----------------------------------------------------------------------------------- authentication
 
 
-@COMMANDS.serves("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", is_open=True)
+@COMMANDS.serves("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", needs=LOGIN, is_open=True)
 def _hello(request: Request) -> Action:
-    session, rules = request.session, request.rules
+    session, offered = request.session, None
     version, *options = request.arguments or (b"%d" % session.encoding.version,)
     if not _INTEGER.fullmatch(version):
         raise RefusedError("ERR Protocol version is not an integer or out of range")
@@ -80,54 +81,47 @@ def _hello(request: Request) -> Action:
     while options:
         match options[0].upper(), options[1:]:
             case b"AUTH", [user, password, *rest]:
-                session = _trusted(session, rules, user, password)
+                offered = shown(user), password
             case b"SETNAME", [name, *rest]:
                 session = replace(session, name=_client_name(name, "Client names"))
             case _:
                 raise RefusedError(f"ERR Syntax error in HELLO option '{shown(options[0])}'")
         options = rest
+    welcome = Welcome(session=replace(session, encoding=resp.Encoding(int(version))))
+    if offered is not None:
+        return LogIn(user=offered[0], password=offered[1], then=welcome)
     if not session.is_trusted:
         raise RefusedError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
             "HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and "
             "select the RESP protocol version at the same time"
         )
-    return Welcome(session=replace(session, encoding=resp.Encoding(int(version))))
+    return welcome
 
 
-@COMMANDS.serves("AUTH [username] password", is_open=True)
+@COMMANDS.serves("AUTH [username] password", needs=LOGIN, is_open=True)
 def _auth(request: Request) -> Action:
-    session, rules = request.session, request.rules
+    then = Become(session=request.session, reply=resp.OK)
     match request.arguments:
-        case [_] if rules.password is None:
+        case [_] if request.session.first_login.proof == NO_PROOF:
             raise RefusedError(
                 "ERR AUTH <password> called without any password configured for the default user. "
                 "Are you sure your configuration is correct?"
             )
         case [password]:
-            trusted = _trusted(session, rules, USER.encode(), password)
+            return LogIn(user=DEFAULT_USER, password=password, then=then)
         case [user, password]:
-            trusted = _trusted(session, rules, user, password)
+            return LogIn(user=shown(user), password=password, then=then)
         case _:
             raise RefusedError("ERR syntax error")
-    return Become(session=trusted, reply=resp.OK)
 
 
-def _trusted(
-    session: ConnectionState, rules: Rules, user: bytes, password: bytes
-) -> ConnectionState:
-    # As in Redis, any password is accepted if none is configured.
-    wanted = [password] if rules.password is None else map(str.encode, spellings(rules.password))
-    is_user = compare_digest(user, USER.encode())
-    if not (any(compare_digest(password, each) for each in wanted) and is_user):
-        raise RefusedError("WRONGPASS invalid username-password pair or user is disabled.")
-    return replace(session, is_trusted=True)
-
-
-@COMMANDS.serves("RESET")
+@COMMANDS.serves("RESET", needs=LOGIN)
 def _reset(request: Request) -> Action:
-    old, is_trusted = request.session, request.rules.password is None
-    anew = ConnectionState(number=old.number, peer=old.peer, own=old.own, is_trusted=is_trusted)
+    old, login = request.session, request.session.first_login
+    anew = ConnectionState(
+        number=old.number, peer=old.peer, own=old.own, login=login, first_login=login
+    )
     return Become(session=anew, reply=resp.simple("RESET"))
 
 
@@ -141,23 +135,23 @@ def _client_name(argument: bytes, what: str) -> str:
     return name
 
 
-@COMMANDS.serves("CLIENT SETNAME name")
+@COMMANDS.serves("CLIENT SETNAME name", needs=LOGIN)
 def _client_setname(request: Request) -> Action:
     name = _client_name(request.arguments[0], "Client names")
     return Become(session=replace(request.session, name=name), reply=resp.OK)
 
 
-@COMMANDS.serves("CLIENT GETNAME")
+@COMMANDS.serves("CLIENT GETNAME", needs=LOGIN)
 def _client_getname(request: Request) -> Action:
     return Say(reply=request.session.encoding.bulk(request.session.name or None))
 
 
-@COMMANDS.serves("CLIENT ID")
+@COMMANDS.serves("CLIENT ID", needs=LOGIN)
 def _client_id(request: Request) -> Action:
     return Say(reply=resp.integer(request.session.number))
 
 
-@COMMANDS.serves("CLIENT INFO")
+@COMMANDS.serves("CLIENT INFO", needs=LOGIN)
 def _client_info(request: Request) -> Action:
     encoding = request.session.encoding
     return Say(reply=encoding.verbatim(f"{client_line(request.session)}\n"))
@@ -175,7 +169,7 @@ def client_line(own: ConnectionState) -> str:
         "sub": len(own.channels),
         "psub": len(own.patterns),
         "multi": -1,
-        "user": USER,
+        "user": own.login.user,
         "redir": -1,
         "resp": own.encoding.version,
         "lib-name": own.library_name,
@@ -184,7 +178,7 @@ def client_line(own: ConnectionState) -> str:
     return " ".join(f"{name}={value}" for name, value in fields.items())
 
 
-@COMMANDS.serves("CLIENT SETINFO LIB-NAME | LIB-VER value")
+@COMMANDS.serves("CLIENT SETINFO LIB-NAME | LIB-VER value", needs=LOGIN)
 def _client_setinfo(request: Request) -> Action:
     option, value = request.arguments
     session = request.session
@@ -201,7 +195,7 @@ def _client_setinfo(request: Request) -> Action:
 # -------------------------------------------------------------------------------------- the server
 
 
-@COMMANDS.serves("CONFIG GET parameter [parameter ...]")
+@COMMANDS.serves("CONFIG GET parameter [parameter ...]", needs=LOGIN)
 def _config_get(request: Request) -> Action:
     parameters = {
         "appendonly": "yes",  # Acknowledged writes are on disk.
@@ -220,7 +214,7 @@ def _config_get(request: Request) -> Action:
     return Say(reply=request.session.encoding.mapping(told))
 
 
-@COMMANDS.serves("TIME")
+@COMMANDS.serves("TIME", needs=LOGIN)
 def _time(_: Request) -> Action:
     seconds, nanoseconds = divmod(time.time_ns(), 10**9)
     return Say(reply=resp.array([resp.bulk(str(seconds)), resp.bulk(str(nanoseconds // 1000))]))

@@ -2,6 +2,7 @@
 
 from multipaxos.machines.pipelines import knows_transactions
 from multipaxos.machines.syntax import NO_INTEGER, integer
+from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Evaluate, RefusedError, Say
 from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
@@ -9,18 +10,19 @@ from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX, Call,
 from multipaxos.runtime.redis.commands.script_sources import digest_of, flags_of
 
 COMMANDS = Table()
-COMMANDS.serves("SCRIPT EXISTS digest [digest ...]", "SCRIPT FLUSH [ASYNC | SYNC]")(ask)
+COMMANDS.serves("SCRIPT EXISTS digest [digest ...]", needs=LOGIN)(ask)
+COMMANDS.serves("SCRIPT FLUSH [ASYNC | SYNC]", needs=ADMIN)(ask)
 
 _ARGUMENTS = "numkeys [key ...] [argument ...]"
 
 
-@COMMANDS.serves(f"EVAL script {_ARGUMENTS}", f"EVAL_RO script {_ARGUMENTS}")
+@COMMANDS.serves(f"EVAL script {_ARGUMENTS}", f"EVAL_RO script {_ARGUMENTS}", needs=LOGIN)
 def _eval(request: Request) -> Action:
     source = _source(request)
     return Evaluate(_call(digest_of(source), request), source)
 
 
-@COMMANDS.serves(f"EVALSHA digest {_ARGUMENTS}", f"EVALSHA_RO digest {_ARGUMENTS}")
+@COMMANDS.serves(f"EVALSHA digest {_ARGUMENTS}", f"EVALSHA_RO digest {_ARGUMENTS}", needs=LOGIN)
 def _eval_by_digest(request: Request) -> Action:
     _check_machine(request)
     return Evaluate(_call(shown(request.arguments[0]).lower(), request), None)
@@ -52,13 +54,13 @@ def _check_machine(request: Request) -> None:
         raise RefusedError("ERR only the built-in state machines have scripts")
 
 
-@COMMANDS.serves("SCRIPT LOAD script")
+@COMMANDS.serves("SCRIPT LOAD script", needs=LOGIN)
 def _load(request: Request) -> Action:
     source = _source(request)
     return Evaluate(Compile(digest_of(source)), source)
 
 
-@COMMANDS.serves("SCRIPT KILL")
+@COMMANDS.serves("SCRIPT KILL", needs=LOGIN)
 def _kill(_: Request) -> Action:
     text = f"NOTBUSY No script blocks this server, and each is stopped after {SECONDS_MAX} seconds."
     return Say(reply=resp.error(text))

@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.workspace import Effects
+from multipaxos.runtime.node.rights import Rights
 
 SECONDS_MAX = 2
 """A script is stopped when it has run for this long."""
@@ -71,11 +72,18 @@ ScriptStep: TypeAlias = Call | Compile | Apply
 
 
 class Task(Message):
-    """*steps* that run atomically if the *conditions* hold, and reply in a version of *resp*."""
+    """
+    *steps* that run atomically if the *conditions* hold, and reply in a version of *resp*.
+
+    Its scripts may call what its *rights* allow; None allows all. If it *is_audited*, the worker
+    reports all its writes, and otherwise only those that clear keys.
+    """
 
     steps: list[ScriptStep]
     conditions: list[Command]
     resp: int
+    rights: Rights | None = None
+    is_audited: bool = False
 
 
 # ------------------------------------------------------------------------------------ to a worker
@@ -123,6 +131,8 @@ class Done(Message):
     replies: list[list[bytes] | None]
     effects: Effects
     """The replies hold only if these are applied."""
+    writes: dict[int, list[Command]] = {}
+    """The reported writes by the index of their task: each is a name, followed by its keys."""
 
 
 class Stopped(Message):

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Protocol
 
 from multipaxos.configuration.address import Address
+from multipaxos.runtime.node.rights import LOGIN
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
@@ -22,6 +23,7 @@ COMMANDS.serves(
     "SENTINEL REPLICAS cluster",
     "SENTINEL SENTINELS cluster",
     "SENTINEL SLAVES cluster",
+    needs=LOGIN,
 )(ask)
 
 

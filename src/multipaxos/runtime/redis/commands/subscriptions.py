@@ -6,6 +6,7 @@ from dataclasses import replace
 from multipaxos.machines.patterns import names_matching
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.node.rights import LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Become, ConnectionState, RefusedError
 from multipaxos.runtime.redis.commands.command_table import Request, Table
@@ -22,8 +23,8 @@ SWITCH, REPLICA = CHANNELS = "+switch-master", "+slave"
 COMMANDS = Table()
 
 
-@COMMANDS.serves("SUBSCRIBE channel [channel ...]", "PSUBSCRIBE pattern [pattern ...]")
-@COMMANDS.serves("UNSUBSCRIBE [channel ...]", "PUNSUBSCRIBE [pattern ...]")
+@COMMANDS.serves("SUBSCRIBE channel [channel ...]", "PSUBSCRIBE pattern [pattern ...]", needs=LOGIN)
+@COMMANDS.serves("UNSUBSCRIBE [channel ...]", "PUNSUBSCRIBE [pattern ...]", needs=LOGIN)
 def _change(request: Request) -> Action:
     """Subscribe or unsubscribe, and confirm each name."""
     session, verb = request.session, request.name.lower()

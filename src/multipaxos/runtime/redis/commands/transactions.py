@@ -12,6 +12,7 @@ from dataclasses import replace
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
+from multipaxos.runtime.node.rights import LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -20,6 +21,7 @@ from multipaxos.runtime.redis.commands.actions import (
     ConnectionState,
     Evaluate,
     Execute,
+    LogIn,
     Propose,
     Queued,
     Quit,
@@ -32,7 +34,7 @@ from multipaxos.runtime.redis.commands.actions import (
 )
 from multipaxos.runtime.redis.commands.command_table import Request, Table, values
 
-SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED")
+SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED", "NOPERM")
 """Prefixes of the errors that abort a transaction; other errors become their command's reply."""
 AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 """Commands that are never queued."""
@@ -48,7 +50,7 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = Become, Welcome, Watch, Quit, Execute, WatchKeys
+_ALONE = Become, Welcome, LogIn, Watch, Quit, Execute, WatchKeys
 """Actions not allowed in a transaction: they change the connection or use the protocol directly."""
 _ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
 
@@ -107,14 +109,14 @@ def _actions(queued: Queued) -> tuple[Action, ...]:
 # ----------------------------------------------------------------------------------------- commands
 
 
-@COMMANDS.serves("MULTI")
+@COMMANDS.serves("MULTI", needs=LOGIN)
 def _multi(request: Request) -> Action:
     if request.session.queued is not None:
         raise RefusedError("ERR MULTI calls can not be nested")
     return Become(session=replace(request.session, queued=()), reply=resp.OK)
 
 
-@COMMANDS.serves("EXEC")
+@COMMANDS.serves("EXEC", needs=LOGIN)
 def _exec(request: Request) -> Action:
     session = request.session
     if session.queued is None:
@@ -125,14 +127,14 @@ def _exec(request: Request) -> Action:
     return Become(session=session.without_transaction(), reply=reply)
 
 
-@COMMANDS.serves("DISCARD")
+@COMMANDS.serves("DISCARD", needs=LOGIN)
 def _discard(request: Request) -> Action:
     if request.session.queued is None:
         raise RefusedError("ERR DISCARD without MULTI")
     return Become(session=request.session.without_transaction(), reply=resp.OK)
 
 
-@COMMANDS.serves("WATCH key [key ...]")
+@COMMANDS.serves("WATCH key [key ...]", needs=LOGIN)
 def _watch(request: Request) -> Action:
     if request.session.queued is not None:
         raise RefusedError("ERR WATCH inside MULTI is not allowed")
@@ -145,7 +147,7 @@ def _watch(request: Request) -> Action:
     return WatchKeys(keys=keys)
 
 
-@COMMANDS.serves("UNWATCH")
+@COMMANDS.serves("UNWATCH", needs=LOGIN)
 def _unwatch(request: Request) -> Action:
     if request.session.queued is not None:
         return Say(reply=resp.OK)

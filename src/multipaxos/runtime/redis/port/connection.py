@@ -4,7 +4,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from twisted.internet.interfaces import IHalfCloseableProtocol
+from twisted.internet.interfaces import IHalfCloseableProtocol, IHandshakeListener
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
@@ -52,7 +52,7 @@ HAND_OFF_SECONDS = 10.0
 EVICTED = resp.error("REFUSED the server has no memory to spare for this connection, and closes it")
 
 
-@implementer(IHalfCloseableProtocol)
+@implementer(IHalfCloseableProtocol, IHandshakeListener)
 class ClientConnection(Protocol):
     """
     One client's connection.
@@ -70,8 +70,9 @@ class ClientConnection(Protocol):
         self.port = port
         self.tcp: TcpTransport
         self.output: Output
-        self.intake = Intake(port.rules, ConnectionState(is_trusted=port.rules.password is None))
-        self.proposals = Proposals(port, self._reply)
+        login = port.service.logins.without_password()
+        self.intake = Intake(port.rules, ConnectionState(login=login, first_login=login))
+        self.proposals = Proposals(port, self.intake, self._reply)
         self.client: Client
         self._dispatcher: Dispatcher
         self._input_is_stopped = self._input_has_ended = False
@@ -112,6 +113,11 @@ class ClientConnection(Protocol):
         )
         self.intake.become(session)
         self._silence = self.port.clock.callLater(IDLE_SECONDS_MAX, self._check_silence)
+
+    def handshakeCompleted(self) -> None:  # noqa: N802 - Twisted's name
+        """Log in as the user that has the client's certificate, if any."""
+        login = self.port.service.logins.without_password(cast("Any", self.tcp).common_name())
+        self.intake.become(replace(self.intake.session, login=login, first_login=login))
 
     @override
     def dataReceived(self, data: bytes) -> None:
@@ -228,7 +234,7 @@ class ClientConnection(Protocol):
         output = self.output
         return (
             self.proposals.pending is None
-            and self._dispatcher.end_reading is None
+            and self._dispatcher.end_waiting is None
             and not (output.is_full or output.is_writing or self._is_closing)
         )
 

@@ -15,6 +15,7 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
 from multipaxos.runtime.redis.port.budget import Budget
+from multipaxos.runtime.redis.port.recorder import Recorder
 from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
@@ -80,8 +81,10 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
         self.rules = Rules(
             machine=inner(service.machine),
             value_bytes_max=service.value_bytes_max,
-            password=service.password,
             connections_max=connections_max,
+        )
+        self.recorder = Recorder(
+            service.log, self.rules.machine, service.uid, service.config.audit_file
         )
         self.slices = slices
         self.scripts = scripts

@@ -1,10 +1,13 @@
 """Hands each action of a client to the part that serves it."""
 
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 
 from multipaxos.chain.links import Chosen
 from multipaxos.machines.syntax import SYNTAX
 from multipaxos.runtime.node.change_log import ChangesMissingError
+from multipaxos.runtime.node.logins import Attempt, Login
 from multipaxos.runtime.node.long_reads import LOOK, MAY_WALK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -14,6 +17,7 @@ from multipaxos.runtime.redis.commands.actions import (
     ConnectionState,
     Evaluate,
     Execute,
+    LogIn,
     Propose,
     Question,
     Quit,
@@ -31,13 +35,15 @@ from multipaxos.runtime.redis.port.proposals import OnReply
 from multipaxos.runtime.redis.port.replies import reply_at_once, stale_reply, welcome
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
 
+WRONG_PASSWORD = resp.error("WRONGPASS invalid username-password pair or user is disabled.")
+
 
 class Dispatcher:
     """
     Performs one client's actions.
 
-    State: the *feed* of a watcher, or a subscriber's feed of *switches*; and *end_reading*, which
-    cancels a stale read of all keys.
+    State: the *feed* of a watcher, or a subscriber's feed of *switches*; and *end_waiting*, which
+    cancels a stale read of all keys, or the check of a password.
     """
 
     def __init__(
@@ -55,9 +61,9 @@ class Dispatcher:
         self._on_reply, self._on_push, self._close = on_reply, on_push, close
         self.feed: WatchFeed | None = None
         self.switches: SwitchFeed | None = None
-        self.end_reading: Callable[[], None] | None = None
+        self.end_waiting: Callable[[], object] | None = None
 
-    def perform(self, action: Action) -> None:  # noqa: C901 - a case for each action
+    def perform(self, action: Action) -> None:  # noqa: C901, PLR0912 - a case for each action
         """Serve *action*: reply at once, or begin the work that ends in a reply."""
         if self.feed is not None and not isinstance(action, Quit):
             self._output.send(resp.error("ERR this connection is watching: only QUIT is allowed"))
@@ -71,6 +77,8 @@ class Dispatcher:
             case Welcome(session=session):
                 self._intake.become(session)
                 self._output.send(welcome(session, self._port.service.role()))
+            case LogIn():
+                self._log_in(action)
             case WatchKeys(keys=keys):
                 watch_keys(self._client, keys)
             case Execute():
@@ -98,14 +106,28 @@ class Dispatcher:
 
     def give_up(self) -> None:
         """Cancel what the client waits for. A request that is already proposed continues."""
-        if self.end_reading is not None:
-            self.end_reading()
-            self.end_reading = None
+        if self.end_waiting is not None:
+            self.end_waiting()
+            self.end_waiting = None
         self._output.stop()
         self._proposals.give_up()
 
+    def _log_in(self, asked: LogIn) -> None:
+        def judged(login: Login | None) -> None:
+            self.end_waiting = None
+            if login is not None:
+                self.perform(replace(asked.then, session=replace(asked.then.session, login=login)))
+            self._on_reply(WRONG_PASSWORD if login is None else b"", None)
+
+        logins = self._port.service.logins
+        attempt = Attempt(asked.user, asked.password, self._intake.session.peer, judged)
+        self.end_waiting = partial(logins.withdraw, attempt)
+        logins.check(attempt)
+
     def _back_up(self, words: tuple[str, ...]) -> None:
         """Reply with a link that a new backup covers, or with the next part."""
+        if [*map(str.upper, words)] != ["NEXT"]:
+            self._port.recorder.act(self._intake.session, ("MULTIPAXOS BACKUP", *words))
         option = words[0].upper() if words else None
         if option not in (None, "STALE", "NEXT"):
             self._output.send(resp.error(SYNTAX))
@@ -123,12 +145,12 @@ class Dispatcher:
         if not isinstance(question, ReadStale):
             self._output.send(reply_at_once(question, self._port, self._intake.session))
         elif question.command[0] in MAY_WALK and (steps := service.stale_steps(question.command)):
-            self.end_reading = self._port.slices.begin(steps, self._read_ended)
+            self.end_waiting = self._port.slices.begin(steps, self._read_ended)
         else:
             self._read_ended(service.read_stale(question.command))
 
     def _read_ended(self, read: Chosen | None) -> None:
-        self.end_reading = None
+        self.end_waiting = None
         reply = stale_reply(read, is_packed=self._intake.session.is_packed)
         self._on_reply(reply, None if read is None else read.result)
 

@@ -7,6 +7,7 @@ from multipaxos.chain.links import Chosen, Outcome, Unknown
 from multipaxos.machines.register import with_key
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
+from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Evaluate, Propose
 from multipaxos.runtime.redis.commands.script_messages import Apply, Call, Compile, Task
@@ -20,6 +21,7 @@ from multipaxos.runtime.redis.scripting.scripts import announcement
 def job_of(actions: Sequence[Evaluate | Propose], session: ConnectionState) -> Job:
     """Return the job that performs *actions* atomically, unless a watched key has changed."""
     task = Task([], list((session.watched or {}).values()), session.encoding.version)
+    task.rights = None if session.login.rights is ALL_RIGHTS else session.login.rights
     job = Job(task, size=sum(map(size_in_transaction, task.conditions)))
     for action in actions:
         if isinstance(action, Propose):

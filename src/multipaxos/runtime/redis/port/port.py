@@ -16,6 +16,8 @@ from multipaxos.runtime.redis.port.context import Info, PortContext
 from multipaxos.runtime.redis.port.replies import info_of
 
 CONNECTIONS_MAX = 10_000
+REVOKED_SECONDS = 1.0
+"""A client whose login is revoked has this long to get the replies that it waits for."""
 
 
 class ClientPort(PortContext, Factory):
@@ -31,6 +33,7 @@ class ClientPort(PortContext, Factory):
         self.connections: set[ClientConnection] = set()
         self._opened = 0
         self._turned_away = 0
+        service.logins.on_revoked = self._end_revoked
 
     @property
     def connections_max(self) -> int:
@@ -94,6 +97,7 @@ class ClientPort(PortContext, Factory):
                 "total_connections_received": self._opened,
                 "rejected_connections": self._turned_away,
                 "evicted_clients": self.budget.evicted,
+                "acl_access_denied_auth": self.service.logins.wrong,
                 "total_commands_processed": self.requests,
             },
         }
@@ -109,6 +113,18 @@ class ClientPort(PortContext, Factory):
             connection.abort()
         if self.io_worker is not None:
             self.io_worker.close()
+
+    def _end_revoked(self) -> None:
+        revoked = {each for each in self.connections if each.intake.session.is_revoked}
+
+        def abort_the_rest() -> None:
+            for connection in revoked & self.connections:
+                connection.abort()
+
+        for connection in revoked:
+            connection.finish()
+        if revoked:
+            self.clock.callLater(REVOKED_SECONDS, abort_the_rest)
 
 
 def _release(connection: ClientConnection) -> None:

@@ -3,6 +3,7 @@
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from typing import TypeAlias
 
@@ -12,8 +13,10 @@ from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY, Propose
+from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.commands.own_commands import within_bounds
 from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.recorder import MAY_ACT
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.redis.scripting.lane import Job
 
@@ -48,10 +51,11 @@ class Proposals:
     State: the *pending* request, if any; and the id of the newest request that had none.
     """
 
-    def __init__(self, port: PortContext, on_reply: OnReply) -> None:
-        """Submit to the server of *port*; *on_reply* gets each reply."""
+    def __init__(self, port: PortContext, intake: Intake, on_reply: OnReply) -> None:
+        """Submit to the server of *port* for the client of *intake*; *on_reply* gets each reply."""
         self.pending: Asked | None = None
         self._port = port
+        self._intake = intake
         self._on_reply = on_reply
         # Requests without an id are sequential, so the connection can act as their client.
         self._client = f"tcp-{secrets.token_hex(8)}"
@@ -76,6 +80,9 @@ class Proposals:
 
     def run(self, job: Job, reply_to: ReplyTo) -> None:
         """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
+        session, recorder = self._intake.session, self._port.recorder
+        job.task.is_audited = recorder.is_auditing
+        job.on_writes = partial(recorder.script_wrote, session)
         self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
 
     def majority_lost(self) -> None:
@@ -101,6 +108,8 @@ class Proposals:
         unknown = Unknown(reason="the connection closed before the answer came")
         if self._port.observer is not None:
             self._port.observer.returned(asked.request_id, asked.command, unknown)
+        if self._port.recorder.is_auditing:
+            self._audit(asked, unknown)
 
     def _submit(
         self,
@@ -118,6 +127,8 @@ class Proposals:
         port = self._port
         if port.observer is not None:
             port.observer.called(request_id, command)
+        if command[0] in MAY_ACT:
+            port.recorder.acts_in(self._intake.session, pipelines.commands_of(command))
         if not is_named and port.has_lost_majority and port.service.lacks_majority:
             self._answer(Refused(reason=NO_MAJORITY))
         elif job is not None:
@@ -131,9 +142,15 @@ class Proposals:
         assert asked is not None, "every answer has a request"
         if self._port.observer is not None:
             self._port.observer.returned(asked.request_id, asked.command, outcome)
+        if self._port.recorder.is_auditing:
+            self._audit(asked, outcome)
         reply_to = asked.reply_to
         reply = replies_to(asked.proposes, outcome) if reply_to is None else reply_to(outcome)
         self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
+
+    def _audit(self, asked: Asked, outcome: Outcome) -> None:
+        if asked.job is None:  # A job reports its own writes, even if its client has left.
+            self._port.recorder.ended([(self._intake.session, asked.command)], outcome)
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:

@@ -4,6 +4,7 @@ Replies: to questions that need no link, and for the outcomes of requests.
 HELLO, ROLE and INFO describe the server in Redis' terms.
 """
 
+import json
 import os
 import re
 import resource
@@ -22,6 +23,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.rights import EVERY_KEY, Rights
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands import resp
@@ -40,6 +42,8 @@ from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 from multipaxos.runtime.redis.port.context import Info, PortContext
 
 HISTORY_COUNT_MAX = 100_000
+ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})
+"""The questions that are logged as administrative acts."""
 
 _NUMBER = re.compile("-?[0-9]{1,18}")
 
@@ -52,6 +56,8 @@ def reply_at_once(
         return question.reply
     if isinstance(question, ReadStale):
         return _stale_pieces(question.command, port.service, is_packed=session.is_packed)
+    if question.name in ACTS:
+        port.recorder.act(session, (*question.name.split("|"), *question.words))
     try:
         return _answer(question, port, session)
     except RefusedError as error:
@@ -68,7 +74,7 @@ def _answer(  # noqa: C901, PLR0911 - a case for each question
     service, words = port.service, [word.lower() for word in asked.words]
     match asked.name:
         case "MULTIPAXOS|STATUS":
-            return resp.bulk(service.status())
+            return resp.bulk(_status_for(session.login.rights, service.status()))
         case "MULTIPAXOS|MEMBERS":
             return resp.bulk(service.members(asks_around=bool(words)))
         case "MULTIPAXOS|RECOVER":
@@ -95,6 +101,13 @@ def _answer(  # noqa: C901, PLR0911 - a case for each question
             return resp.OK
         case _:
             return sentinel_reply(asked, service, session)
+
+
+def _status_for(rights: Rights, whole: str) -> str:
+    """Return the *whole* status, without its summary of the state unless all may be read."""
+    if EVERY_KEY in rights.read:
+        return whole
+    return json.dumps(json.loads(whole) | {"value": "(hidden)", "has_keys": True})
 
 
 def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:

@@ -118,13 +118,17 @@ class WatchFeed:
             self._on_gap()
 
     def _write_changes(self) -> None:
-        key, prefix = self._watch.key, self._watch.prefix
+        key, prefix, readable = self._watch.key, self._watch.prefix, self._watch.readable
         form = self._encoding.version, self._watch.is_packed
         pushes = bytearray()
         for change in self._log.since(self._number):
             self._number += 1
             # On a lagging server, the watcher's position may still be ahead of the log.
-            if is_watched(change.key, key, prefix) and change.position > self._position:
+            if (
+                is_watched(change.key, key, prefix)
+                and change.position > self._position
+                and (change.key or "").startswith(readable)
+            ):
                 pushes += change.pushes.get(form) or self._push(change)
             if len(pushes) >= BYTES_TOGETHER:
                 self._write(bytes(pushes))

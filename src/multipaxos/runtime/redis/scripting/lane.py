@@ -85,7 +85,8 @@ class Job:
     *on_outcome* is None once nobody waits. If the outcome is Chosen, *replies* has a reply to each
     step, or is None if a watched key has changed; its result is None, or a Failure in their place.
     The job may rely on what is *current* without asking whether it is stale. It runs at a time that
-    is *ahead_seconds* in the future.
+    is *ahead_seconds* in the future. *on_writes* gets the reported *writes* once they may have
+    been applied, even if nobody waits.
     """
 
     task: Task
@@ -99,6 +100,8 @@ class Job:
     is_alone: bool = False
     current: Current = Current.NOTHING
     ahead_seconds: float = 0.0
+    writes: list[Command] | None = None
+    on_writes: Callable[[list[Command], Outcome], None] = lambda *_: None
 
     def finish(self, outcome: Outcome) -> None:
         """Tell the *outcome*, if anybody waits for it."""
@@ -334,8 +337,8 @@ class Lane:
             return
         effects, current = done.effects, attempt.jobs[0].current
         attempt.touched = effects.keys
-        for job, replies in zip(attempt.jobs, done.replies, strict=True):
-            job.replies = replies
+        for index, (job, replies) in enumerate(zip(attempt.jobs, done.replies, strict=True)):
+            job.replies, job.writes = replies, done.writes.get(index)
             self._remember_sources(job)
         # What was read at a time ahead must be shown to hold once that time has come.
         needs_link = bool(effects.writes or attempt.ahead_seconds)
@@ -374,7 +377,11 @@ class Lane:
         jobs = attempt.jobs
         if isinstance(outcome, Chosen) and outcome.result is None:
             self._on_conflict(attempt)
-        elif _is_applied(outcome):
+            return
+        for job in jobs:
+            if job.writes and (isinstance(outcome, Unknown) or _is_applied(outcome)):
+                job.on_writes(job.writes, outcome)
+        if _is_applied(outcome):
             self._end(jobs, Chosen(link=outcome.link, result=None))
         elif not isinstance(outcome, Unknown) and len(jobs) > 1:
             # The transaction was refused as a whole, perhaps for the sake of one job.

@@ -7,12 +7,13 @@ from typing import Any, NoReturn, Protocol
 from multipaxos.machines.conversions import asked_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.earlier import with_durations
-from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyed import CLEARING, KeyedMachine
 from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import value_of
 from multipaxos.machines.units import holds
 from multipaxos.machines.workspace import Workspace
+from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import TELLING_STATUS, RefusedError, Rules
 from multipaxos.runtime.redis.commands.command_table import NOT_THERE, shown
@@ -62,7 +63,8 @@ class Worker:
     Serves the batches of one *server*, and is the source of their workspaces.
 
     State: the *sandbox*; the current batch's *workspace* and time of day; the *bytes* that it
-    counts, and the limit for its current task; and whether the current script is read-only.
+    counts, and the limit for its current *task*, whose *writes* it reports; and whether the current
+    script is read-only.
     """
 
     def __init__(self, server: Server, value_bytes_max: int) -> None:
@@ -70,9 +72,11 @@ class Worker:
         self._server = server
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
         # Scripts on a hot key call the same commands again and again.
-        self._parse = lru_cache(partial(plain_command, rules=self._rules))
+        self._parse = lru_cache(partial(plain_command, rules=self._rules, rights=ALL_RIGHTS))
         self._sandbox = Sandbox(self._perform, server.stop)
         self._workspace: Workspace
+        self._task: Task
+        self._writes: dict[Command, None] = {}
         self._is_read_only = False
         self._wall_microseconds = self._bytes = self._bytes_max = 0
 
@@ -81,8 +85,8 @@ class Worker:
         machine = self._rules.machine.of_version(batch.version).at(batch.time)
         assert isinstance(machine, KeyedMachine), "only the built-in machines have scripts"
         self._workspace = Workspace(machine, self, batch.entries, batch.key_count)
-        self._wall_microseconds, self._bytes = batch.wall_microseconds, 0
-        replies = []
+        self._wall_microseconds, self._bytes, self._writes = batch.wall_microseconds, 0, {}
+        replies, writes = [], {}
         for index, task in enumerate(batch.tasks):
             if self._bytes > BATCH_BYTES or not self._server.begin(index):
                 break
@@ -90,7 +94,9 @@ class Worker:
             replies.append(self._run_task(task, batch.sources))
             self.count(sum(map(len, replies[-1] or ())))
             self._workspace.count_writes()
-        return Done(replies, self._workspace.effects())
+            if self._writes:
+                writes[index], self._writes = list(self._writes), {}
+        return Done(replies, self._workspace.effects(), writes)
 
     def fetch(self, keys: Sequence[str]) -> Any:
         """Return the entries of the first *keys*, and of at least one."""
@@ -108,7 +114,7 @@ class Worker:
             self._server.stop(Stop.DATA)
 
     def _run_task(self, task: Task, sources: Mapping[str, bytes]) -> list[bytes] | None:
-        keys = self._workspace
+        keys, self._task = self._workspace, task
         conditions = (asked_of(keys.machine, condition) for condition in task.conditions)
         if not all(holds(keys.machine, keys, condition) for condition in conditions):
             return None
@@ -116,7 +122,7 @@ class Worker:
 
     def _run_step(self, step: ScriptStep, sources: Mapping[str, bytes], version: int) -> bytes:
         if isinstance(step, Apply):
-            result = self._workspace.apply(self._dated(step.command))
+            result = self._apply(self._dated(step.command))
             is_status = step.command[0] in TELLING_STATUS
             return (resp.StatusEncoding if is_status else resp.Encoding)(version).result(result)
         source = sources.get(step.digest)
@@ -149,8 +155,17 @@ class Worker:
                 return self._unless_refused(Failure(str(error)))
         if self._is_read_only and not self._rules.machine.is_read(command):
             return READ_ONLY
-        result = self._unless_refused(self._workspace.apply(command))
+        rights = self._task.rights
+        if rights is not None and (refusal := rights.refusal(command, self._rules.machine)):
+            return Failure(refusal)
+        result = self._unless_refused(self._apply(command))
         return Status(result) if command[0] in TELLING_STATUS else result
+
+    def _apply(self, command: Command) -> Result:
+        machine = self._rules.machine
+        if (self._task.is_audited or command[0] in CLEARING) and not machine.is_read(command):
+            self._writes[command[0], *machine.keys(command)] = None
+        return self._workspace.apply(command)
 
     def _dated(self, command: Command) -> Command:
         command = self._rules.machine.dated(command, self._wall_microseconds // 1000)

@@ -1,0 +1,259 @@
+"""Decides who a client is, by its password or its certificate, and revokes logins."""
+
+import secrets
+import threading
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from hashlib import blake2b
+from hmac import compare_digest
+from typing import TypeAlias
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.config import Config
+from multipaxos.configuration.password import spellings
+from multipaxos.configuration.password_hash import matches
+from multipaxos.configuration.users import DEFAULT_USER, User, Users, digest_of
+from multipaxos.runtime.loop.reactor import Reactor, Timeout
+from multipaxos.runtime.node.operator_log import OperatorLog
+from multipaxos.runtime.node.rights import ALL_RIGHTS, NO_RIGHTS, Rights
+
+QUIET_SECONDS = 10.0
+"""Wrong passwords get at most one line of the log in this time."""
+MISMATCHES_MAX = 4096
+"""So many wrong passwords are remembered."""
+
+Proof: TypeAlias = tuple[str, str]
+"""How a user has logged in: the kind of proof, and its hash or name."""
+NO_PROOF: Proof = "none", ""
+OLD_PASSWORD: Proof = "client_password_file", ""
+
+
+@dataclass(slots=True, eq=False)
+class Login:
+    """
+    The *rights* of all connections that have logged in as *user* with this *proof*.
+
+    They follow the users' file. Once the proof or a right is gone, the login *is_revoked*.
+    """
+
+    user: str
+    rights: Rights
+    proof: Proof = field(default=NO_PROOF, repr=False)
+    is_revoked: bool = False
+
+
+STRANGER = Login("", NO_RIGHTS, ("stranger", ""))
+ANYBODY = Login(DEFAULT_USER, ALL_RIGHTS)
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """A client at *address* offers a *password* for *user*; *on_verdict* gets a login, or None."""
+
+    user: str
+    password: bytes = field(repr=False)
+    address: str
+    on_verdict: Callable[[Login | None], None]
+
+
+class Logins:
+    """
+    Checks passwords and certificates against the old password and the users.
+
+    A slow hash is computed once for each password, in one thread at a time. Hosts and users take
+    turns at it, so a flood of wrong passwords delays nobody else's login by more than a few hashes.
+
+    State: the *users*, if there is a file; the logins in use; for each hash, a quick digest of the
+    password that *matched* it; the *mismatches*; the attempts that are *waiting* for a hash, by
+    host and user; how many passwords were *wrong*, and how many of those are not logged yet.
+    """
+
+    def __init__(self, config: Config, reactor: Reactor, log: OperatorLog) -> None:
+        """Begin without users; raise ConfigError if *config* would admit everybody by mistake."""
+        if config.client_user is not None and config.users_file is None:
+            raise ConfigError("client_user names a user, so a server needs a users_file, too")
+        password = config.client_password if config.client_user is None else None
+        self.users: Users | None = None
+        self.digest: str | None = None
+        self.wrong = 0
+        self.on_revoked: Callable[[], None] = lambda: None
+        self._old_passwords = [] if password is None else [*map(str.encode, spellings(password))]
+        self._reactor = reactor
+        self._log = log
+        self._logins: dict[tuple[str, Proof], Login] = {}
+        self._quick_digest = partial(blake2b, key=secrets.token_bytes(32))
+        self._matched: dict[str, bytes] = {}
+        self._mismatches: set[tuple[str, bytes]] = set()
+        self._waiting: dict[tuple[str, str], deque[Attempt]] = {}
+        self._is_hashing = False
+        self._unlogged = 0
+        self._last_wrong: dict[str, str | None] = {}
+        self._quiet: Timeout | None = None
+
+    def take(self, users: Users) -> None:
+        """Switch to *users*, and revoke the logins that lose anything by that."""
+        self.users, self.digest = users, digest_of(users)
+        self._log.note("users", f"has {len(users)} users, digest {self.digest}", digest=self.digest)
+        if self._old_passwords and DEFAULT_USER in users:
+            ignored = f"ignores the user {DEFAULT_USER} while it has a client_password_file"
+            self._log.alert("users", ignored, digest=self.digest)
+        for key, login in tuple(self._logins.items()):
+            before, login.rights = login.rights, self._rights_of(*key)
+            if login.rights is NO_RIGHTS or login.rights.refusal_of_any(before):
+                self._logins.pop(key).is_revoked = True
+        self.on_revoked()
+
+    def close(self) -> None:
+        """Forget the attempts, and cancel the timer."""
+        self._waiting.clear()
+        if self._quiet is not None:
+            self._quiet.cancel()
+
+    # -- logging in --------------------------------------------------------------------------------
+
+    def without_password(self, certificate: str | None = None) -> Login:
+        """Return the login of a new connection, whose *certificate* has this common name."""
+        for name, user in (self.users or {}).items() if certificate is not None else ():
+            if certificate in user.certificates:
+                return self._login(name, ("certificate", certificate)) or STRANGER
+        return self._login(DEFAULT_USER, NO_PROOF) or STRANGER
+
+    def check(self, attempt: Attempt) -> None:
+        """Give *attempt* its verdict: at once, unless a slow hash is needed."""
+        if self._open_hash(attempt) is None:
+            self._judge(attempt)
+        else:
+            self._waiting.setdefault(_line_of(attempt), deque()).append(attempt)
+            self._hash_next()
+
+    def withdraw(self, attempt: Attempt) -> bool:
+        """Forget *attempt*; tell whether it was waiting for its verdict."""
+        line = self._waiting.get(_line_of(attempt), deque())
+        if is_waiting := attempt in line:
+            line.remove(attempt)
+        return is_waiting
+
+    def _login(self, name: str, proof: Proof) -> Login | None:
+        rights = self._rights_of(name, proof)
+        if rights is NO_RIGHTS:
+            return None
+        return self._logins.setdefault((name, proof), Login(name, rights, proof))
+
+    def _rights_of(self, name: str, proof: Proof) -> Rights:
+        is_open = self.users is None and not self._old_passwords
+        if name == DEFAULT_USER and (is_open or self._old_passwords):
+            return ALL_RIGHTS if proof == (NO_PROOF if is_open else OLD_PASSWORD) else NO_RIGHTS
+        match proof, (self.users or {}).get(name):
+            case ("hash", hashed), User() as user if hashed in user.passwords:
+                return Rights.of(name, user)
+            case ("certificate", common_name), User() as user if common_name in user.certificates:
+                return Rights.of(name, user)
+            case _:
+                return NO_RIGHTS
+
+    def _hashes_of(self, attempt: Attempt) -> tuple[str, ...]:
+        user = (self.users or {}).get(attempt.user)
+        is_ignored = attempt.user == DEFAULT_USER and self._old_passwords
+        return () if user is None or is_ignored else user.passwords[::-1]
+
+    def _proof_of(self, attempt: Attempt) -> Proof:
+        """Return what the password of *attempt* is known to match."""
+        if attempt.user == DEFAULT_USER and any(
+            compare_digest(attempt.password, each) for each in self._old_passwords
+        ):
+            return OLD_PASSWORD
+        quick = self._quick_digest(attempt.password).digest()
+        for hashed in self._hashes_of(attempt):
+            if compare_digest(self._matched.get(hashed, b""), quick):
+                return "hash", hashed
+        return NO_PROOF
+
+    def _open_hash(self, attempt: Attempt) -> str | None:
+        """Return a hash that must be computed before *attempt* can be judged, if any."""
+        quick = self._quick_digest(attempt.password).digest()
+        for hashed in self._hashes_of(attempt) if self._proof_of(attempt) == NO_PROOF else ():
+            if hashed not in self._matched and (hashed, quick) not in self._mismatches:
+                return hashed
+        return None
+
+    def _judge(self, attempt: Attempt) -> None:
+        # As in Redis, an open server accepts any password for the default user.
+        login = self._login(attempt.user, self._proof_of(attempt))
+        if login is None:
+            self._count_wrong(attempt)
+        attempt.on_verdict(login)
+
+    # -- slow hashes -------------------------------------------------------------------------------
+
+    def _hash_next(self) -> None:
+        """Judge the waiting attempts in turn, until one needs a hash."""
+        while self._waiting and not self._is_hashing:
+            first = next(iter(self._waiting))
+            line = self._waiting.pop(first)
+            if not line:
+                continue
+            self._waiting[first] = line
+            if (hashed := self._open_hash(line[0])) is None:
+                self._judge(line.popleft())
+            else:
+                threading.Thread(target=self._hash, args=(line[0], hashed), daemon=True).start()
+                self._is_hashing = True
+
+    def _hash(self, attempt: Attempt, hashed: str) -> None:
+        try:
+            then = partial(
+                self._remember, attempt, hashed, is_right=matches(attempt.password, hashed)
+            )
+        except (ValueError, MemoryError) as error:
+            then = partial(self._fail, attempt, error)
+        self._reactor.callFromThread(then)
+
+    def _remember(self, attempt: Attempt, hashed: str, *, is_right: bool) -> None:
+        quick = self._quick_digest(attempt.password).digest()
+        if len(self._mismatches) >= MISMATCHES_MAX:
+            self._mismatches.clear()
+        if is_right:
+            self._matched[hashed] = quick
+        else:
+            self._mismatches.add((hashed, quick))
+        self._is_hashing = False
+        self._hash_next()
+
+    def _fail(self, attempt: Attempt, error: Exception) -> None:
+        """Refuse *attempt*, but remember nothing: its password may be right."""
+        if self._quiet is None:
+            self._log.alert("wrong password", f"cannot compute a password's hash: {error!r}")
+        if self.withdraw(attempt):
+            self._judge(attempt)
+        self._is_hashing = False
+        self._hash_next()
+
+    # -- wrong passwords ---------------------------------------------------------------------------
+
+    def _count_wrong(self, attempt: Attempt) -> None:
+        self.wrong += 1
+        self._unlogged += 1
+        # An unknown name may be a password that was typed into the wrong field.
+        is_known = attempt.user == DEFAULT_USER or attempt.user in (self.users or {})
+        self._last_wrong = {"user": attempt.user if is_known else None, "address": attempt.address}
+        if self._quiet is None:
+            self._log_wrong()
+
+    def _log_wrong(self) -> None:
+        count, self._unlogged, self._quiet = self._unlogged, 0, None
+        if count:
+            user, address = (
+                self._last_wrong["user"] or "an unknown user",
+                self._last_wrong["address"],
+            )
+            which = "a wrong password" if count == 1 else f"{count} wrong passwords, the last"
+            text = f"refused {which} for {user} from {address}"
+            self._log.alert("wrong password", text, count=count, **self._last_wrong)
+            self._quiet = Timeout()
+            self._quiet.set(self._reactor, QUIET_SECONDS, self._log_wrong)
+
+
+def _line_of(attempt: Attempt) -> tuple[str, str]:
+    return attempt.address.rpartition(":")[0], attempt.user

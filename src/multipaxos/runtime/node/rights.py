@@ -1,0 +1,151 @@
+"""
+What a user may do. The right that a command needs follows from its declaration.
+
+A read needs the right to read each key that it names, and a write the right to write them. Rights
+are prefixes, so they also cover the keys that a command derives by appending to those. A command
+that names no key needs the right to all keys, unless an argument limits it to a prefix.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Self
+
+from multipaxos.configuration.users import DEFAULT_USER, User
+from multipaxos.machines import pipelines
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.declarations import Commands, Declaration
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.syntax import FailedError
+from multipaxos.machines.texts import bytes_of, text_from
+from multipaxos.trace import printable
+
+EVERY_KEY = ""
+"""The prefix of all keys. It is also the key of a register's only value."""
+SHOWN_CHARACTERS_MAX = 128
+
+_LITERAL = re.compile(r"(?:\\.|[^*?\[\\])*", re.DOTALL)
+
+
+def _before_wildcards(pattern: str) -> str:
+    literal = _LITERAL.match(pattern)
+    return re.sub(r"\\(.)", r"\1", literal[0] if literal else "", flags=re.DOTALL)
+
+
+LIMITING: Mapping[str, Callable[[str], str]] = {
+    "pattern": _before_wildcards,
+    "prefix": str,
+    "channel": str,
+}
+"""The arguments that limit a command without keys, by name; each function returns the prefix."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rights:
+    """
+    The prefixes that *user* may *read* and *write*, and whether the user is an *admin*.
+
+    Each method returns a NOPERM error that names the missing right, or None if none is missing.
+    """
+
+    user: str
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    admin: bool = False
+
+    @classmethod
+    def of(cls, name: str, user: User) -> Self:
+        """Return the rights of *user*. Many writes reveal a value, so writing includes reading."""
+        write = tuple(map(text_from, user.write))
+        return cls(name, (*write, *map(text_from, user.read)), write, user.admin)
+
+    def refusal(self, command: Command, machine: StateMachine) -> str | None:
+        """Check a *command* of *machine*, or each command and condition of a pipeline."""
+        declarations: Commands = COMMANDS if machine.is_built_in else {}
+        for one in _parts_of(command, machine):
+            declared = declarations.get(one[0])
+            if declared is not None and len(one) == declared.plain_words:
+                if one[1].startswith(self.read if declared.reads else self.write):
+                    continue
+            elif one == pipelines.LEFT_OUT and one[0] not in machine.forms:
+                continue
+            if fault := self._refusal_of_one(one, declared, machine):
+                return fault
+        return None
+
+    def refusal_of_keys(self, keys: Iterable[str], *, reads: bool) -> str | None:
+        """Check a read or a write of *keys*."""
+        for key in keys:
+            if not key.startswith(self.read if reads else self.write):
+                what = f"the key {_shown(key)}" if key else "the value without a key"
+                return self._lacks(f"{'read' if reads else 'write'} {what}")
+        return None
+
+    def refusal_of_prefix(self, prefix: str, *, reads: bool) -> str | None:
+        """Check a read or a write of all keys that begin with *prefix*."""
+        if prefix.startswith(self.read if reads else self.write):
+            return None
+        which = f" that begin with {_shown(prefix)}" if prefix else ""
+        return self._lacks(f"{'read' if reads else 'write'} all keys{which}")
+
+    def refusal_to_administer(self) -> str | None:
+        """Check an administrative act."""
+        return None if self.admin else self._lacks("administer")
+
+    def refusal_of_any(self, other: "Rights") -> str | None:
+        """Check for all the rights of *other*."""
+        faults = [self.refusal_to_administer()] if other.admin else []
+        faults += [self.refusal_of_prefix(prefix, reads=False) for prefix in other.write]
+        faults += [self.refusal_of_prefix(prefix, reads=True) for prefix in other.read]
+        return next(filter(None, faults), None)
+
+    def _refusal_of_one(
+        self, command: Command, declared: Declaration | None, machine: StateMachine
+    ) -> str | None:
+        if command[0] == MULTIPAXOS:
+            return self.refusal_to_administer()
+        keys, reads = machine.keys(command), machine.is_read(command)
+        if keys and not (declared and declared.walks):
+            return self.refusal_of_keys(keys, reads=reads)
+        prefix = _prefix_of(command, declared) if declared and not keys else EVERY_KEY
+        return self.refusal_of_prefix(prefix, reads=reads)
+
+    def _lacks(self, right: str) -> str:
+        return f"NOPERM user {self.user} lacks the right to {right}"
+
+
+NO_RIGHTS = Rights("")
+"""Those of a client that has not logged in."""
+ALL_RIGHTS = Rights(DEFAULT_USER, read=(EVERY_KEY,), write=(EVERY_KEY,), admin=True)
+"""Those of the password in ``client_password_file``, and of everybody at an open server."""
+LOGIN = Rights("any user")
+READING_ALL = Rights("a reader of all keys", read=(EVERY_KEY,))
+ADMIN = Rights("an administrator", admin=True)
+"""What the commands outside the state machine may need."""
+
+
+def _parts_of(command: Command, machine: StateMachine) -> tuple[Command, ...]:
+    """Return the commands of a valid pipeline, and the reads of its conditions; or *command*."""
+    if command[0] not in pipelines.NAMES or command[0] in machine.forms:
+        return (command,)
+    reads = filter(None, map(pipelines.read_of, pipelines.conditions_of(command)))
+    return (*reads, *pipelines.commands_of(command))
+
+
+def _prefix_of(command: Command, declared: Declaration) -> str:
+    """Return the prefix to which an argument limits *command*, or that of all keys."""
+    syntax = declared.syntax
+    names = dict(enumerate(syntax.needed))
+    names |= {len(syntax.needed) + place: name for place, name in syntax.options.values()}
+    with suppress(FailedError):
+        for place, argument in enumerate(() if syntax.repeated else syntax.parse(command)):
+            if names.get(place) in LIMITING and argument is not None:
+                return LIMITING[names[place]](argument)
+    return EVERY_KEY
+
+
+def _shown(text: str) -> str:
+    readable = bytes_of(text).decode(errors="backslashreplace")
+    return f"'{printable(readable, length_max=SHOWN_CHARACTERS_MAX)}'"

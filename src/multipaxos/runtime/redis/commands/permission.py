@@ -1,0 +1,104 @@
+"""
+Holds each action to its client's rights, before anything is done.
+
+A command of the state machine needs what :mod:`multipaxos.runtime.node.rights` derives from its
+declaration. Any other command declares what it *needs*, and its action names the keys.
+"""
+
+from dataclasses import replace
+from functools import lru_cache
+from hashlib import blake2b
+from typing import assert_never
+
+from multipaxos.chain.links import RequestID
+from multipaxos.configuration.users import DEFAULT_USER
+from multipaxos.machines import pipelines
+from multipaxos.machines.state_machine import StateMachine
+from multipaxos.machines.texts import text_of
+from multipaxos.runtime.node.rights import ALL_RIGHTS, Rights
+from multipaxos.runtime.redis.commands.actions import (
+    Action,
+    Ask,
+    Become,
+    Evaluate,
+    Execute,
+    LogIn,
+    Propose,
+    Quit,
+    ReadStale,
+    RefusedError,
+    Say,
+    Watch,
+    WatchKeys,
+    Welcome,
+)
+from multipaxos.runtime.redis.commands.command_table import require
+from multipaxos.runtime.redis.commands.script_messages import Call
+
+OF_A_USER = "user:"
+"""Begins the names under which the chain knows the clients of named users."""
+
+
+def permitted(action: Action, rights: Rights, machine: StateMachine) -> Action:
+    """Return *action*, confined to *rights*, or raise RefusedError."""
+    if rights is ALL_RIGHTS:
+        return action
+    match action:
+        case Propose():
+            return _proposal(action, rights, machine)
+        case ReadStale(command=command):
+            require(rights.refusal(command, machine))
+        case WatchKeys(keys=keys):
+            require(rights.refusal_of_keys(keys, reads=True))
+        case Watch():
+            return _watch(action, rights)
+        case Evaluate(step=step):
+            # The worker checks each command that the script calls.
+            declared = step.arguments[: step.key_count] if isinstance(step, Call) else ()
+            require(rights.refusal_of_keys(map(text_of, declared), reads=True))
+        case Say() | Ask() | Become() | Welcome() | LogIn() | Quit() | Execute():
+            pass  # These name no keys. The actions of a transaction were checked one by one.
+        case _:
+            assert_never(action)
+    return action
+
+
+def _proposal(propose: Propose, rights: Rights, machine: StateMachine) -> Propose:
+    request_id, command, encoding, since, is_packed = propose
+    refusal = rights.refusal(command, machine)
+    if refusal is not None and command[0] in (pipelines.PIPELINE, pipelines.READS):
+        # Callers of one program share this request. Those that are left out ask again alone.
+        left_out = pipelines.LEFT_OUT
+        kept = [
+            left_out if rights.refusal(one, machine) else one for one in pipelines.unpack(command)
+        ]
+        if {*kept} != {left_out} and left_out[0] not in machine.forms:
+            command, refusal = pipelines.pack(kept, reads=False), None
+    require(refusal)
+    if request_id is not None:
+        request_id = RequestID(_client_of(rights.user, request_id.client), request_id.sequence)
+    return Propose(request_id, command, encoding, since, is_packed)
+
+
+@lru_cache(maxsize=4096)
+def _client_of(user: str, client: str) -> str:
+    """
+    Return the name under which the chain knows the *client* of *user*.
+
+    The chain answers a known id with the result that it remembers, so two users must never share
+    one. The name does not depend on the rights, or a retry could be applied twice as they change.
+    """
+    if user != DEFAULT_USER:
+        return OF_A_USER + blake2b(f"{user} {client}".encode(), digest_size=16).hexdigest()
+    if client.startswith(OF_A_USER):
+        raise RefusedError(f"NOPERM user {user} lacks the right to a name that begins {OF_A_USER}")
+    return client
+
+
+def _watch(watch: Watch, rights: Rights) -> Watch:
+    """Filter a watch that is wider than *rights*: a client's watches may share a common prefix."""
+    if watch.key is not None:
+        require(rights.refusal_of_keys([watch.key], reads=True))
+    elif not any(prefix.startswith(watch.prefix) for prefix in rights.read):
+        require(rights.refusal_of_prefix(watch.prefix, reads=True))
+    return replace(watch, readable=rights.read)

@@ -1,0 +1,318 @@
+"""Logging in: passwords, certificates, floods of wrong passwords, and a changing users' file."""
+
+import ssl
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.runtime.clients import request
+from tests.tls.certificates import Authority
+from tests.tls.memory import TlsClient, files_of
+from tests.users.server import SERVER, Client, Site, running, user
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.password_hash import matches
+from multipaxos.configuration.users import User, written
+from multipaxos.runtime.node.logins import QUIET_SECONDS
+from multipaxos.runtime.tls.certificate import ServerCertificate
+from multipaxos.runtime.tls.connections import TlsConnections
+
+ANN, BOB = user("old", write=("ann/",)), user(write=("bob/",))
+USERS = {"ann": ANN, "bob": BOB}
+OLD_PASSWORD = 'client_password_file = "password"'
+WRONG = "-WRONGPASS invalid username-password pair or user is disabled."
+STRANGER = "-NOAUTH Authentication required."
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """Yield a server with USERS and the old password."""
+    with running(tmp_path, USERS, OLD_PASSWORD) as site:
+        yield site
+
+
+@pytest.fixture
+def hashes(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    """Return a list that gets each password of which a slow hash is computed."""
+    computed: list[bytes] = []
+
+    def counting(password: bytes, hashed: str) -> bool:
+        computed.append(password)
+        return matches(password, hashed)
+
+    monkeypatch.setattr("multipaxos.runtime.node.logins.matches", counting)
+    return computed
+
+
+# ---------------------------------------------------------------------------------------- passwords
+
+
+@pytest.mark.parametrize(
+    "login, name",
+    [
+        ("AUTH ann old", "ann"),
+        ("HELLO 2 AUTH ann old SETNAME x", "ann"),
+        ("AUTH root", "default"),
+        ("auth default root", "default"),
+        ("HELLO 3 AUTH default root", "default"),
+    ],
+)
+def test_the_right_password_logs_in(site: Site, login: str, name: str) -> None:
+    """Requests behind it in the same packet wait for the verdict. RESET logs out."""
+    _, info, *rest = Client(site).ask_all(
+        tuple(login.split()),
+        ("CLIENT", "INFO"),
+        ("SET", "ann/1", "1"),
+        ("RESET",),
+        ("GET", "ann/1"),
+    )
+
+    assert f" user={name} " in info
+    assert rest == ["OK", "RESET", STRANGER]
+
+
+@pytest.mark.parametrize(
+    "login",
+    [
+        "AUTH old",
+        "AUTH ann pw",
+        "AUTH ann root",
+        "AUTH Ann old",
+        "AUTH eve pw",
+        "HELLO 3 AUTH ann x",
+    ],
+)
+def test_a_wrong_password_changes_nothing(site: Site, login: str) -> None:
+    """A stranger stays one, and a user stays that user."""
+    words = tuple(login.split())
+
+    assert Client(site).ask_all(words, ("GET", "ann/1")) == [WRONG, STRANGER]
+    assert site.log_in("bob").ask_all(words, ("GET", "bob/1")) == [WRONG, None]
+
+
+def test_the_old_password_keeps_all_its_rights(site: Site) -> None:
+    """Even if the file has a user of its name."""
+    root = site.log_in("default", "root")
+
+    site.change({"default": user()})
+
+    assert root.ask_all(("FLUSHALL",), ("SCRIPT", "FLUSH")) == ["OK", "OK"]
+    assert Client(site).ask("AUTH", "pw") == WRONG
+
+
+def test_an_open_server_takes_any_password_of_the_default_user(tmp_path: Path) -> None:
+    """As Redis does. The short form is an error, since it shows a mistake in the set-up."""
+    with running(tmp_path, None) as site:
+        short, *others = Client(site).ask_all(
+            ("AUTH", "x"), ("AUTH", "default", "x"), ("AUTH", "ann", "x"), ("FLUSHALL",)
+        )
+
+    assert short.startswith("-ERR AUTH <password> called without any password configured")
+    assert others == ["OK", WRONG, "OK"]
+
+
+def test_the_password_of_a_client_user_is_not_the_old_password(tmp_path: Path) -> None:
+    """A server that has no users then must not start: it would be open to everybody."""
+    settings = f'{OLD_PASSWORD}\nclient_user = "ann"'
+
+    with running(tmp_path, USERS, settings) as site:
+        assert Client(site).ask_all(("AUTH", "root"), ("PING",)) == [WRONG, STRANGER]
+    with pytest.raises(ConfigError, match="needs a users_file"):
+        Site(tmp_path, None, settings, "register")
+
+
+def test_a_password_is_hashed_once(site: Site, hashes: list[bytes]) -> None:
+    """Once the right password is known, a wrong one needs no hash either."""
+    clients = [Client(site) for _ in range(300)]
+
+    for client, password in zip(clients, ["stale", "stale", "old"] * 100, strict=True):
+        client.send(("AUTH", "ann", password))
+    site.run(0)
+    guesses = Client(site).ask_all(*[("AUTH", "ann", str(number)) for number in range(100)])
+
+    assert [client.read() for client in clients] == [[WRONG], [WRONG], ["OK"]] * 100
+    assert guesses == [WRONG] * 100
+    assert hashes == [b"stale", b"old"]
+
+
+def test_a_flood_of_wrong_passwords_holds_nobody_up(site: Site, hashes: list[bytes]) -> None:
+    """Users are served while a hash is computed, and another host's login takes the next turn."""
+    bob, ann = site.log_in("bob"), Client(site)
+    flood = [Client(site, "10.6.6.6") for _ in range(200)]
+    for number, client in enumerate(flood):
+        client.send(("AUTH", "ann", str(number)))
+
+    bob.send(("PING",))
+    assert bob.read()[-1] == "PONG"
+    ann.send(("AUTH", "ann", "old"))
+    site.run(0)
+
+    assert ann.read() == ["OK"]
+    assert hashes.index(b"old") <= 3
+
+
+def test_a_client_that_leaves_costs_no_hash(site: Site, hashes: list[bytes]) -> None:
+    """So a flood ends when its connections do."""
+    for number in range(50):
+        client = Client(site)
+        client.send(("AUTH", "ann", str(number)))
+        client.connection.connectionLost()
+    site.run(0)
+
+    assert hashes == [b"0"]
+
+
+def test_a_hash_that_fails_is_not_remembered(site: Site) -> None:
+    """The same password is accepted once there is memory for its hash."""
+
+    def fail(*_: object) -> bool:
+        raise MemoryError
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("multipaxos.runtime.node.logins.matches", fail)
+        assert Client(site).ask("AUTH", "bob", "pw") == WRONG
+
+    assert Client(site).ask("AUTH", "bob", "pw") == "OK"
+
+
+def test_wrong_passwords_are_counted_and_fill_no_log(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    """An unknown name is not logged, because it may be a password."""
+    client = Client(site)
+
+    client.ask_all(("AUTH", "ann", "hunter2"), *[("AUTH", "hunter2", "ann")] * 999)
+    site.run(3 * QUIET_SECONDS)
+
+    assert [line for line in caplog.messages if "password" in line] == [
+        "server A: refused a wrong password for ann from 10.0.0.5:50000",
+        "server A: refused 999 wrong passwords, the last for an unknown user from 10.0.0.5:50000",
+    ]
+    assert "acl_access_denied_auth:1000" in site.log_in("bob").ask("INFO", "stats")
+
+
+# ------------------------------------------------------------------------------------- certificates
+
+
+@pytest.mark.parametrize(
+    "common_name, reply", [("ann.example.org", b"+OK"), ("ann", STRANGER.encode())]
+)
+def test_a_certificate_logs_in_as_its_user(tmp_path: Path, common_name: str, reply: bytes) -> None:
+    """It ends with its entry in the file. One that no user has needs a password."""
+    authority = Authority(tmp_path)
+    authority.issue("server")
+    authority.issue(common_name)
+    ca = tmp_path / "ca.crt"
+    context = ssl.create_default_context(cafile=ca)
+    context.load_cert_chain(tmp_path / f"{common_name}.crt", tmp_path / f"{common_name}.key")
+    certificate = ServerCertificate(files_of(authority, client_ca_file=ca), tell=print)
+
+    with running(
+        tmp_path, {"ann": User(certificates=("ann.example.org",), write=("ann/",))}
+    ) as site:
+        port = TlsConnections(site.server.port, certificate, clock=site.reactor, to_others=b"")
+        client = TlsClient(port, site.reactor, context)
+
+        assert (
+            client.ask(request("RESET") + request("SET", "ann/1", "1")).split(b"\r\n")[1] == reply
+        )
+        assert client.ask(request("GET", "bob/1")).startswith(b"-NO")
+        site.change({"ann": User(write=("ann/",))})
+        site.run(1)
+        assert client.transport.is_open() == (reply != b"+OK")
+
+
+# ---------------------------------------------------------------------------------- a changing file
+
+
+def test_a_password_is_changed_with_no_failed_request(site: Site) -> None:
+    """Dropping the old password ends only the connections that still use it."""
+    early = site.log_in("ann", "old")
+
+    site.change(USERS | {"ann": user("old", "new", write=("ann/",))})
+    switched = site.log_in("ann", "new")
+    assert early.ask("INCR", "ann/n") == site.log_in("ann", "old").ask("INCR", "ann/n") - 1
+    site.change(USERS | {"ann": user("new", write=("ann/",))})
+
+    assert switched.ask("INCR", "ann/n") == 3
+    assert (early.transport.is_open(), switched.transport.is_open()) == (False, True)
+    assert Client(site).ask("AUTH", "ann", "old") == WRONG
+
+
+def test_a_granted_right_reaches_open_connections(site: Site) -> None:
+    """They stay open."""
+    bob = site.log_in("bob")
+
+    site.change({"bob": user(write=("b",), read=("shared/",))})
+
+    assert (bob.ask("GET", "shared/1"), bob.transport.is_open()) == (None, True)
+
+
+@pytest.mark.parametrize("rest", [{}, {"bob": user(read=("bob/",))}], ids=["removed", "narrowed"])
+def test_a_revoked_users_connections_end(site: Site, rest: dict[str, User]) -> None:
+    """That includes a watch, an open transaction, and a client that reads no replies."""
+    idle, watcher, queuing, deaf = (site.log_in("bob") for _ in range(4))
+    ann = site.log_in("ann", "old")
+    watcher.ask("MULTIPAXOS", "WATCH", "0", "0", "PREFIX", "bob/")
+    queuing.ask_all(("MULTI",), ("SET", "bob/1", "1"))
+    deaf.connection.pauseProducing()
+    deaf.send(("SET", "bob/1", "1"))
+
+    site.change({"ann": ANN, **rest})
+    assert not any(each.transport.is_open() for each in (idle, watcher, queuing))
+    site.run(1)
+
+    assert (deaf.transport.closed, ann.transport.closed) == ("at once", None)
+    assert site.log_in("default", "root").ask("GET", "bob/1") is None
+
+
+def test_a_user_who_is_removed_during_the_hash_is_refused(site: Site) -> None:
+    """The verdict follows the file as it is then."""
+    bob = Client(site)
+    bob.send(("AUTH", "bob", "pw"))
+
+    site.server.logins.take({"ann": ANN})
+    site.finish_hash()
+
+    assert bob.read() == [WRONG]
+
+
+def test_a_file_that_is_being_copied_revokes_nobody(site: Site) -> None:
+    """Its first half is a valid file, too."""
+    bob = site.log_in("bob")
+
+    for text in ("", written({"ann": ANN}), written(USERS)):
+        site.save("users.toml", text)
+        site.run(site.server.users_watch.seconds)
+    site.run(3)
+
+    assert (bob.transport.is_open(), site.told) == (True, [])
+
+
+def test_a_bad_file_keeps_the_users_and_raises_an_alarm(site: Site) -> None:
+    """The alarm ends when the file is mended."""
+    site.save("users.toml", "[users.ann]\nadmin = 1")
+    site.run(5)
+
+    (told,) = site.told
+    assert told.startswith("keeps its current users: users_file: in ")
+    assert "users.ann.admin must be true or false" in site.server.alarms()["MultipaxosFilesRefused"]
+    assert site.log_in("bob").ask("GET", "bob/1") is None
+    site.change(USERS)
+    assert "MultipaxosFilesRefused" not in site.server.alarms()
+
+
+@pytest.mark.parametrize("settings", ["", OLD_PASSWORD], ids=["open", "with the old password"])
+def test_users_are_switched_on_without_a_restart(tmp_path: Path, settings: str) -> None:
+    """Clients of the old password notice nothing, but those without any are locked out."""
+    with running(tmp_path, None, settings) as site:
+        early = site.log_in("default", "root")
+
+        site.save(
+            "cluster.toml", f'cluster = "main"\nusers_file = "users.toml"\n{settings}{SERVER}'
+        )
+        site.change(USERS)
+
+        assert site.log_in("bob").ask("GET", "bob/1") is None
+        assert early.transport.is_open() == bool(settings)
+        assert Client(site).ask("PING") == STRANGER

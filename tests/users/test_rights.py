@@ -1,0 +1,235 @@
+"""What users may do beyond single commands: listings, watches, retries and administration."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, ClassVar
+
+import pytest
+from tests.users.server import Site, running, user
+from typing_extensions import override
+
+from multipaxos.machines.declarations import Table as Declarations
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.state_machine import Command, CommandForm, StateMachine
+from multipaxos.runtime.node.rights import Rights
+from multipaxos.runtime.redis.commands.command_table import Table, ask
+from multipaxos.runtime.redis.commands.interpreter import TABLE
+
+USERS = {
+    "ann": user(write=("ann/", "é/"), read=("shared/",)),
+    "bob": user(write=("bob/",)),
+    "default": user(write=("default/",)),
+    "operator": user(admin=True),
+    "reader": user(read=("",)),
+    "owner": user(write=("",)),
+}
+LACKS = "-NOPERM user ann lacks the right to"
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """Yield a server with USERS."""
+    with running(tmp_path, USERS) as site:
+        yield site
+
+
+def test_a_listing_must_stay_within_a_prefix(site: Site) -> None:
+    """What counts is the pattern up to its first wildcard."""
+    ann = site.log_in("ann")
+    site.log_in("owner").ask("MSET", "ann/1", "a", "anna", "b", "shared/1", "c")
+
+    assert ann.ask_all(("KEYS", "ann/*"), ("KEYS", r"a\nn/?"), ("GETPREFIX", "shared/")) == [
+        ["ann/1"],
+        ["ann/1"],
+        ["shared/1", "c"],
+    ]
+    assert ann.ask("SCAN", "0", "COUNT", "99", "match", "ann/*") == ["0", ["ann/1"]]
+    assert ann.ask("KEYS", "ann*") == f"{LACKS} read all keys that begin with 'ann'"
+    assert ann.ask("SCAN", "0", "TYPE", "ann/") == f"{LACKS} read all keys"
+
+
+def test_prefixes_and_refusals_work_for_any_bytes(site: Site) -> None:
+    """A key cannot break out of its error's line."""
+    ann = site.log_in("ann")
+
+    assert ann.ask("SET", "é/".encode() + b"\xff\0", b"\xfe") == "OK"
+    assert ann.ask("GET", b"\xc3\r\n+OK") == f"{LACKS} read the key '\\xc3\\r\\n+OK'"
+
+
+@pytest.mark.parametrize("command", [("GET",), ("SET", "ann/x"), ("CAS", "ann/x", "ann/y")])
+def test_the_value_without_a_key_needs_all_keys(site: Site, command: tuple[str, ...]) -> None:
+    """Its value is not mistaken for a key."""
+    assert site.log_in("ann").ask(*command).endswith("the value without a key")
+
+
+def test_the_status_hides_the_value(site: Site) -> None:
+    """Everything else in it is for every user."""
+    site.log_in("owner").ask("SET", "the only value")
+
+    statuses = [json.loads(site.log_in(n).ask("MULTIPAXOS", "STATUS")) for n in ("ann", "reader")]
+
+    assert [each["value"] for each in statuses] == ["(hidden)", "the only value"]
+    assert statuses[0]["users"] == site.server.logins.digest
+
+
+def test_a_refused_command_spoils_its_transaction(site: Site) -> None:
+    """As in Redis, none of it runs."""
+    ann = site.log_in("ann")
+
+    *_, end = ann.ask_all(("MULTI",), ("SET", "ann/1", "1"), ("SET", "bob/1", "1"), ("EXEC",))
+
+    assert end.startswith("-EXECABORT")
+    assert ann.ask("GET", "ann/1") is None
+
+
+def test_scripts_of_two_users_in_one_batch_keep_their_rights(site: Site) -> None:
+    """A declared key is checked before the script runs, and any other when it is used."""
+    ann, bob = site.log_in("ann"), site.log_in("bob")
+    script = ("EVAL", "return redis.call('INCR', 'bob/n')", "0")
+
+    for client in (bob, ann, bob):
+        client.send(script)
+    site.run(1)
+
+    assert bob.read()[1:] == [1, 2]
+    assert ann.read()[1].startswith(f"{LACKS} write the key 'bob/n'")
+    assert ann.ask("EVAL", "return 1", "1", "bob/n") == f"{LACKS} read the key 'bob/n'"
+
+
+@pytest.mark.parametrize("words", [(), ("PREFIX", ""), ("PREFIX", "a"), ("PREFIX", "ann/")])
+def test_a_watch_reports_only_readable_keys(site: Site, words: tuple[str, ...]) -> None:
+    """Not even a watch of the user's own prefix gets the value without a key."""
+    ann, owner = site.log_in("ann"), site.log_in("owner")
+    owner.ask("SET", "anna", "earlier")
+
+    assert ann.ask("MULTIPAXOS", "WATCH", "0", "0", *words) == "OK"
+    owner.ask_all(("SET", "the only value"), ("MSET", "anna", "1", "ann/1", "2"), ("FLUSHALL",))
+    site.run(2)
+
+    changes = [push[3:] for push in ann.read() if push[0] == "change"]
+    assert changes == [["ann/1", '"2"'], ["ann/1", "null"]]
+
+
+def test_a_watch_without_any_readable_key_is_refused(site: Site) -> None:
+    """So is the WATCH of a transaction."""
+    ann, watch = site.log_in("ann"), ("MULTIPAXOS", "WATCH", "0", "0")
+
+    assert ann.ask(*watch, "a") == ann.ask("WATCH", "ann/1", "a") == f"{LACKS} read the key 'a'"
+    assert ann.ask(*watch, "PREFIX", "b") == f"{LACKS} read all keys that begin with 'b'"
+
+
+def test_a_remembered_result_goes_only_to_its_user(site: Site) -> None:
+    """Another user's request with the same id is a new request, and a retry is none."""
+    site.log_in("owner").ask("MSET", "ann/1", "ann's", "bob/1", "bob's", "default/1", "default's")
+
+    def take(name: str, client: str = "c") -> Any:
+        return site.log_in(name).ask(
+            "MULTIPAXOS", "PROPOSE", client, "1", "0", "GETDEL", f"{name}/1"
+        )
+
+    first = take("ann")
+    history = json.loads(site.log_in("reader").ask("MULTIPAXOS", "HISTORY", "1"))
+    in_chain = "user:" + json.dumps(history).partition("user:")[2][:32]
+
+    assert [first[1], take("bob")[1], take("default")[1]] == [
+        '"ann\'s"',
+        '"bob\'s"',
+        '"default\'s"',
+    ]
+    assert take("ann") == first
+    assert take("bob", in_chain)[1] == "null"
+    assert take("default", in_chain).startswith("-NOPERM")
+
+
+def test_a_retry_is_not_applied_again_after_a_change_of_rights(site: Site) -> None:
+    """The chain knows the client under the same name."""
+    request = ("MULTIPAXOS", "PROPOSE", "c", "1", "0", "INCR", "ann/n")
+    first = site.log_in("ann").ask(*request)
+
+    site.change({"ann": user(write=("",), admin=True)})
+
+    assert site.log_in("ann").ask(*request) == first
+
+
+ADMINISTRATION = [
+    "MULTIPAXOS RULES SET 0 quota_mib 5",
+    "MULTIPAXOS MEMBERS REMOVE 0 B",
+    "MULTIPAXOS PROPOSE c 1 0 MULTIPAXOS MEMBERS REMOVE 0 B",
+    "MULTIPAXOS RECOVER other",
+    "MULTIPAXOS HANDOVER A",
+    "CLIENT LIST",
+    "SCRIPT FLUSH",
+]
+ON_ALL_KEYS = ["MULTIPAXOS HISTORY 1", "MULTIPAXOS BACKUP", "MULTIPAXOS BACKUP STALE"]
+
+
+def test_administration_and_backups_are_separate_rights(site: Site) -> None:
+    """An administrator reads no key, and a backup job removes no member."""
+    for command in ADMINISTRATION + ON_ALL_KEYS:
+        replies = {name: site.log_in(name).ask(*command.split()) for name in USERS}
+
+        allowed = {name for name, reply in replies.items() if "NOPERM" not in repr(reply)}
+        assert allowed == ({"reader", "owner"} if command in ON_ALL_KEYS else {"operator"}), command
+
+
+def test_a_command_that_declares_no_right_needs_all(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whoever forgets to think of rights has opened nothing."""
+    table = Table()
+    table.serves("NOVELTY")(ask)
+    monkeypatch.setitem(TABLE, "NOVELTY", table["NOVELTY"])
+
+    assert all(site.log_in(name).ask("NOVELTY").startswith("-NOPERM") for name in USERS)
+
+
+@pytest.mark.parametrize(
+    "usage, allowed, refused",
+    [
+        ("LMOVE sourcekey destinationkey", "ann/1 ann/2", "ann/1 bob/2"),
+        ("HSET key field value [field value ...]", "ann/1 f v", "bob/1 ann/f ann/v"),
+        ("HDELMATCH key pattern", "ann/1 *", "bob/1 ann/*"),
+        ("PUBLISH channel message", "ann/news bob/", "bob/news ann/"),
+    ],
+)
+def test_a_new_command_gets_its_rights_from_its_usage(
+    monkeypatch: pytest.MonkeyPatch, usage: str, allowed: str, refused: str
+) -> None:
+    """It needs no further line."""
+    declarations, name = Declarations(), usage.split(maxsplit=1)[0]
+    declarations.writes(usage)(lambda *_: None)
+    monkeypatch.setitem(Dictionary.commands, name, declarations[name])
+    monkeypatch.setitem(Dictionary.forms, name, declarations[name].form)
+    rights = Rights.of("ann", USERS["ann"])
+
+    assert rights.refusal((name, *allowed.split()), Dictionary()) is None
+    assert "bob/" in str(rights.refusal((name, *refused.split()), Dictionary()))
+
+
+class Ledger(StateMachine):
+    """A user's machine, whose TRANSACTION is no pipeline."""
+
+    kind = "ledger"
+    forms: ClassVar = {
+        "BALANCE": CommandForm(usage="BALANCE key", arguments_max=1, reads=True, first_key=0),
+        "TRANSACTION": CommandForm(usage="TRANSACTION words", arguments_max=None),
+    }
+
+    @override
+    def initial(self) -> int:
+        return 0
+
+    @override
+    def apply(self, state: int, command: Command) -> tuple[int, int]:
+        return state, len(command)
+
+
+def test_a_custom_machine_is_checked_by_its_forms(tmp_path: Path) -> None:
+    """A command that names no key needs the right to all."""
+    with running(tmp_path, USERS, state=f"{__name__}:Ledger") as site:
+        ann = site.log_in("ann")
+
+        assert ann.ask("BALANCE", "shared/1") == 2
+        assert ann.ask("BALANCE", "bob/1") == f"{LACKS} read the key 'bob/1'"
+        assert ann.ask("TRANSACTION", "2", "BALANCE", "ann/1") == f"{LACKS} write all keys"
