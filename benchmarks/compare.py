@@ -200,8 +200,14 @@ class Comparison:
     def _make(self, kind: type[System], directory: Path, servers: int) -> System:
         is_distant = self.found.round_trip_ms > 0
         if issubclass(kind, Ours):
-            options, has_key = self.options.server_options, self.options.has_key
-            return kind(directory, servers, options=options, has_key=has_key, is_distant=is_distant)
+            return kind(
+                directory,
+                servers,
+                options=self.options.server_options,
+                has_key=self.options.has_key,
+                has_users=self.options.has_users,
+                is_distant=is_distant,
+            )
         if issubclass(kind, Etcd):
             return kind(directory, load_program=self._load_program, is_distant=is_distant)
         return Floor(directory, is_distant=is_distant) if kind is Floor else kind(directory)
@@ -302,7 +308,7 @@ def _method(
 def _set_up(options: Options) -> str:
     """Return a sentence on what was unusual about our servers; empty if nothing was."""
     extras = [f"`{' '.join(options.server_options)}`"] * bool(options.server_options)
-    extras += ["a cluster key"] * options.has_key
+    extras += ["a cluster key"] * options.has_key + ["users"] * options.has_users
     return f"Our servers ran with {' and '.join(extras)}." if extras else ""
 
 

@@ -51,7 +51,8 @@ class Clients:
         plan = LoadPlan(
             addresses=(), load=case.load, content=case.content, warm_up_seconds=0, seconds=0
         )
-        address = system.plan(plan, everywhere=False).addresses[0]
+        plan = system.plan(plan, everywhere=False)
+        address = plan.addresses[0]
         if case.load.reads:
             system.fill(case.content)
         self._pids = system.target.pids.values()
@@ -62,6 +63,7 @@ class Clients:
         self._sockets: dict[int, socket.socket] = {}
         for _ in range(case.load.clients):
             client = socket.create_connection(system.follower() if case.is_at_follower else address)
+            plan.access.enter(client, address[0]).settimeout(None)
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._sockets[client.fileno()] = client
             self._poll.register(client, select.EPOLLIN)
@@ -131,9 +133,16 @@ def cluster_of(words: str, directory: Path, *, is_distant: bool) -> System:
     if not Path(source, "multipaxos").is_dir():
         raise RivalError(f"There is no package multipaxos in {source}.")
     program = ("env", f"PYTHONPATH={Path(source).absolute()}", python, "-m", "multipaxos")
-    has_key = "--cluster-key" in options
-    options = [word for word in options if word != "--cluster-key"]
-    return Ours(directory, options=options, has_key=has_key, is_distant=is_distant, program=program)
+    has_key, has_users = "--cluster-key" in options, "--users" in options
+    options = [word for word in options if word not in ("--cluster-key", "--users")]
+    return Ours(
+        directory,
+        options=options,
+        has_key=has_key,
+        has_users=has_users,
+        is_distant=is_distant,
+        program=program,
+    )
 
 
 def take_turns(systems: Sequence[System], case: Case, turns: int, seconds: float) -> list[Turn]:

@@ -32,6 +32,8 @@ class Callers(ABC):
         """Begin without an answer."""
         self.plan = plan
         self.addresses = [f"{host}:{port}" for host, port in plan.addresses]
+        user, password = plan.access.user, plan.access.password
+        self.options: Any = {"user": user, "password": password, "timeout_seconds": TIMEOUT_SECONDS}
         content = plan.content
         self.texts: list[tuple[Any, Any]] = [
             (content.key(number), content.value(number)) for number in range(content.keys)
@@ -96,7 +98,7 @@ class Tasks(Callers):
         return self.result(started, cpu_seconds)
 
     def _connect(self) -> Any:
-        return connect_async(self.addresses, timeout_seconds=TIMEOUT_SECONDS)
+        return connect_async(self.addresses, **self.options)
 
     async def _call(self, value: AsyncValue, caller: int) -> None:
         for key, text, is_read in self.entries(caller):
@@ -131,7 +133,7 @@ class Threads(Callers):
 
     @override
     def play(self) -> LoadResult:
-        with connect(self.addresses, timeout_seconds=TIMEOUT_SECONDS) as value:
+        with connect(self.addresses, **self.options) as value:
             wait_for_beginning()
             started, cpu_seconds = time.monotonic_ns(), time.process_time()
             callers = [

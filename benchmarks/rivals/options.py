@@ -50,6 +50,7 @@ class Options:
     memory_writes: int
     server_options: Sequence[str]
     has_key: bool
+    has_users: bool
     data: Path | None
     table: str | None
     markdown: Path | None
@@ -87,6 +88,7 @@ def read_options(description: str | None) -> Options:
         memory_writes=found.memory_writes,
         server_options=found.server_options,
         has_key=found.cluster_key,
+        has_users=found.users,
         data=found.data,
         table=found.table,
         markdown=found.markdown,
@@ -114,6 +116,7 @@ def _parser(description: str | None) -> argparse.ArgumentParser:
     add("--phases", default=",".join(PHASES), help="which parts are done; %(default)s")
     add("--loads", default=",".join(LOADS), help="which loads are measured; %(default)s")
     add("--cluster-key", action="store_true", help="our servers encrypt their messages")
+    add("--users", action="store_true", help="our clients log in as a user with a few prefixes")
     add(
         "--server-options",
         type=shlex.split,

@@ -10,10 +10,13 @@ from benchmarks.rivals.network import FAR
 from benchmarks.rivals.system import System
 from typing_extensions import override
 
+from multipaxos.configuration import users
 from multipaxos.configuration.cluster_key import make_key, written
+from multipaxos.configuration.password_hash import hash_password, make_password
+from multipaxos.instruments.bench.access import Access
 from multipaxos.instruments.bench.admin_client import AdminClient
 from multipaxos.instruments.bench.child_process import LoadProcess
-from multipaxos.instruments.bench.plan import Content, Endpoint, LoadPlan
+from multipaxos.instruments.bench.plan import KEY_PREFIX, Content, Endpoint, LoadPlan
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
@@ -33,6 +36,7 @@ class Ours(System):
         *,
         options: Sequence[str] = (),
         has_key: bool = False,
+        has_users: bool = False,
         is_distant: bool = False,
         program: Sequence[str] = PROGRAM,
     ) -> None:
@@ -52,6 +56,8 @@ class Ours(System):
             peer_host=FAR if is_distant else "127.0.0.1",
             program=program,
         )
+        if has_users:
+            self._cluster.access = _add_users(directory)
 
     @override
     def __exit__(self, *_: object) -> None:
@@ -81,7 +87,7 @@ class Ours(System):
         endpoints = self._cluster.endpoints
         self._cluster.find_master()
         chosen = tuple(endpoints.values()) if everywhere else (endpoints[self._cluster.master],)
-        return replace(plan, addresses=chosen)
+        return replace(plan, addresses=chosen, access=self._cluster.access)
 
     @override
     def follower(self) -> Endpoint:
@@ -94,7 +100,9 @@ class Ours(System):
 
     @override
     def fill(self, content: Content) -> None:
-        with AdminClient(self._cluster.endpoints[self._cluster.master]) as admin:
+        with AdminClient(
+            self._cluster.endpoints[self._cluster.master], self._cluster.access
+        ) as admin:
             admin.fill(content)
 
     @override
@@ -104,3 +112,15 @@ class Ours(System):
     @override
     def kill_leader(self) -> str:
         return self._cluster.kill_master()
+
+
+def _add_users(directory: Path) -> Access:
+    """Give the cluster in *directory* a user for the load, whose prefix is the last of four."""
+    password = make_password()
+    prefixes = ("billing/", "reports/", "shared/", KEY_PREFIX)
+    found = {"bench": users.User(passwords=(hash_password(password),), write=prefixes)}
+    path, config = directory / "users.toml", directory / "cluster.toml"
+    path.touch(mode=0o600)
+    path.write_text(users.written(found), encoding="utf-8")
+    config.write_text(f'users_file = "{path.name}"\n{config.read_text("utf-8")}', encoding="utf-8")
+    return Access(user="bench", password=password)

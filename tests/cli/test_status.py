@@ -116,6 +116,16 @@ def test_a_healthy_cluster_has_no_alarm() -> None:
     assert len(shown(80, A=OF_THREE, B=OF_THREE, C=OF_THREE)) == 4
 
 
+def test_differing_users_files_are_a_warning() -> None:
+    """A server without users differs, too."""
+    new = {**OF_THREE, "users": "0a1b2c3d"}
+
+    *_, warning = shown(200, A=new, B=OF_THREE, C=new)
+
+    assert warning.startswith("The servers' users files differ: 0a1b2c3d at A, C; none at B.")
+    assert len(shown(200, A=new, B=new, C=new)) == 4
+
+
 def test_querying_one_server_raises_no_alarm_about_the_others() -> None:
     """Their state is unknown."""
     assert len(shown(80, A=OF_THREE)) == 2

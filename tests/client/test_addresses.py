@@ -44,6 +44,13 @@ def test_a_url_may_hold_the_password(login: str, password: str | None) -> None:
     assert found == Addresses(servers=("host:6379",), uses_tls=True, password=password)
 
 
+def test_a_url_may_name_a_user() -> None:
+    """Like its password, the user applies to all servers."""
+    found = read_addresses("redis://ann%40example.org:secret@a:1, b:2")
+
+    assert (found.user, found.password) == ("ann@example.org", "secret")
+
+
 @pytest.mark.parametrize(
     "addresses",
     ["", [], "a", "a:0", "a:70000", "a:1,,b:2", [7], None, 7, b"a:1", "0.0.0.0:1", ["a:1,b:2"]],
@@ -62,8 +69,9 @@ def test_an_invalid_address_is_refused(addresses: str | list[str]) -> None:
         ("redis://:secret@127.0.0.1:1/x", "must look like"),
         ("redis://:secret", "must look like"),
         ("redis://default:secret", "must look like"),
-        ("redis://ann:secret@127.0.0.1:1", "other than default"),
-        ("redis://secret@127.0.0.1:1", "other than default"),
+        ("redis://a b:secret@127.0.0.1:1", "USER:PASSWORD"),
+        ("redis://ann:secret@a:1,redis://bob:secret@b:1", "different users"),
+        ("redis://secret@127.0.0.1:1", "USER:PASSWORD"),
         ("redis://127.0.0.1:1?password=secret,secret", "take no options"),
         ("http://:secret,secret@127.0.0.1:1", "must begin with redis://"),
         (":secret@127.0.0.1:1", "must begin with redis://"),

@@ -114,7 +114,13 @@ def _docs_of_attributes(holder: type) -> Mapping[str, str]:
 # ----------------------------------------------------------------------------------------- commands
 
 _OPTION_GROUPS = {
-    "credentials": ("--password-file", "--tls-ca-file", "--tls-certificate-file", "--tls-key-file"),
+    "credentials": (
+        "--user",
+        "--password-file",
+        "--tls-ca-file",
+        "--tls-certificate-file",
+        "--tls-key-file",
+    ),
     "client": ("--config", "--via", "--timeout", "--json", "credentials"),
     "strategy": ("--with", "--without", "--plain"),
 }

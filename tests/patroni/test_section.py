@@ -23,6 +23,7 @@ SERVERS = "servers: {pg1: {peer: '127.0.0.1:1', client: '127.0.0.1:2'}}"
         ("{hosts: 'a:1', pasword: x}", "pasword"),
         ("{hosts: 'a:1', cluster_key_file: x}", "cluster_key_file"),
         ("{hosts: 'a:1', password: 0123}", "password must be a text"),
+        ("{hosts: 'a:1', user: a b}", "user must be a user's name"),
         ("{hosts: 'a:1', data_dir: x}", "needs servers or config"),
         ("{hosts: 'a:1', cacert: missing.crt}", "missing.crt"),
         ("{hosts: null}", "hosts must be"),
@@ -47,6 +48,14 @@ def test_patronictl_needs_no_server_of_its_own() -> None:
     config = read_section(yaml.safe_load(text)).config
 
     assert (config.cluster, config.client_password) == ("patroni", "secret")
+
+
+def test_the_section_names_a_user() -> None:
+    """Patroni's client logs in as that user, and so do our commands with its file."""
+    section = read_section(yaml.safe_load(f"{{{SERVERS}, user: patroni, password: secret}}"))
+
+    assert section.config.client_user == "patroni"
+    assert section.connect.keywords["user"] == "patroni"  # type: ignore[attr-defined]
 
 
 def test_patronis_validator_checks_the_section(tmp_path: Path) -> None:

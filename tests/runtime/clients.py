@@ -146,7 +146,9 @@ class Service:
         self.clock = Clock()
         server: Any = self
         self.log = KeptLog()
-        self.logins = Logins(replace(self.config, client_password=password), server.clock, server.log)
+        self.logins = Logins(
+            replace(self.config, client_password=password), server.clock, server.log
+        )
         self.port = ClientPort(
             server,
             clock=self.clock,

@@ -60,7 +60,7 @@ def test_prefixes_and_refusals_work_for_any_bytes(site: Site) -> None:
 @pytest.mark.parametrize("command", [("GET",), ("SET", "ann/x"), ("CAS", "ann/x", "ann/y")])
 def test_the_value_without_a_key_needs_all_keys(site: Site, command: tuple[str, ...]) -> None:
     """Its value is not mistaken for a key."""
-    assert site.log_in("ann").ask(*command).endswith("the value without a key")
+    assert site.log_in("ann").ask(*command).endswith("all keys")
 
 
 def test_the_status_hides_the_value(site: Site) -> None:

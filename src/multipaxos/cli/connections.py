@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import cache
 
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import bad_config_refused
+from multipaxos.cli.parameters import bad_config_refused, given_user
 from multipaxos.client import BadArgumentError
 from multipaxos.client.addresses import Addresses, read_addresses
 from multipaxos.client.blocking import Connect
@@ -37,9 +37,10 @@ def read_via(via: str) -> Addresses:
 
 
 def as_addresses_say(config: Config, via: Addresses, *, keeps_password: bool = False) -> Config:
-    """Return *config* with TLS as the URLs in *via* say; their password too, unless it is kept."""
+    """Return *config* with the TLS, user and password of the URLs in *via*; options win."""
     if via.password is not None and not keeps_password:
-        config = replace(config, client_password=via.password)
+        config = replace(config, client_password=via.password, client_user=None)
+    config = replace(config, client_user=given_user() or via.user or config.client_user)
     if via.uses_tls is None:
         return config
     return replace(config, tls=(config.tls or TlsFiles()) if via.uses_tls else None)

@@ -14,6 +14,7 @@ from multipaxos.cli.entry import (
     OutputLostError,
     sentence,
 )
+from multipaxos.cli.parameters import given_user
 from multipaxos.cli.tls import GIVEN, option_of
 from multipaxos.client import (
     AuthenticationError,
@@ -62,6 +63,7 @@ def completed(advice: str) -> str:
     options = {
         "--config": context.params.get("config_path"),
         "--via": via and ("ADDRESSES" if "@" in via else via),  # Never show a password.
+        "--user": given_user(),
         "--password-file": context.params.get("password_path"),
     }
     files = context.meta.get(GIVEN, {})
@@ -130,7 +132,8 @@ def failure_of(error: ClientError, *, is_read: bool = False) -> NoResultError:  
 def _about_password(error: ClientError) -> str:
     return (
         f"{_sentence(str(error))} Nothing was done. Name the file with the password in "
-        "--password-file, or in client_password_file in the configuration."
+        "--password-file, or in client_password_file in the configuration; and your user, if you "
+        "have one, in --user or client_user."
     )
 
 

@@ -28,6 +28,7 @@ from multipaxos.configuration.config import (
     load_servers_or_hosts,
 )
 from multipaxos.configuration.password import read_password
+from multipaxos.configuration.users import check_name
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.machines.texts import text_from
 from multipaxos.runtime.codec import value_bytes
@@ -37,6 +38,8 @@ from multipaxos.trace.words.values import capitalized
 
 SECONDS_MAX = 86_400.0
 SHOWN_LENGTH_MAX = 40
+USER = f"{__name__}.user"
+"""The key under which click's context stores ``--user``."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -286,11 +289,29 @@ verbose_option = option(
 
 
 def password_option(command: F) -> F:
-    """Add ``--password-file`` and the client's TLS options."""
+    """Add ``--user``, which only :func:`given_user` sees, ``--password-file``, and TLS options."""
+
+    def keep(context: click.Context, _: click.Parameter, name: str | None) -> None:
+        with bad_config_refused():
+            context.meta[USER] = None if name is None else check_name(name, "--user")
+
+    user = option(
+        "--user",
+        metavar="NAME",
+        callback=keep,
+        expose_value=False,
+        help="The user to log in as. Default: the configuration's client_user.",
+    )
     text = "A file with the clients' password. Default: the file that the configuration names."
     file = FilePath(what="file")
     add = file_option("--password-file", "password_path", type=file, help=text)
-    return add(tls_options(file)(command))
+    return user(add(tls_options(file)(command)))
+
+
+def given_user() -> str | None:
+    """Return the value of ``--user``, if this command has that option."""
+    context = click.get_current_context(silent=True)
+    return None if context is None else context.meta.get(USER)
 
 
 @contextmanager
@@ -324,6 +345,7 @@ def read_config(
             built_in_config() if path is None else load(path, reads_password=password_path is None)
         )
         config = replace(config, tls=files_of_client(config.tls, config.patroni))
+        config = replace(config, client_user=given_user() or config.client_user)
         if password_path is None:
             return config
         return replace(config, client_password=read_password(password_path, "--password-file"))

@@ -90,6 +90,7 @@ class Targets:
         """Return a client that asks *servers*, by default all; it is not connected yet."""
         return Client(
             [server.endpoint for server in servers or self.servers.values()],
+            user=self.config.client_user,
             password=self.config.client_password,
             identities=self.identities,
             connect=opener(self.config),
@@ -106,6 +107,7 @@ class Targets:
         return connect(
             [shown(server.endpoint) for server in self.servers.values()],
             timeout_seconds=self.timeout_seconds,
+            user=self.config.client_user,
             password=self.config.client_password,
             identities=self.identities,
             open_socket=opener(self.config),

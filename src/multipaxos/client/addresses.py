@@ -1,5 +1,5 @@
 """
-Reads the servers' addresses: ``host:port``, or Redis URLs such as ``rediss://:secret@host:7001/0``.
+Reads the servers' addresses: ``host:port``, or Redis URLs such as ``rediss://ann:secret@host:7001``.
 
 No error message contains a URL's password.
 """
@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.servers import Endpoint
 from multipaxos.configuration.address import ConfigError, parse_address
+from multipaxos.configuration.users import DEFAULT_USER, is_user_name
 
 T = TypeVar("T")
 
@@ -28,14 +29,15 @@ _LOCATION = re.compile(
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Addresses:
     """
-    A list of addresses, taken apart. One URL's scheme and password apply to all servers.
+    A list of addresses, taken apart. One URL's scheme, user and password apply to all servers.
 
-    *servers* holds each entry, reduced to ``host:port`` if it was a URL. *uses_tls* and *password*
-    hold what the URLs say, or None if they do not say.
+    *servers* holds each entry, reduced to ``host:port`` if it was a URL. *uses_tls*, *user* and
+    *password* hold what the URLs say, or None if they do not say.
     """
 
     servers: tuple[str, ...]
     uses_tls: bool | None = None
+    user: str | None = field(default=None, repr=False)
     password: str | None = field(default=None, repr=False)
 
     def endpoints(self, what: str = "each of the addresses") -> tuple[Endpoint, ...]:
@@ -63,9 +65,10 @@ def read_addresses(addresses: str | Sequence[str]) -> Addresses:
             "some addresses begin with redis:// and others with rediss://: use TLS for all servers "
             "or for none",
         ),
+        user=_only((entry.user for entry in entries), "the addresses have different users"),
         password=_only(
             (entry.password for entry in entries),
-            "the addresses have different passwords, but a cluster has only one",
+            "the addresses have different passwords, but a client has only one",
         ),
     )
 
@@ -98,14 +101,17 @@ def _read_entry(text: str) -> Addresses:
         raise BadArgumentError("addresses that are URLs must begin with redis:// or rediss://")
     # Unlike urlsplit, this accepts a password whose "/", "#" or "@" was not escaped.
     login, _, location = rest.rpartition("@")
-    user, _, password = login.partition(":")
-    if user not in {"", "default"}:
+    user, colon, password = login.partition(":")
+    # Without a colon, the user may be a password, which must reach no server as a name.
+    if user not in {"", DEFAULT_USER} and not (colon and is_user_name(unquote(user))):
         raise BadArgumentError(
-            "addresses cannot name a user other than default: write redis://:PASSWORD@HOST:PORT"
+            "addresses with a login must look like redis://USER:PASSWORD@HOST:PORT, where USER may "
+            "be empty"
         )
     return Addresses(
         servers=(_read_location(location),),
         uses_tls=scheme.lower() == "rediss",
+        user=None if user in {"", DEFAULT_USER} else unquote(user),
         password=unquote(password) or None,
     )
 

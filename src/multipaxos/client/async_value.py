@@ -26,6 +26,7 @@ def connect_async(  # noqa: PLR0913 - as many as connect has
     addresses: Where,
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
+    user: str | None = None,
     password: str | None = None,
     name: str = "client",
     identities: Mapping[Endpoint, Identity] | None = None,
@@ -48,6 +49,7 @@ def connect_async(  # noqa: PLR0913 - as many as connect has
         addresses,
         lambda tls: AsyncShell(tls.open_streams if tls else open_streams),
         name=name,
+        user=user,
         password=password,
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
@@ -208,6 +210,7 @@ class AsyncWatch(AsyncIterator[Change]):
                 self._pool.progress,
                 self._key,
                 lambda read: self._coalescer.execute(calls.as_words(read), self._timeout_seconds),
+                self._prefix,
             )
             if not self._is_closed:
                 self._subscription = Subscription(self._pool, link, self._key, self._prefix)

@@ -65,6 +65,7 @@ class Client:
         *,
         client_id: str | None = None,
         sequence: int = 0,
+        user: str | None = None,
         password: str | None = None,
         identities: Mapping[Endpoint, Identity] | None = None,
         connect: Connect = socket.create_connection,
@@ -85,6 +86,7 @@ class Client:
             BlockingShell(connect),
             rng=Random(),
             sequence=sequence,
+            user=user,
             password=password,
             identities=identities,
         )
@@ -248,7 +250,7 @@ class Client:
         except NoReplyError as error:
             # A question changes nothing, so an unanswered one is as good as an unsent one.
             raise NotReachableError(str(error)) from error
-        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith("REFUSED "):
+        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("REFUSED ", "NOPERM ")):
             raise RefusedError(str(reply).removeprefix("REFUSED "))
         return reply
 

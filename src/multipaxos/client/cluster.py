@@ -1,4 +1,4 @@
-"""Turns the arguments of ``connect`` into a pool: its servers, its password, and TLS."""
+"""Turns the arguments of ``connect`` into a pool: its servers, its login, and TLS."""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -12,6 +12,7 @@ from multipaxos.client.shell import Shell
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import Config, load_config
 from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.configuration.users import is_user_name
 from multipaxos.text_file import user_path
 
 if TYPE_CHECKING:
@@ -28,16 +29,20 @@ def pool_for(
     *,
     name: str,
     password: str | None,
+    user: str | None = None,
     tls_files: tuple[File, File, File],
     identities: Mapping[Endpoint, Identity] | None = None,
     opens_itself: bool = False,
 ) -> Pool:
     """Return a pool without connections, or raise BadArgumentError. Arguments override *where*."""
+    if user is not None and not (type(user) is str and is_user_name(user)):
+        raise BadArgumentError(f"user must be the name of a user, not {user!r}")
     ca_file, certificate_file, key_file = tls_files
     config = _config_at(where, reads_password=password is None)
     if config is None:
         given = read_addresses(where)  # type: ignore[arg-type]
         endpoints, own_password, uses_tls = given.endpoints(), given.password, given.uses_tls
+        user = user or given.user
     else:
         expected = {
             server.client.endpoint: Identity(config.cluster, uid)
@@ -45,6 +50,7 @@ def pool_for(
         }
         endpoints, identities = tuple(expected), {**expected, **(identities or {})}
         own_password, uses_tls = config.client_password, True if config.tls else None
+        user = user or config.client_user
         if config.tls is not None:
             ca_file = ca_file or config.tls.ca_file
             if certificate_file is None and key_file is None:
@@ -55,6 +61,7 @@ def pool_for(
         name=check_name(name),
         servers=Servers(endpoints),
         password=own_password if password is None else password,
+        user=user,
         make_shell=lambda: make_shell(tls),
         identities=identities,
     )

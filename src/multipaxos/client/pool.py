@@ -49,6 +49,7 @@ class Pool:
     servers: Servers
     password: str | None = field(repr=False)
     make_shell: Callable[[], Shell]
+    user: str | None = None
     identities: Mapping[Endpoint, Identity] | None = None
     seconds: Callable[[], float] = boot_seconds
     progress: Progress = field(default_factory=Progress)
@@ -149,6 +150,7 @@ class Pool:
             self.progress,
             self.make_shell(),
             rng=Random(),
+            user=self.user,
             password=self.password,
             identities=self.identities,
         )

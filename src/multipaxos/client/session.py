@@ -22,6 +22,7 @@ from multipaxos.client.errors import (
     NotReachableError,
     OtherServerError,
     ProtocolError,
+    RefusedError,
 )
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.request_state import RequestState
@@ -45,6 +46,7 @@ from multipaxos.client.wire import (
     was_not_proposed,
 )
 from multipaxos.configuration.password import spellings
+from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.state_machine import Command
 from multipaxos.system.forking import tell_after_fork
@@ -67,6 +69,9 @@ LEARN_SECONDS = 5.0
 
 SLOWEST_BYTES_A_SECOND = 2**20
 """A server that receives and saves a large command more slowly than this counts as hung."""
+
+FINAL_ERRORS = ("ERR ", "NOPERM ")
+"""After these errors, a question is not put to another server."""
 
 TURNED_AWAY = {
     "ERR max number of clients": "it has too many clients",
@@ -95,7 +100,7 @@ class ClientSession:
     what the program did afterwards.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - all but four have names
         self,
         name: str,
         servers: Servers,
@@ -104,6 +109,7 @@ class ClientSession:
         *,
         rng: Random,
         sequence: int = 0,
+        user: str | None = None,
         password: str | None = None,
         identities: Mapping[Endpoint, Identity] | None = None,
     ) -> None:
@@ -117,6 +123,7 @@ class ClientSession:
         self.server: Endpoint | None = None
         self.uses_bytes = self._is_packed = False
         self._rng = rng
+        self._user = () if user in (None, DEFAULT_USER) else (str(user),)
         self._password = password
         self._identities = dict(identities or {})
         self._heard_at = 0.0
@@ -189,18 +196,20 @@ class ClientSession:
         """
         Ask a question that changes nothing; return the server that answered, and its reply.
 
-        Raises CommandError if the server rejects it, NotReachableError if no server answers.
+        Raises CommandError if the server rejects it, RefusedError if the user lacks the right, and
+        NotReachableError if no server answers.
         """
 
         async def put(server: Endpoint, share: float) -> tuple[Endpoint, Any]:
             reply = await self.ask(packed, deadline=share)
-            if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith("ERR "):
+            if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith(FINAL_ERRORS):
                 raise NotReachableError(str(reply))
             return server, reply
 
         server, reply = await self._seek(put, self._attempts(deadline), RequestState())
         if isinstance(reply, hiredis.ReplyError):
-            raise CommandError(str(reply).removeprefix("ERR "))
+            kind = CommandError if str(reply).startswith("ERR ") else RefusedError
+            raise kind(str(reply).removeprefix("ERR "))
         return server, reply
 
     # -- without retries ---------------------------------------------------------------------------
@@ -371,7 +380,9 @@ class ClientSession:
     async def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> int:
         """Return the link in progress at *server*."""
         passwords = spellings(self._password) if is_new and self._password is not None else ()
-        packed = b"".join(pack("AUTH", password) for password in passwords)
+        if self._user and self._password is None:
+            raise AuthenticationError(f"the user {self._user[0]} needs a password")
+        packed = b"".join(pack("AUTH", *self._user, password) for password in passwords)
         packed += pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
         self.server = None
         await self.shell.send(packed, deadline)

@@ -30,6 +30,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     addresses: Where,
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
+    user: str | None = None,
     password: str | None = None,
     name: str = "client",
     identities: Mapping[Endpoint, Identity] | None = None,
@@ -42,7 +43,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     Connect to the servers at *addresses*, and return their replicated value.
 
     *addresses* are texts ``host:port`` or Redis URLs, or one text with commas between them; they
-    are tried in this order. A *password* takes precedence over one in a URL. In their place,
+    are tried in this order. A *user* and a *password* take precedence over a URL's. In their place,
     you can give the servers' configuration: a Config, or the path of a ``.toml`` file.
     Every call ends within *timeout_seconds*. In the servers' traces, the client's names begin with
     *name*. If *identities* name the server expected at an endpoint, any other server there gets no
@@ -66,6 +67,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
         addresses,
         lambda tls: BlockingShell(tls.open_socket if tls else open_socket),
         name=name,
+        user=user,
         password=password,
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
@@ -168,7 +170,7 @@ class Value(BaseValue, BlockingMethods):
         """
         if from_link is None:
             link = finish(
-                newest_link(self._pool.progress, key, partial(self._execute, seconds=None))
+                newest_link(self._pool.progress, key, partial(self._execute, seconds=None), prefix)
             )
         else:
             link = link_before(from_link)

@@ -19,6 +19,7 @@ from multipaxos.client.errors import (
     NotReachableError,
     OtherServerError,
     ProtocolError,
+    RefusedError,
 )
 from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Progress
 from multipaxos.client.session import ClientSession
@@ -90,7 +91,10 @@ class Position(NamedTuple):
 
 
 async def newest_link(
-    progress: Progress, key: Text | None, execute: Callable[[Words], Awaitable[Outcome]]
+    progress: Progress,
+    key: Text | None,
+    execute: Callable[[Words], Awaitable[Outcome]],
+    prefix: Text | None = None,
 ) -> int:
     """
     Return a link such that every change requested from now on comes after it.
@@ -99,8 +103,9 @@ async def newest_link(
     the same link; changes after it were requested before the read was answered. Raises whatever
     *execute* raises.
     """
-    # A dictionary has no value without a key.
-    for command in (("GET",), ("DBSIZE",)) if key is None else (("GET", key),):
+    # A dictionary has no value without a key, and a user may have the right to only the prefix.
+    of_all: list[Words] = [*([("EXISTS", prefix)] if prefix else []), ("GET",), ("DBSIZE",)]
+    for command in of_all if key is None else [("GET", key)]:
         outcome = await execute(command)
         try:
             return chosen_in(outcome).link
@@ -308,6 +313,8 @@ class Watching:
             return True
         if str(reply).startswith("ERR "):
             raise CommandError(str(reply).removeprefix("ERR "))
+        if str(reply).startswith("NOPERM "):
+            raise RefusedError(str(reply))
         return False if str(reply).startswith("GAP ") else None
 
     async def _skip(self) -> Change | None:

@@ -157,7 +157,7 @@ def _outcome_of_error(text: str) -> Outcome:
             return Unknown(reason=reason)
         case "ERR" if text == TOO_LONG:
             return Refused(reason="the value is too large: it exceeds this cluster's limit")
-        case "ERR" | "NOAUTH":
+        case "ERR" | "NOAUTH" | "NOPERM":
             return Refused(reason=text)
         case _:
             raise ProtocolError(f"the server answers: {text}")

@@ -185,7 +185,8 @@ def config_of(section: PatroniSection, path: Path | None, *, reads_password: boo
         config = read_config(section.document, Path.cwd() / "patroni.yml", reads_password=reads)
         config = replace(config, path=path)
     password = section.password or config.client_password
-    return replace(config, client_password=password, patroni=section)
+    user = section.user or config.client_user
+    return replace(config, client_user=user, client_password=password, patroni=section)
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from typing import Any
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.keys import keys_under
 from multipaxos.configuration.toml_values import read_table
+from multipaxos.configuration.users import check_name
 from multipaxos.text_file import read_text, user_path
 
 SUFFIXES = (".yml", ".yaml")
@@ -17,7 +18,7 @@ PLACES = ("hosts", "servers", "config")
 """The three ways to say where the servers are."""
 TLS_FILES = {"cacert": "ca_file", "cert": "certificate_file", "key": "key_file"}
 """Patroni's names for a client's files, and ours."""
-TEXTS = ("config", "data_dir", "server", "password", *TLS_FILES)
+TEXTS = ("config", "data_dir", "server", "user", "password", *TLS_FILES)
 PATRONIS = ("namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout")
 """Patroni copies these keys into the section."""
 
@@ -34,6 +35,7 @@ class PatroniSection:
     hosts: str | None
     config_file: str | None
     document: Mapping[str, Any]
+    user: str | None
     password: str | None = field(repr=False)
     tls_files: Mapping[str, Path]
     directory: Path | None
@@ -58,6 +60,7 @@ def parse_section(section: object) -> PatroniSection:
         hosts=_read_hosts(own["hosts"]) if "hosts" in own else None,
         config_file=own.get("config"),
         document={"cluster": "patroni", **document},
+        user=check_name(own["user"], "user") if "user" in own else None,
         password=own.get("password"),
         tls_files={ours: user_path(own[key]) for key, ours in TLS_FILES.items() if key in own},
         directory=user_path(own["data_dir"]) if "data_dir" in own else None,

@@ -55,9 +55,14 @@ Users: TypeAlias = Mapping[str, User]
 """Users by name."""
 
 
+def is_user_name(text: str) -> bool:
+    """Return whether *text* can name a user."""
+    return _NAME.fullmatch(text) is not None
+
+
 def check_name(name: object, key: str) -> str:
     """Return *name* if it can name a user; otherwise raise a ConfigError that names *key*."""
-    if not (isinstance(name, str) and _NAME.fullmatch(name)):
+    if not (isinstance(name, str) and is_user_name(name)):
         raise ConfigError(
             f"{key} must be a user's name: 1 to 64 letters, digits, '_', '-', '.' or '@' that "
             f"begin with a letter, a digit or '_', not {name!r}"

@@ -15,6 +15,7 @@ from multipaxos.client.cluster import pool_for
 from multipaxos.configuration.cluster_key import read_keys
 from multipaxos.configuration.config import Config, ConfigError, config_of
 from multipaxos.configuration.patroni import TLS_FILES, PatroniSection, parse_section
+from multipaxos.configuration.users import read_users
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +61,8 @@ def check_host(section: Section, postgresql_directory: str | None) -> None:
         raise ConfigError("data_dir runs a server here: install multipaxos, not only its client")
     if section.config.cluster_key_file is not None:
         read_keys(section.config.cluster_key_file)
+    if section.config.users_file is not None:
+        read_users(section.config.users_file)
     directory = section.directory.resolve()
     existing = next(filter(os.path.exists, (directory, *directory.parents)))
     if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
@@ -84,6 +87,7 @@ def _connector(section: PatroniSection, config: Config) -> Callable[..., Value]:
             where,
             lambda _: BlockingShell(),
             name="patroni",
+            user=section.user,
             password=section.password,
             tls_files=(ca, certificate, key),
         )
@@ -93,6 +97,7 @@ def _connector(section: PatroniSection, config: Config) -> Callable[..., Value]:
         connect,
         where,
         name="patroni",
+        user=section.user,
         password=section.password,
         tls_ca_file=ca,
         tls_certificate_file=certificate,

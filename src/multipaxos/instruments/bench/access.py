@@ -21,7 +21,7 @@ GREETING_SECONDS = 10.0
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
     """
-    The TLS settings and the *password*, if any.
+    The TLS settings and the *user* and *password*, if any.
 
     The files are those of ``TlsFiles``, as strings, because they are passed to a load process as
     JSON.
@@ -31,6 +31,7 @@ class Access:
     ca_file: str | None = None
     certificate_file: str | None = None
     key_file: str | None = None
+    user: str | None = None
     password: str | None = None
 
     def enter(self, opened: socket.socket, host: str) -> socket.socket:
@@ -42,7 +43,7 @@ class Access:
             if self.uses_tls:
                 opened = _context(self).wrap_socket(opened, server_hostname=host)
             if self.password is not None:
-                _authenticate(opened, self.password)
+                _authenticate(opened, *filter(None, [self.user]), self.password)
         except (OSError, ConfigError) as error:
             opened.close()
             raise OSError(0, reason_of(error)) from error
@@ -53,8 +54,8 @@ NO_CREDENTIALS = Access()
 """For servers without TLS or a password."""
 
 
-def _authenticate(opened: socket.socket, password: str) -> None:
-    opened.sendall(pack("AUTH", password))
+def _authenticate(opened: socket.socket, *login: str) -> None:
+    opened.sendall(pack("AUTH", *login))
     reply = opened.recv(1024)
     if reply != b"+OK\r\n":
         raise OSError(0, f"it answers {reply.decode(errors='replace').strip()}")

@@ -90,9 +90,9 @@ def find_master(endpoints: Iterable[Endpoint], access: Access = NO_CREDENTIALS) 
     return _first(endpoints, lambda admin: admin.is_master, access)
 
 
-def find_holder(endpoints: Iterable[Endpoint]) -> Endpoint | None:
+def find_holder(endpoints: Iterable[Endpoint], access: Access = NO_CREDENTIALS) -> Endpoint | None:
     """Return the first of *endpoints* that holds the master lease, or None."""
-    return _first(endpoints, lambda admin: admin.holds_lease, NO_CREDENTIALS)
+    return _first(endpoints, lambda admin: admin.holds_lease, access)
 
 
 def _first(

@@ -11,6 +11,7 @@ from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import (
     bad_config_refused,
     directory_option,
+    given_user,
     machine_option,
     number_option,
     option,
@@ -166,18 +167,25 @@ def _access(via: Addresses | None, password_path: Path | None) -> "Access":
     from multipaxos.instruments.bench.access import Access
 
     files = files_of_client(None)
-    if via is None and (files or password_path):
-        raise BadInputError("--password-file and --tls-... are for the servers that --via names.")
-    password = None if via is None else via.password
+    if via is None and (files or password_path or given_user()):
+        raise BadInputError(
+            "--user, --password-file and --tls-... are for the servers that --via names."
+        )
+    user, password = (None, None) if via is None else (given_user() or via.user, via.password)
     if password_path is not None:
         with bad_config_refused():
             password = read_password(password_path, "--password-file")
     if files is None:
-        return Access(uses_tls=via is not None and bool(via.uses_tls), password=password)
+        return Access(uses_tls=via is not None and bool(via.uses_tls), user=user, password=password)
     named = (files.ca_file, files.certificate_file, files.key_file)
     ca, certificate, key = [None if file is None else str(file) for file in named]
     return Access(
-        uses_tls=True, ca_file=ca, certificate_file=certificate, key_file=key, password=password
+        uses_tls=True,
+        ca_file=ca,
+        certificate_file=certificate,
+        key_file=key,
+        user=user,
+        password=password,
     )
 
 

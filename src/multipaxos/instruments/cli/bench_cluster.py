@@ -10,6 +10,7 @@ from typing_extensions import override
 from multipaxos.cli.entry import FailedError
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config, ConfigError, ServerConfig, load_config
+from multipaxos.instruments.bench.access import NO_CREDENTIALS
 from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
 from multipaxos.instruments.bench.metrics import CountsError, counts_at
 from multipaxos.instruments.bench.plan import Content, Endpoint
@@ -32,7 +33,8 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
     """
     A number of servers on free ports of this machine, with their state in *directory*.
 
-    State: the process of each server, and the *master* when it was last looked up.
+    State: the process of each server, the *master* when it was last looked up, and the *access*
+    with which clients log in.
     """
 
     def __init__(
@@ -59,6 +61,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         )
         self.processes: dict[str, ServerProcess] = {}
         self.master = ""
+        self.access = NO_CREDENTIALS
         self._program = program
         config_path = directory / "cluster.toml"
         write_config(config_path, self.config, dict(settings or {}))
@@ -89,7 +92,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         """Look up the current master; FailedError if there is none in time."""
 
         def is_found() -> bool:
-            found = find_holder(self.endpoints.values())
+            found = find_holder(self.endpoints.values(), self.access)
             self.master = next((uid for uid, own in self.endpoints.items() if own == found), "")
             return bool(self.master)
 
@@ -127,7 +130,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         """
         alive = [uid for uid, process in self.processes.items() if process.exit_code is None]
         seen = {number: n for result in results for number, n in result.counted.items()}
-        with AdminClient(self.endpoints[alive[0]]) as admin:
+        with AdminClient(self.endpoints[alive[0]], self.access) as admin:
             found = {n: int(admin.ask(b"GET", content.key(n)) or 0) for n in seen}
         lost = sum(max(0, seen[number] - found[number]) for number in seen)
         faults = [f"{lost:,} acknowledged writes are lost."] if lost else []

@@ -95,7 +95,7 @@ class Logins:
     def take(self, users: Users) -> None:
         """Switch to *users*, and revoke the logins that lose anything by that."""
         self.users, self.digest = users, digest_of(users)
-        self._log.note("users", f"has {len(users)} users, digest {self.digest}", digest=self.digest)
+        self._log.note("users", f"loaded the users' file {self.digest}", digest=self.digest)
         if self._old_passwords and DEFAULT_USER in users:
             ignored = f"ignores the user {DEFAULT_USER} while it has a client_password_file"
             self._log.alert("users", ignored, digest=self.digest)

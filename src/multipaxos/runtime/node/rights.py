@@ -10,12 +10,14 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import repeat
+from operator import itemgetter
 from typing import Self
 
 from multipaxos.configuration.users import DEFAULT_USER, User
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.declarations import Commands, Declaration
+from multipaxos.machines.declarations import Declaration
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.syntax import FailedError
@@ -26,6 +28,9 @@ EVERY_KEY = ""
 """The prefix of all keys. It is also the key of a register's only value."""
 SHOWN_CHARACTERS_MAX = 128
 
+_PLAIN = frozenset((name, one.plain_words) for name, one in COMMANDS.items() if one.plain_words)
+_PLAIN_READS = frozenset(shape for shape in _PLAIN if COMMANDS[shape[0]].reads)
+_name, _first_argument = itemgetter(0), itemgetter(1)
 _LITERAL = re.compile(r"(?:\\.|[^*?\[\\])*", re.DOTALL)
 
 
@@ -63,23 +68,20 @@ class Rights:
 
     def refusal(self, command: Command, machine: StateMachine) -> str | None:
         """Check a *command* of *machine*, or each command and condition of a pipeline."""
-        declarations: Commands = COMMANDS if machine.is_built_in else {}
-        for one in _parts_of(command, machine):
-            declared = declarations.get(one[0])
-            if declared is not None and len(one) == declared.plain_words:
-                if one[1].startswith(self.read if declared.reads else self.write):
-                    continue
-            elif one == pipelines.LEFT_OUT and one[0] not in machine.forms:
-                continue
-            if fault := self._refusal_of_one(one, declared, machine):
-                return fault
-        return None
+        commands = _parts_of(command, machine)
+        shapes = {*zip(map(_name, commands), map(len, commands), strict=True)}
+        if machine.is_built_in and shapes <= _PLAIN:
+            # A shortcut for the usual case: each command has one key, right after its name.
+            prefixes = self.read if shapes <= _PLAIN_READS else self.write
+            if all(map(str.startswith, map(_first_argument, commands), repeat(prefixes))):
+                return None
+        return next(filter(None, map(self._refusal_of_one, commands, repeat(machine))), None)
 
     def refusal_of_keys(self, keys: Iterable[str], *, reads: bool) -> str | None:
         """Check a read or a write of *keys*."""
         for key in keys:
             if not key.startswith(self.read if reads else self.write):
-                what = f"the key {_shown(key)}" if key else "the value without a key"
+                what = f"the key {_shown(key)}" if key else "all keys"
                 return self._lacks(f"{'read' if reads else 'write'} {what}")
         return None
 
@@ -101,11 +103,12 @@ class Rights:
         faults += [self.refusal_of_prefix(prefix, reads=True) for prefix in other.read]
         return next(filter(None, faults), None)
 
-    def _refusal_of_one(
-        self, command: Command, declared: Declaration | None, machine: StateMachine
-    ) -> str | None:
+    def _refusal_of_one(self, command: Command, machine: StateMachine) -> str | None:
+        if command == pipelines.LEFT_OUT and command[0] not in machine.forms:
+            return None
         if command[0] == MULTIPAXOS:
             return self.refusal_to_administer()
+        declared = COMMANDS.get(command[0]) if machine.is_built_in else None
         keys, reads = machine.keys(command), machine.is_read(command)
         if keys and not (declared and declared.walks):
             return self.refusal_of_keys(keys, reads=reads)
