@@ -151,12 +151,16 @@ def test_a_flood_of_wrong_passwords_holds_nobody_up(site: Site, hashes: list[byt
     assert hashes.index(b"old") <= 3
 
 
-def test_a_client_that_leaves_costs_no_hash(site: Site, hashes: list[bytes]) -> None:
-    """So a flood ends when its connections do."""
-    for number in range(50):
-        client = Client(site)
+@pytest.mark.parametrize("leaving", ["connectionLost", "readConnectionLost"])
+def test_a_client_that_leaves_costs_no_hash(site: Site, hashes: list[bytes], leaving: str) -> None:
+    """So a flood ends when its connections do. An orderly close looks like a half-close."""
+    clients = [Client(site) for _ in range(50)]
+    for number, client in enumerate(clients):
         client.send(("AUTH", "ann", str(number)))
-        client.connection.connectionLost()
+    site.reactor.advance(1)
+
+    for client in clients:
+        getattr(client.connection, leaving)()
     site.run(0)
 
     assert hashes == [b"0"]

@@ -129,7 +129,8 @@ class ClientConnection(Protocol):
         """Handle a half-close: serve the rest and close, or abort if the client has given up."""
         self._input_has_ended = True
         waited_seconds = self.port.clock.seconds() - self._silent_since
-        if self.proposals.pending is not None and waited_seconds >= GIVEN_UP_SECONDS:
+        is_waiting = self.proposals.pending is not None or self._dispatcher.end_waiting is not None
+        if is_waiting and waited_seconds >= GIVEN_UP_SECONDS:
             self.abort()
         else:
             self._serve()
