@@ -80,12 +80,14 @@ class Config:
     """
     A cluster's configuration, which all its servers and clients should share.
 
+    Servers record each write of their clients in *audit_file*, if there is one.
+
     Clients must know *client_password*, unless it is None. *value_bytes_max* limits a value's size,
     as measured by :func:`multipaxos.runtime.codec.value_bytes`. Servers seal their messages with
     the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
     Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
-    and means nothing to servers. They record each write in *audit_file*. *path* is the
-    configuration file, if any, and *patroni* is our section if that is Patroni's.
+    and means nothing to servers. *path* is the configuration file, if any, and *patroni* is our
+    section if that is Patroni's.
     """
 
     cluster: str
@@ -94,11 +96,11 @@ class Config:
     history_max: int = HISTORY_MAX
     client_password: str | None = field(default=None, repr=False)
     value_bytes_max: int = VALUE_BYTES_DEFAULT
+    audit_file: Path | None = None
     cluster_key_file: Path | None = None
     tls: TlsFiles | None = None
     users_file: Path | None = None
     client_user: str | None = None
-    audit_file: Path | None = None
     path: Path | None = field(default=None, compare=False)
     patroni: PatroniSection | None = field(default=None, compare=False, repr=False)
 
@@ -227,10 +229,10 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
             minimum=1,
             maximum=VALUE_BYTES_MAX,
         ),
+        audit_file=read_path(document, "audit_file", path.parent, "audit.jsonl"),
         cluster_key_file=read_path(document, "cluster_key_file", path.parent, "cluster.key"),
         tls=read_tls(document, path.parent),
         users_file=read_path(document, "users_file", path.parent, "users.toml"),
-        audit_file=read_path(document, "audit_file", path.parent, "audit.jsonl"),
         client_user=None if user is None else check_name(user, "client_user"),
         path=path,
     )
