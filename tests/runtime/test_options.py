@@ -15,6 +15,25 @@ def strategies(*without: str) -> tuple[str, ...]:
     return options.strategies
 
 
+@pytest.mark.parametrize(
+    "key, variable, holds",
+    [(False, "", False), (True, "", True), (False, "1", True), (True, "False", False)],
+)
+def test_the_environment_overrides_the_hold_in_the_configuration(
+    monkeypatch: pytest.MonkeyPatch, key: bool, variable: str, holds: bool
+) -> None:
+    """An earlier release ignores the variable. A typing error must not end the hold in silence."""
+    config = replace(built_in_config(), hold_version=key)
+    options = ServerOptions(config=config, uid="A", directory=Path())
+
+    monkeypatch.setenv("MULTIPAXOS_HOLD_VERSION", variable)
+    assert options.holds_version is holds
+
+    monkeypatch.setenv("MULTIPAXOS_HOLD_VERSION", "ture")
+    with pytest.raises(NotStartedError, match="must be 1 or 0, not 'ture'"):
+        assert options.holds_version
+
+
 def test_a_strategy_is_left_out() -> None:
     """To see what it is for."""
     assert "replay" not in strategies("replay")

@@ -47,6 +47,7 @@ from multipaxos.configuration.password import read_password
 from multipaxos.configuration.patroni import PatroniSection, is_yaml, section_in, texts_in
 from multipaxos.configuration.tls_files import TlsFiles, read_tls
 from multipaxos.configuration.toml_values import (
+    read_boolean,
     read_integer,
     read_path,
     read_rate_error,
@@ -87,7 +88,8 @@ class Config:
     the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
     Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
     and means nothing to servers. *path* is the configuration file, if any, and *patroni* is our
-    section if that is Patroni's.
+    section if that is Patroni's. With *hold_version*, the chain switches to a new version only when
+    an operator says so.
     """
 
     cluster: str
@@ -101,6 +103,7 @@ class Config:
     tls: TlsFiles | None = None
     users_file: Path | None = None
     client_user: str | None = None
+    hold_version: bool = False
     path: Path | None = field(default=None, compare=False)
     patroni: PatroniSection | None = field(default=None, compare=False, repr=False)
 
@@ -234,6 +237,7 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
         tls=read_tls(document, path.parent),
         users_file=read_path(document, "users_file", path.parent, "users.toml"),
         client_user=None if user is None else check_name(user, "client_user"),
+        hold_version=read_boolean(document.get("hold_version", False), "hold_version"),
         path=path,
     )
 

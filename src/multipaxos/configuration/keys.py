@@ -26,6 +26,9 @@ KEYS = {
     "users_file": Key("none", "The users and their rights. It is reloaded within two seconds."),
     "audit_file": Key("none", "The audit log: a line of JSON for each write."),
     "cluster_key_file": Key("none", "The servers' key. It is reloaded within two seconds."),
+    "hold_version": Key(
+        "false", "The chain switches to a new version only by `multipaxos upgrade finish`."
+    ),
     "servers.UID.peer": Key(
         "required", '`"host:port"` for other servers. A uid has letters, digits, `_` or `-`.'
     ),

@@ -114,7 +114,7 @@ class ServerOptions:
         said = os.environ.get(HOLD_VARIABLE, "").strip().lower()
         if said and said not in ANSWERS:
             raise NotStartedError(f"{HOLD_VARIABLE} must be 1 or 0, not {said!r}")
-        return ANSWERS.get(said, False)
+        return ANSWERS.get(said, self.config.hold_version)
 
     @property
     def strategies(self) -> tuple[str, ...]:

@@ -88,6 +88,7 @@ def status(  # noqa: PLR0913 - all that it reports
             "state": replica.machine.kind,
             "release": release(),
             "machine_version": replica.newest_machine.version,
+            "holds_version": replica.holds_version,
             "value": replica.machine.summary(replica.snapshot.value),
             "has_keys": isinstance(replica.snapshot.value, Map),
             "master": replica.master,
