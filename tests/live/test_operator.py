@@ -25,7 +25,8 @@ def run(cluster: LiveCluster, *words: str) -> Result:
 def await_line(cluster: LiveCluster, uid: str, words: str) -> None:
     """Wait until server *uid* has logged a line with these *words*."""
     process = cluster.processes[uid]
-    assert wait_until(lambda: process.lines_with(words), seconds=WAIT_SECONDS_MAX), process.lines
+    is_logged = wait_until(lambda: bool(process.lines_with(words)), seconds=WAIT_SECONDS_MAX)
+    assert is_logged, process.lines
 
 
 def test_a_held_upgrade_can_be_taken_back_until_it_is_finished(
