@@ -14,6 +14,13 @@ if TYPE_CHECKING:
     from multipaxos import Value
 
 
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Keep pytest from recompiling our packages to explain their assertions: it takes a second."""
+    # It does that to every package of a distribution with a plugin, and has no public way out.
+    marked: set[str] = getattr(pluginmanager.rewrite_hook, "_must_rewrite", set())
+    marked -= {"multipaxos", "composable_paxos"}
+
+
 @pytest.fixture
 def multipaxos_store() -> Iterator["Value"]:
     """Give the test a client of an empty multipaxos server of its own."""

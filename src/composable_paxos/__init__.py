@@ -1,4 +1,8 @@
-"""Single-decree Paxos as composable roles: everything is in :mod:`composable_paxos.paxos`."""
+"""
+Single-decree Paxos as composable roles: everything is in :mod:`composable_paxos.paxos`.
+
+PYTEST_DONT_REWRITE: pytest need not warn if a program has imported this before it starts.
+"""
 
 from composable_paxos.paxos import (
     LOWEST,

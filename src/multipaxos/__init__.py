@@ -2,6 +2,8 @@
 Multi-Paxos: a replicated value, kept by a chain of Paxos instances.
 
 The names below are loaded on first use, so importing this package costs next to nothing.
+
+PYTEST_DONT_REWRITE: pytest need not warn if a program has imported this before it starts.
 """
 
 from importlib import import_module

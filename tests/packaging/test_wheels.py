@@ -179,6 +179,23 @@ def test_the_whole_is_used_while_it_is_installed(client: Path, whole: Path, tmp_
     assert Path(run(*command, cwd=tmp_path)) == tmp_path / "multipaxos-standalone" / "multipaxos"
 
 
+@pytest.mark.parametrize("before", ["pass", "import multipaxos, composable_paxos"])
+def test_pytest_leaves_the_installed_package_alone(
+    whole: Path, tmp_path: Path, before: str
+) -> None:
+    """It neither recompiles the package, nor warns that it comes too late for that."""
+    zipfile.ZipFile(whole).extractall(tmp_path)
+    test = "import multipaxos.errors as errors\ndef test(): assert '@pytest_ar' not in vars(errors)"
+    (tmp_path / "test_it.py").write_text(test)
+    options = ["-W", "error", "-p", "no:hypothesispytest", "test_it.py"]
+
+    said = run(
+        sys.executable, "-c", f"{before}; import pytest; pytest.main({options})", cwd=tmp_path
+    )
+
+    assert "1 passed" in said
+
+
 @pytest.mark.parametrize("directory", [STANDALONE, CLIENT], ids=lambda path: path.name)
 def test_a_part_is_released_with_the_whole(directory: Path) -> None:
     """It has the same version, and the same bounds for Python and for what it depends on."""
