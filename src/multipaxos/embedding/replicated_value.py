@@ -288,7 +288,7 @@ class ReplicatedValue(AsyncMethods):
                 "it runs in the process that this one was forked from. Use connect() here, or "
                 "start it after the fork"
             )
-        self._keeper = None
+        self._dismiss_keeper()
         self._forget_children()
         self._free_names.clear()
         self._open.clear()
