@@ -84,6 +84,7 @@ def test_patronis_validator_checks_the_section(tmp_path: Path) -> None:
     [
         ("data_dir: state, cluster_key_file: missing.key", "missing.key"),
         ("data_dir: file/state", "cannot create files in .*file"),
+        ("data_dir: public", "chmod go-w"),
         ("data_dir: postgresql/state", "outside postgresql.data_dir"),
     ],
 )
@@ -93,6 +94,8 @@ def test_the_validator_names_what_the_host_lacks(
     """A file that it accepts must not end Patroni a moment later."""
     monkeypatch.chdir(tmp_path)
     Path("file").touch()
+    Path("public").mkdir()
+    Path("public").chmod(0o777)
 
     with pytest.raises(ConfigError, match=reason):
         check_host(read_section(yaml.safe_load(f"{{{SERVERS}, {keys}}}")), "postgresql")

@@ -1,6 +1,7 @@
 """What our section means for one Patroni: how it connects, and which server it runs."""
 
 import os
+import stat
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -67,6 +68,8 @@ def check_host(section: Section, postgresql_directory: str | None) -> None:
     existing = next(filter(os.path.exists, (directory, *directory.parents)))
     if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
         raise ConfigError(f"data_dir: this user cannot create files in {existing}")
+    if existing == directory and directory.stat().st_mode & stat.S_IWOTH:
+        raise ConfigError(f"data_dir: other users can write to it: run chmod go-w {directory}")
     if postgresql_directory and directory.is_relative_to(Path(postgresql_directory).resolve()):
         raise ConfigError("data_dir must be outside postgresql.data_dir, which Patroni may replace")
 
