@@ -2,6 +2,7 @@
 
 import sys
 from functools import cache
+from importlib import import_module
 from types import ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import patch
@@ -28,17 +29,28 @@ def load(edit: Edit | None = None, extra: str = "") -> Any:
     folder = example_folder()
     sources = {
         name: (folder / f"{name}.py").read_text(encoding="utf-8")
-        for name in ("config", *PROTOCOL, "server")
+        for name in ("config", *PROTOCOL, "messenger", "server")
     }
     if edit is not None:
         assert sum(source.count(edit.right) for source in sources.values()) == 1, edit.right
         sources = {name: source.replace(*edit) for name, source in sources.items()}
     names: dict[str, Any] = {}
-    # The real messenger would install Twisted's global reactor in the tests' process.
-    with patch.dict(sys.modules, messenger=SimpleNamespace(Messenger=None)):
+    # The messenger would install Twisted's global reactor in the tests' process.
+    for library in ("msgspec", "twisted.internet.error", "twisted.internet.protocol"):
+        import_module(library)
+    with patch.dict(sys.modules, {"twisted.internet.reactor": ModuleType("reactor")}):
         for name, source in {**sources, "extra": extra}.items():
             module = sys.modules[name] = ModuleType(name)
             module.__file__ = str(folder / f"{name}.py")
             exec(compile(source, module.__file__, "exec"), vars(module))  # noqa: S102
             names |= vars(module)
     return SimpleNamespace(**names)
+
+
+def with_mixin(source: str, name: str) -> Any:
+    """Return the example with the class *name* of *source* first in line."""
+    return load(
+        extra=f"{source}\nimport server\n"
+        f"class Server({name}, server.Server): pass\n"
+        "class MasterServer(Server, server.MasterStrategy): pass\n"
+    )

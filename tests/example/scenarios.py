@@ -27,7 +27,7 @@ def plain(example: Any, uids: str = "ABC") -> Cluster:
 
 def with_master(example: Any) -> Cluster:
     """Start three servers of which A has just become master."""
-    cluster = Cluster(example, example.MasterServer)
+    cluster = Cluster(example, example.MasterServer, trusted_seconds=example.TRUSTED_SECONDS)
     cluster.loses = lambda sent: isinstance(sent.message, Prepare) and sent.sender != "A"
     cluster.start().run(1)
     cluster.loses = lambda _: False
@@ -40,6 +40,22 @@ def lose(cluster: Cluster, *kinds: type) -> None:
     cluster.loses = lambda sent: isinstance(sent.message, kinds)
 
 
+def cut_off(cluster: Cluster, uid: str) -> None:
+    """From now on, lose all messages between *uid* and the others, and no more."""
+    cluster.loses = lambda sent: (sent.sender == uid) != (sent.receiver == uid)
+
+
+def values(cluster: Cluster) -> dict[str, str]:
+    """Return the value of each running server."""
+    return {uid: host.disk.last_link.value for uid, host in cluster.hosts.items() if host.server}
+
+
+def console(cluster: Cluster, uid: str) -> list[str]:
+    """Return the lines that *uid* has printed."""
+    remarks = [row.words for row in cluster.history if row.uid == uid]
+    return [words.removeprefix("prints: ") for words in remarks if words.startswith("prints: ")]
+
+
 def sent(cluster: Cluster, kind: type, sender: str = "") -> list[Any]:
     """Return the messages of this *kind* so far, from *sender* or from anyone."""
     messages = [each.message for each in cluster.sent if sender in ("", each.sender)]
@@ -48,21 +64,25 @@ def sent(cluster: Cluster, kind: type, sender: str = "") -> list[Any]:
 
 def history(cluster: Cluster) -> list[str]:
     """Return the values of the links, without renewals."""
-    return [link.value for _, link in sorted(cluster.links.items()) if not link.is_renewal]
+    return [v.content.value for v in cluster.steps.chain[1:] if not v.content.is_renewal]
 
 
 @scenario
 def an_acceptance_is_a_promise_after_a_restart(example: Any) -> None:
     """Defect 1."""
-    cluster = plain(example, "B")
-    host = cluster.hosts["B"]
-    host.server.receive("C", 1, Accept(proposal_id=ProposalID(5, "C"), value=example.Link("x")))
-    host.crash()
-    host.start()
+    cluster = plain(example)
+    cluster.loses = lambda each: each.receiver == "B" or isinstance(each.message, Accept)
+    for uid in "AC":
+        cluster.propose(uid, uid.lower())
+        cluster.run(0.01)
+    (lower,), (higher,) = (cluster.sent_alike[uid, "B", Accept] for uid in "AC")
+    cluster.deliver(higher)
+    cluster.crash("B")
+    cluster.start()
 
-    host.server.receive("A", 1, Accept(proposal_id=ProposalID(3, "A"), value=example.Link("y")))
+    cluster.deliver(lower)
 
-    assert [nack.promised_id for nack in sent(cluster, Nack)] == [ProposalID(5, "C")]
+    assert [nack.promised_id for nack in sent(cluster, Nack, "B")] == [ProposalID(3, "C")]
 
 
 @scenario
@@ -100,7 +120,7 @@ def asking_for_a_renewal_does_not_extend_the_lease(example: Any) -> None:
     """Defect 5."""
     cluster = with_master(example)
 
-    cluster.network.wires.partition(("A",), ("B", "C"))
+    cut_off(cluster, "A")
     cluster.run(8)
 
     assert cluster.masters() in (["B"], ["C"])
@@ -161,8 +181,8 @@ def a_catch_up_carries_the_value_and_the_lease(example: Any) -> None:
     cluster.start().run(10)
     cluster.propose("C", "y")
 
-    assert cluster.values()["C"] == "x"
-    assert cluster.hosts["C"].lines[-1] == "refused 'y': the master is A"
+    assert values(cluster)["C"] == "x"
+    assert console(cluster, "C")[-1] == "refused 'y': the master is A"
     assert not sent(cluster, Prepare)
 
 
@@ -170,13 +190,13 @@ def a_catch_up_carries_the_value_and_the_lease(example: Any) -> None:
 def simultaneous_values_are_all_chosen(example: Any) -> None:
     """Defect 13."""
     cluster = plain(example)
-    values = [f"{uid}{count}" for count in range(5) for uid in "ABC"]
+    wishes = [f"{uid}{count}" for count in range(5) for uid in "ABC"]
 
-    for value in values:
+    for value in wishes:
         cluster.propose(value[0], value)
     cluster.run(5)
 
-    assert sorted(history(cluster)) == sorted(values)
+    assert sorted(history(cluster)) == sorted(wishes)
 
 
 @scenario
@@ -198,10 +218,10 @@ def a_proposer_that_is_behind_catches_up_and_keeps_its_value(example: Any) -> No
 def an_acceptor_that_is_behind_asks_the_proposer(example: Any) -> None:
     """B is needed for a majority, and has missed a link."""
     cluster = plain(example)
-    cluster.network.wires.partition(("B",), ("A", "C"))
+    cut_off(cluster, "B")
     cluster.propose("A", "x")
     cluster.run(0.1)
-    cluster.network.wires.partition(("C",), ("A", "B"))
+    cut_off(cluster, "C")
 
     cluster.propose("A", "y")
     cluster.run(0.4)
@@ -216,7 +236,7 @@ def a_flood_is_served_up_to_the_limit_of_the_queue(example: Any) -> None:
 
     for count in range(example.WAITING_MAX + 1):
         cluster.propose("A", str(count))
-    assert cluster.hosts["A"].lines == ["refused '1000': 1000 values are waiting already"]
+    assert console(cluster, "A") == ["refused '1000': 1000 values are waiting already"]
     cluster.run(0.1)
 
     assert history(cluster)[:20] == [str(count) for count in range(20)]
@@ -235,7 +255,7 @@ def a_master_stays_master_whether_busy_or_idle(example: Any) -> None:
         assert cluster.masters() == ["A"]
 
     assert not sent(cluster, Prepare)
-    assert cluster.hosts["B"].lines[-1].endswith("= '99' (master A)")
+    assert console(cluster, "B")[-1].endswith("= '99' (master A)")
 
 
 @scenario
@@ -252,7 +272,7 @@ def the_mode_can_be_switched_with_a_value_in_flight(example: Any) -> None:
         cluster.server_class = server_class
         cluster.start().run(3)
 
-        assert set(cluster.values().values()) == {value}
+        assert set(values(cluster).values()) == {value}
 
 
 @scenario
@@ -310,13 +330,7 @@ def a_server_never_syncs_with_itself(example: Any) -> None:
 def backoff_ends_a_duel(example: Any) -> None:
     """Every Accept is slow, so that a rival that retries at once always overtakes it."""
     cluster = plain(example)
-
-    def delay_accepts(each: Any) -> bool:
-        if isinstance(each.message, Accept):
-            cluster.network.carry(each, delay_seconds=0.05)
-        return isinstance(each.message, Accept)
-
-    cluster.loses = delay_accepts
+    cluster.delay = lambda each: 0.05 if isinstance(each.message, Accept) else 0.001
 
     cluster.propose("A", "x")
     cluster.run(0.025)

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.example.failures import failures
 from tests.example.guide import GUIDE, blocks, solution
-from tests.example.loading import Edit, load
+from tests.example.loading import Edit, load, with_mixin
 
 from multipaxos.cli import main
 from multipaxos.instruments.example import FILES, example_folder
+from multipaxos.instruments.example.checking import runs
 
 ROOT = Path(__file__).parents[2]
 SOURCES = [example_folder() / name for name in FILES if name.endswith(".py")]
@@ -72,15 +72,9 @@ def test_the_mixins_print_21(capsys: pytest.CaptureFixture[str]) -> None:
 )
 def test_a_solution_survives_random_runs(file_name: str, mixin: str) -> None:
     """With and without a master."""
-    example = load(
-        extra=solution(file_name)
-        + "import server\n"
-        + f"class Server({mixin}, server.Server): pass\n"
-        + "class MasterServer(Server, server.MasterStrategy): pass\n"
-    )
+    played = runs(with_mixin(solution(file_name), mixin), range(500, 508))
 
-    for master in (False, True):
-        assert list(failures(example, master=master, seeds=range(3))) == []
+    assert [run.error for run in played if run.error] == []
 
 
 def test_a_mixin_that_is_first_in_line_comes_before_the_master_too() -> None:
@@ -111,7 +105,7 @@ def check(copy: Path) -> tuple[int, str]:
         (Edit("", ""), 0, "4 random runs"),
         (Edit("Hello(self", "Hello(slef"), 1, 'greeting.py", line 15, in start'),
         (Edit("message: Hello", "message"), 1, "no 'receive_hello' takes a message of the class"),
-        (Edit("self.host.save(state)", "pass"), 1, "\nSavedBeforeSent: "),
+        (Edit("self.host.save(state)", "pass"), 1, '\nThe rule "save-first" is broken: '),
     ],
 )
 def test_one_command_checks_a_copy(tmp_path: Path, edit: Edit, code: int, said: str) -> None:

@@ -1,22 +1,21 @@
 """The example's protocol under random faults, in every order of events, and in directed runs."""
 
 import pytest
-from tests.example.failures import SEEDS
 from tests.example.loading import load
 from tests.example.model import EXPLORATIONS, ExampleModel
 from tests.example.scenarios import SCENARIOS
-from tests.example.steps import HeldRun
 
+from multipaxos.instruments.example.checking import runs
 from multipaxos.instruments.exploration.engine import explore
 
 
-@pytest.mark.parametrize("master", [False, True])
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_random_run_keeps_all_rules_and_invariants(seed: int, master: bool) -> None:
+def test_random_runs_keep_all_rules() -> None:
     """One value for each link, never two masters, no value lost, and progress after the faults."""
-    cluster = HeldRun(load(), seed, master=master).play()
+    quiet, *played = runs(load(), range(500, 560))
 
-    assert cluster.links
+    assert [run.error for run in (quiet, *played) if run.error] == []
+    assert quiet.cluster.steps.longest_trust == pytest.approx(load().TRUSTED_SECONDS, abs=1e-5)
+    assert all(run.cluster.requests.written for run in played)
 
 
 @pytest.mark.parametrize("name", EXPLORATIONS)

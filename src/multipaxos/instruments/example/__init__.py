@@ -1,4 +1,4 @@
-"""Where the example's files are, and how a copy is checked: cluster, random_runs, checking."""
+"""Where the example's files are, and how a copy is checked: begin with cluster and steps."""
 
 from pathlib import Path
 

@@ -1,46 +1,49 @@
-"""The example's servers on the simulator's clock and network, with their invariants."""
+"""The example's servers in a simulated world, where each of their steps is checked."""
 
 from collections import defaultdict
 from collections.abc import Callable
+from heapq import heappop, heappush
+from math import inf
 from random import Random
 from typing import Any
 
-from composable_paxos import Accept, Accepted, PeerID, Prepare, Promise, ProposalID
-from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.simulation.clock import Gate, SimulatedClock, VirtualTime
-from multipaxos.instruments.simulation.network import SimulatedNetwork
-from multipaxos.instruments.simulation.network_model import NONE, NetworkModel
+from composable_paxos import PeerID
+from multipaxos.instruments.example.picture import Row
+from multipaxos.instruments.example.requests import Requests
+from multipaxos.instruments.example.steps import ExampleSteps, Sent, require
 
-STEPS_MAX = 200_000
+DELAY_SECONDS = 0.001
+EVENTS_MAX = 100_000
 
 
 class Cluster:
-    """Servers of *server_class*, not yet started. A broken invariant raises AssertionError."""
+    """
+    Servers of *server_class*, not yet started. One that breaks a rule raises BrokenRule.
+
+    A message arrives after its *delay*, unless the network *loses* it.
+    """
 
     def __init__(
         self,
         example: Any,
         server_class: Any,
-        *,
         uids: str = "ABC",
         seed: int = 0,
-        weather: NetworkModel = NONE,
+        trusted_seconds: float | None = None,
     ) -> None:
         self.example = example
         self.server_class = server_class
-        self.time = VirtualTime()
-        self.time.steps_max = STEPS_MAX
-        self.network = SimulatedNetwork(
-            self.time, seed=str(seed), weather=weather, deliver=self._deliver, postal=self
-        )
+        self.now = 0.0
+        self.events = 0
+        self.steps = ExampleSteps(uids, lambda: self.now, trusted_seconds)
+        self.requests = Requests(self.steps)
         self.hosts = {uid: SimulatedHost(self, uid, Random(f"{seed}/{uid}")) for uid in uids}
-        self.loses: Callable[[Envelope], bool] = lambda _: False
-        self.sent: list[Envelope] = []
-        self.links: dict[int, Any] = {}
-        self.proposals: dict[tuple[int, ProposalID], Any] = {}
-        self.users: dict[tuple[int, ProposalID], Any] = {}
-        self.acceptors: dict[tuple[int, ProposalID], set[PeerID]] = defaultdict(set)
-        self.chosen: dict[int, Any] = {}
+        self.loses: Callable[[Sent], bool] = lambda _: False
+        self.delay: Callable[[Sent], float] = lambda _: DELAY_SECONDS
+        self.sent: list[Sent] = []
+        self.sent_alike: dict[tuple[PeerID, PeerID, type], list[Sent]] = defaultdict(list)
+        self.history: list[Row] = []
+        self._under_way: list[tuple[float, int, Sent]] = []
 
     def start(self, uids: str = "") -> "Cluster":
         """Start *uids*, or all, unless they are running."""
@@ -50,150 +53,144 @@ class Cluster:
         return self
 
     def crash(self, uids: str = "") -> None:
-        """Crash *uids*, or all."""
+        """Crash *uids*, or all. They lose all but their disks."""
         for uid in uids or self.hosts:
-            self.hosts[uid].crash()
+            self.hosts[uid].server, self.hosts[uid].timers = None, {}
+            self.requests.owed[uid].clear()
+        if not uids:
+            self.steps.note_all_stopped()
+
+    def remark(self, uid: PeerID, words: str, receiver: PeerID = "") -> None:
+        """Add a row to the history."""
+        self.history.append(Row(uid, words, receiver, self.now))
 
     def propose(self, uid: PeerID, value: str) -> None:
         """Hand a client's *value* to *uid*."""
         host = self.hosts[uid]
-        host.gate.run(lambda: host.server.receive("client", 0, self.example.Propose(value)))
+        self.remark(uid, f"gets {value!r} from a client")
+        before = set(map(str, host.server.waiting))
+        host.perform(host.server.receive, "client", 0, self.example.Propose(value))
+        for queued in set(map(str, host.server.waiting)) - before:
+            self.requests.note_queued(uid, value if value in queued else queued)
+
+    def post(self, sent: Sent) -> None:
+        """Check a message, and put it on its way."""
+        self.remark(sent.sender, f"sends {sent.words}")  # Shown only if this breaks a rule.
+        self.steps.note_sent(sent, self.hosts[sent.sender].disk)
+        self.requests.note_sent(sent.message)
+        alike = self.sent_alike[sent.sender, sent.receiver, type(sent.message)]
+        if sent.receiver in self.hosts and not alike:  # Try the real messenger's encoding.
+            datagram = self.example.encode(sent.instance, sent.message)
+            self.example.decode(datagram, self.example.MasterServer)
+        self.history.pop()
+        self.sent.append(sent)
+        alike.append(sent)
+        if not self.loses(sent):
+            heappush(self._under_way, (self.now + self.delay(sent), len(self.sent), sent))
+
+    def deliver(self, sent: Sent) -> None:
+        """Let *sent* arrive now, if its receiver is running."""
+        host = self.hosts.get(sent.receiver)
+        if host is None or host.server is None:
+            return
+        method = self.example.method_name(type(sent.message).__name__)
+        if hasattr(self.example.MasterServer, method) and not hasattr(host.server, method):
+            return  # It is left over from a run with --master; the messenger ignores it too.
+        self.remark(sent.sender, sent.words, sent.receiver)
+        self.steps.note_delivered(sent)
+        host.perform(host.server.receive, sent.sender, sent.instance, sent.message)
+
+    def timers(self) -> list[tuple[float, PeerID, str]]:
+        """Return when each timer is due, with its server and its name; the earliest is first."""
+        hosts = self.hosts.values()
+        return sorted((due, h.uid, name) for h in hosts for name, (due, _) in h.timers.items())
+
+    def fire(self, uid: PeerID, name: str, *, is_shown: bool = False) -> None:
+        """Wait until the timer *name* of *uid* is due, if it is not yet, and let it go off."""
+        due, action = self.hosts[uid].timers.pop(name)
+        self.now = max(self.now, due)
+        if is_shown:
+            self.remark(uid, f"wakes up for its timer {name!r}")
+        self.hosts[uid].perform(action)
 
     def run(self, seconds: float) -> None:
-        """Let *seconds* pass."""
-        self.time.run_until(self.time.now + seconds)
-
-    def values(self) -> dict[PeerID, str]:
-        """Return the value of each running server."""
-        return {uid: h.disk.last_link.value for uid, h in self.hosts.items() if h.server}
+        """Let *seconds* pass, in which messages and timers are on time."""
+        end = self.now + seconds
+        while True:
+            due, uid, name = min(self.timers(), default=(inf, "", ""))
+            if self._under_way and self._under_way[0][0] <= min(due, end):
+                self.now, _, sent = heappop(self._under_way)
+                self.deliver(sent)
+            elif due <= end:
+                self.fire(uid, name)
+            else:
+                self.now = end
+                return
 
     def masters(self) -> list[PeerID]:
         """Return the servers that believe they are master."""
         return [uid for uid, h in self.hosts.items() if getattr(h.server, "is_master", False)]
 
-    def note_sent(self, envelope: Envelope, disk: Any) -> None:
-        """Check a message against its sender's *disk*, and against all earlier ones."""
-        self.sent.append(envelope)
-        message, instance = envelope.message, envelope.instance
-        if isinstance(message, Promise | Accepted):
-            assert disk.instance == instance, "SavedBeforeSent: the instance is not saved"
-            assert disk.acceptor.promised_id >= message.proposal_id, "SavedBeforeSent: no promise"
-        if isinstance(message, Prepare | Accept):
-            self._note_number(envelope.sender, instance, message.proposal_id, disk.last_link.master)
-        if isinstance(message, Accept):
-            first = self.proposals.setdefault((instance, message.proposal_id), message.value)
-            assert first == message.value, f"OneValuePerNumber: {first} and {message.value}"
-        if isinstance(message, Accepted):
-            acceptors = self.acceptors[instance, message.proposal_id]
-            acceptors.add(envelope.sender)
-            if 2 * len(acceptors) > len(self.hosts):
-                first = self.chosen.setdefault(instance, message.value)
-                assert first == message.value, f"Agreement: {first} and {message.value} are chosen"
-
-    def _note_number(self, uid: PeerID, link: int, number: ProposalID, master: Any) -> None:
-        """Check the rules about numbers, whose breach does damage in very few runs."""
-        if number.uid == uid:
-            user = self.users.setdefault((link, number), self.hosts[uid].server)
-            assert user is self.hosts[uid].server, (
-                f"OneValuePerNumber: {uid} uses {number} again in link {link}, after a restart"
-            )
-            assert number.number > 1 or master in (None, uid), (
-                f"NumberOne: {uid} uses {number} in link {link}, where the master is {master}"
-            )
-
-    def note_saved(self, old: Any, new: Any) -> None:
-        """Check a change of a server's disk."""
-        before, after = ((each.instance, each.acceptor.promised_id) for each in (old, new))
-        assert before <= after, f"PromiseKept: (link, promise) went from {before} back to {after}"
-        if new.instance > old.instance:
-            number = new.instance - 1
-            assert self.chosen.get(number) == new.last_link, (
-                f"ResolvedMeansChosen: no majority has accepted {new.last_link} as link {number}"
-            )
-            self.links[number] = new.last_link
-
-    def dropped(self, envelope: Envelope, reason: str) -> None:
-        """Ignore the network's report."""
-
-    def duplicated(self, envelope: Envelope) -> None:
-        """Ignore the network's report."""
-
-    def _deliver(self, envelope: Envelope) -> bool:
-        host = self.hosts.get(envelope.receiver)
-        if host is None or host.server is None:
-            return False
-        method = self.example.method_name(type(envelope.message).__name__)
-        if hasattr(self.example.MasterServer, method) and not hasattr(host.server, method):
-            return False  # It is left over from a run with --master; the messenger ignores it too.
-        arguments = (envelope.sender, envelope.instance, envelope.message)
-        host.gate.run(lambda: host.server.receive(*arguments))
-        return True
-
 
 class SimulatedHost:
-    """The example's Host for one server. Its *disk* survives a crash; *lines* is its console."""
+    """The example's Host for one server. Its *disk* survives a crash; its clock has a *rate*."""
 
     def __init__(self, cluster: Cluster, uid: PeerID, random: Random) -> None:
         self.cluster = cluster
         self.uid = uid
         self.random = random
-        self.gate = Gate(self._perform)
-        self.clock = SimulatedClock(cluster.time, gate=self.gate)
+        self.rate = 1.0
         self.disk = cluster.example.State()
         self.server: Any = None
-        self.lines: list[str] = []
-        self.timers: dict[str, Callable[[], None]] = {}
+        self.timers: dict[str, tuple[float, Callable[[], None]]] = {}
 
     def start(self) -> None:
         """Start the server from its disk."""
         self.server = self.cluster.server_class(self.uid, list(self.cluster.hosts), self, self.disk)
-        self.gate.run(self.server.start)
+        self.cluster.requests.watch(self.server)
+        self.perform(self.server.start)
+        self.cluster.steps.note_started(self.server)
 
-    def crash(self) -> None:
-        """Lose all but the disk."""
-        self.server = None
-        self.clock.cancel_all()
-        self.gate.forget()
+    def perform(self, event: Callable[..., None], *arguments: object) -> None:
+        """Let the server handle one *event*."""
+        self.cluster.events += 1
+        require("progress", self.cluster.events < EVENTS_MAX, "the servers never come to rest")
+        event(*arguments)
+        require("save-first", self.server.state == self.disk, "self.state has an unsaved change")
+        if getattr(self.server, "is_master", False):
+            self.cluster.steps.note_master(self.uid, self.disk.instance, self._is_master_at)
 
-    def _perform(self, event: Callable[[], None]) -> None:
-        event()
-        assert self.server.state == self.disk, "SavedBeforeSent: memory is ahead of the disk"
-        # Only an event makes a server master, so this sees every overlap.
-        assert len(self.cluster.masters()) <= 1, f"OneReader: {self.cluster.masters()} hold a lease"
+    def _is_master_at(self, true_time: float) -> bool:
+        now, self.cluster.now = self.cluster.now, true_time
+        is_master = bool(self.server.is_master)
+        self.cluster.now = now
+        return is_master
 
     def send(self, receiver: PeerID, instance: int, message: Any) -> None:
-        """Check *message*, and hand it to the network."""
-        envelope = Envelope(
-            cluster="",
-            chain_id="",
-            instance=instance,
-            sender=self.uid,
-            receiver=receiver,
-            message=message,
-        )
-        self.cluster.note_sent(envelope, self.disk)
-        if not self.cluster.loses(envelope):
-            self.cluster.network.send(envelope)
+        """Hand *message* to the network."""
+        words = f"link {instance}: " * (instance > 1) + self.cluster.example.describe(message)
+        self.cluster.post(Sent(self.uid, receiver, instance, message, words))
 
     def save(self, state: Any) -> None:
         """Check *state*, and keep it."""
-        self.cluster.note_saved(self.disk, state)
+        self.cluster.steps.note_saved(self.uid, self.disk, state)
+        self.cluster.requests.note_decisions()
         self.disk = state
 
     def now(self) -> float:
         """Read this server's clock."""
-        return self.clock.peek()
+        return self.cluster.now * self.rate
 
     def set_timer(self, name: str, seconds: float, action: Callable[[], None]) -> None:
         """Plan *action* on this server's clock."""
-        self.cancel_timer(name)
-        self.timers[name] = self.clock.call_later(seconds, action)
+        self.timers[name] = self.cluster.now + seconds / self.rate, action
 
     def cancel_timer(self, name: str) -> None:
         """Cancel the timer *name*."""
-        self.timers.pop(name, lambda: None)()
+        self.timers.pop(name, None)
 
     def log(self, text: str, *, is_routine: bool = False) -> None:
         """Keep what the console would show."""
+        self.cluster.requests.note_printed(self.uid, str(text))
         if not is_routine:
-            self.lines.append(text)
+            self.cluster.remark(self.uid, f"prints: {text}")

@@ -1,121 +1,147 @@
-"""A seeded run of the example: faults and clients at random, then calm, and progress."""
+"""A run of the example: a nemesis makes its moves, and then the servers must recover in calm."""
 
-from collections import Counter
-from itertools import pairwise
-from random import Random
-from typing import Any
+import random
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count, groupby, pairwise
+from typing import Any, Self
 
-from composable_paxos import LOWEST
-from multipaxos.instruments.example.cluster import Cluster
-from multipaxos.instruments.simulation.network_model import CALM, CRUEL, ROUGH, NetworkModel
+from composable_paxos import LOWEST, Accept
+from multipaxos.instruments.example.cluster import DELAY_SECONDS, Cluster
+from multipaxos.instruments.example.nemesis import Move, Nemesis
+from multipaxos.instruments.example.picture import Row
+from multipaxos.instruments.example.steps import DRIFT, BrokenRule, require
 
-SLOW = NetworkModel(loss=0.1, duplication=0.1, delay_seconds_max=1.5)
-MOVES = 60
-DRIFT = 0.05
-CALM_SECONDS = 30
+MODES = ("without --master", "with --master")
+PATIENCE_SECONDS = 300
+ROUNDS_MAX = 500
+QUIET_LINKS = 10
+CALM_ROWS = 12
 
 
-class RandomRun:
-    """*owed* holds, for each server, the values that it was given since it last started."""
+class Run:
+    """The cluster of a *seed*, the *moves* made in it, and the *error* that ended it, if any."""
 
-    def __init__(self, example: Any, seed: int, *, master: bool) -> None:
-        self.random = random = Random(seed)
-        self.classes = [example.Server, example.MasterServer]
-        self.cluster = Cluster(
-            example,
-            self.classes[master],
-            uids=random.choice(["ABC", "ABC", "ABCDE"]),
-            seed=seed,
-            weather=random.choice([CALM, ROUGH, CRUEL, SLOW]),
-        )
-        self.uids = list(self.cluster.hosts)
-        self.owed: dict[str, list[str]] = {uid: [] for uid in self.uids}
+    def __init__(self, example: Any, seed: int, trusted_seconds: float | None) -> None:
+        random.seed(seed)  # In case the copy uses this module, and not its host's.
+        self.seed, self.mode = seed, MODES[seed % 2]
+        self.uids = uids = ("ABC", "ABC", "ABC", "ABCDE")[seed // 2 % 4]
+        self.classes = dict(zip(MODES, [example.Server, example.MasterServer], strict=True))
+        self.cluster = Cluster(example, self.classes[self.mode], uids, seed, trusted_seconds)
+        self.moves: list[Move] = []
+        self.error: BaseException | None = None
+        self._calm_since: int | None = None  # The length of the history when the faults ended.
+        self._values = map(str, count(101))  # Digits, so that a copy may take them for numbers.
+
+    def play_quietly(self) -> Self:
+        """Play with no faults and no clients."""
+        return self._caught(self._watch_master)
+
+    def play_at_random(self) -> Self:
+        """Play to the end. A higher seed allows more moves, so that short failures come first."""
+        nemesis = Nemesis(self.cluster, random.Random(f"{self.seed}/nemesis"))
+        return self._caught(self._play, nemesis.moves(20 + nemesis.random.randint(0, self.seed)))
+
+    def replayed(self, moves: Iterable[Move]) -> "Run":
+        """Return a new run with these *moves*, and with the calm only if this run got so far."""
+        run = Run(self.cluster.example, self.seed, self.cluster.steps.trusted_seconds)
+        return run._caught(run._play, moves, calms_down=self._calm_since is not None)
+
+    def length(self) -> tuple[int, ...]:
+        """Return what makes this run hard to follow: the calm, servers, a master, and moves."""
+        return self._calm_since is not None, len(self.uids), self.seed % 2, len(self.moves)
+
+    def rows(self) -> list[Row]:
+        """Return what happened; of a long calm, only the beginning and the end."""
+        rows = self.cluster.history[: self._calm_since]
+        calm = [row for row in self.cluster.history[len(rows) :] if "Sync" not in row.words]
+        if len(calm) > 3 * CALM_ROWS:
+            calm[CALM_ROWS:-CALM_ROWS] = [Row("", "and so on", seconds=calm[CALM_ROWS].seconds)]
+        return rows + calm
+
+    def _caught(self, play: Callable[..., None], *arguments: Any, **options: Any) -> Self:
+        try:
+            play(*arguments, **options)
+        except (BrokenRule, Exception) as error:  # noqa: BLE001 - it is the reader's code.
+            self.error = error
+        return self
+
+    def _watch_master(self) -> None:
+        cluster, self._calm_since, masters = self.cluster, 0, []
+        while cluster.now < PATIENCE_SECONDS and len(cluster.steps.chain) < QUIET_LINKS:
+            cluster.start().run(0.05)
+            masters.append(cluster.masters())
+        terms = [uids for uids, _ in groupby(masters) if uids]
+        is_renewed = all(one != following for one, following in pairwise(terms))
+        require("progress", is_renewed, "with no faults, a master renews its lease too late")
+
+    def _play(self, moves: Iterable[Move], *, calms_down: bool = True) -> None:
+        chance = random.Random(self.seed)
         for host in self.cluster.hosts.values():
-            host.clock.set_rate(1 + random.choice([-DRIFT, 0, DRIFT]))
+            host.rate = 1 + chance.choice([-DRIFT, DRIFT])
+        self.cluster.loses = lambda _: True
+        self.cluster.start()
+        for move in moves:
+            self.moves.append(move)
+            self._make(*move)
+        if calms_down:
+            self._calm_down(chance.sample(self.uids, len(self.uids) // 2)[: chance.randint(0, 3)])
 
-    def play(self) -> Cluster:
-        """Run to the end. Raises AssertionError, which names the invariant that broke."""
-        cluster, random = self.cluster.start(), self.random
-        for step in range(MOVES):
-            self._move(random.choice(self.uids + cluster.masters() * 3), f"v{step}")
-            cluster.run(random.choice([0.002, 0.05, 1, 6]) * random.random())
-        self._calm_down()
-        self._check_requests()
-        self._check_progress()
-        return cluster
-
-    def _move(self, uid: str, value: str) -> None:
-        cluster, host = self.cluster, self.cluster.hosts[uid]
-        moves = {"propose": 50, "crash": 6, "restart": 10, "pause": 5, "cut": 8, "heal": 8}
-        (move,) = self.random.choices([*moves, "switch"], [*moves.values(), 1])
-        if host.server is None:
-            host.start()
-        elif host.gate.closed:
-            host.gate.open()
-        elif move == "propose":
-            self.owed[uid].append(value)
-            cluster.propose(uid, value)
-        elif move in ("crash", "restart"):
-            self._crash([uid])
-            if move == "restart":
-                host.start()
-        elif move == "pause":
-            host.gate.closed = True
-        elif move == "cut":
-            minority = {uid, *self.random.sample(self.uids, len(self.uids) // 2 - 1)}
-            cluster.network.wires.partition(tuple(minority), tuple(set(self.uids) - minority))
-        elif move == "heal":
-            cluster.network.wires.heal()
-        else:
-            self._crash(self.uids)
-            cluster.server_class = self.classes[cluster.server_class is self.classes[0]]
+    def _make(self, verb: str, uid: str, what: Any) -> None:
+        """Make a move, if it is possible."""
+        cluster = self.cluster
+        if verb == "deliver" and (alike := cluster.sent_alike[what[0], uid, what[1]]):
+            cluster.deliver(alike[max(0, len(alike) - 1 - what[2])])
+        elif verb == "fire" and what in cluster.hosts[uid].timers:
+            cluster.fire(uid, what, is_shown=True)
+        elif verb == "propose":
+            cluster.propose(uid, next(self._values))
+        elif verb == "wait":
+            cluster.now += what
+        elif verb == "restart":
+            if not uid:
+                cluster.server_class = self.classes[MODES[what]]
+            cluster.remark(uid, "crashes and restarts" if uid else f"all restart {MODES[what]}")
+            cluster.crash(uid)
             cluster.start()
 
-    def _crash(self, uids: list[str]) -> None:
-        for uid in uids:
-            self.cluster.crash(uid)
-            self.owed[uid].clear()
+    def _calm_down(self, minority: list[str]) -> None:
+        """End the faults, except that *minority* goes down. Then two clients write at once."""
+        cluster, self._calm_since = self.cluster, len(self.cluster.history)
+        cluster.remark("", "from here on, nothing is lost or late")
+        cluster.loses = lambda _: False
+        # Accepts take longer, so that a rival's Prepare can overtake them.
+        cluster.delay = lambda sent: DELAY_SECONDS * (5 if isinstance(sent.message, Accept) else 1)
+        if cluster.steps.quorums.can_decide({*self.uids} - {*minority}):
+            for uid in minority:
+                cluster.remark(uid, "crashes for good")
+                cluster.crash(uid)
+        self._wait_until_settled()
+        written = len(cluster.requests.written)
+        for attempts_left in (2, 1, 0):  # A master may be replaced at just this moment.
+            for uid in cluster.masters() or [h.uid for h in cluster.hosts.values() if h.server][:2]:
+                cluster.propose(uid, next(self._values))
+                cluster.run(3.5 * DELAY_SECONDS)
+            self._wait_until_settled()
+            if len(cluster.requests.written) > written:
+                return
+            require("progress", attempts_left, "no client's value is written any more")
 
-    def _calm_down(self) -> None:
-        """End the faults. A minority may stay down for good."""
-        cluster = self.cluster
-        cluster.network.weather = CALM
-        cluster.network.wires.heal()
-        for host in cluster.start().hosts.values():
-            host.gate.open()
-        self._crash(self.random.sample(self.uids, self.random.randint(0, len(self.uids) // 2)))
-        cluster.run(CALM_SECONDS)
+    def _wait_until_settled(self) -> None:
+        cluster, end = self.cluster, self.cluster.now + PATIENCE_SECONDS
+        while complaint := next(self._complaints(), ""):
+            rounds = sum(len(s.numbers) for s in cluster.steps.servers.values())
+            require("progress", rounds < ROUNDS_MAX, f"after {ROUNDS_MAX} rounds, {complaint}")
+            require("progress", cluster.now < end, f"after {PATIENCE_SECONDS} s, {complaint}")
+            cluster.run(0.37)  # Out of step with the usual timers.
 
-    def _check_requests(self) -> None:
-        cluster = self.cluster
-        history = ["", *(link.value for _, link in sorted(cluster.chosen.items()))]
-        writes = Counter(new for old, new in pairwise(history) if new != old)
-        for value, count in writes.items():
-            assert count == 1, f"AppliedOnce: {value!r} is written again after a later value"
-        offered = {link.value for link in cluster.proposals.values()}
-        for uid, values in self.owed.items():
-            console = "\n".join(cluster.hosts[uid].lines)
-            for value in values:
-                is_reported = f"refused {value!r}" in console or (
-                    f"gave up {value!r}" in console and value in offered
-                )
-                assert value in writes or is_reported, (
-                    f"NothingVanishes: {uid} has neither written {value!r} nor refused it"
-                )
-
-    def _check_progress(self) -> None:
-        cluster = self.cluster
-        running = [host for host in cluster.hosts.values() if host.server]
-        if cluster.server_class is self.classes[0]:
-            assert len({host.disk.instance for host in running}) == 1, (
-                f"Progress: a server is still behind {CALM_SECONDS} s after the last fault"
-            )
-            pending = [host.uid for host in running if host.disk.acceptor.accepted_id != LOWEST]
-            assert not pending, f"Progress: what {pending} accepted stays undecided"
-            writers = [self.random.choice(running).uid]
-        else:
-            writers = cluster.masters()
-            assert writers, f"Progress: no master {CALM_SECONDS} s after the last fault"
-        cluster.propose(writers[0], "last")
-        cluster.run(5)
-        assert set(cluster.values().values()) == {"last"}, "Progress: a write takes over 5 s"
+    def _complaints(self) -> Iterator[str]:
+        running = [host for host in self.cluster.hosts.values() if host.server]
+        for host in running:
+            for value in self.cluster.requests.open_at(host.uid):
+                yield f"{host.uid} has neither written {value!r} nor printed why not"
+            if host.disk.acceptor.accepted_id != LOWEST:
+                yield f"what {host.uid} has accepted is still undecided"
+            if any(other.disk.instance > host.disk.instance for other in running):
+                yield f"{host.uid} is still behind the others"
+            if hasattr(host.server, "is_master") and not self.cluster.masters():
+                yield "there is still no master"

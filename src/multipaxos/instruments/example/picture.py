@@ -1,0 +1,39 @@
+"""Draws a short run in a terminal: a column for each server, and time downwards."""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from multipaxos.instruments.diagram import steps
+from multipaxos.instruments.diagram.text import draw_text
+from multipaxos.trace import printable
+
+
+class Row(NamedTuple):
+    """*words* about the server *uid*, or about all; with a *receiver*, a message that arrives."""
+
+    uid: str
+    words: str
+    receiver: str = ""
+    seconds: float = 0
+
+
+def drawn(uids: Sequence[str], rows: Sequence[Row]) -> str:
+    """Return the diagram of *rows*. It shows the time only if any passes."""
+    parts, untimed = tuple(map(_part, rows)), not any(row.seconds for row in rows)
+    scene = steps.Scene(
+        servers=tuple(uids), clients=(), steps=parts, origin=0, untimed=untimed, stepwise=False
+    )
+    return draw_text(scene, width=max(80, 24 * len(uids)), wraps=True).plain
+
+
+def _part(row: Row) -> steps.DiagramStep:
+    uid, words, receiver = row.uid, printable(row.words), row.receiver
+    at: Any = {"seconds": row.seconds, "place": 0, "instance": None, "routine": "", "lives": {}}
+    if not uid:
+        return steps.Banner(**at, words=words, kind=steps.BannerKind.CHOSEN)
+    if receiver in ("", uid):
+        words = f"{uid} to itself: {words}" if receiver else f"{uid} {words}"
+        return steps.Note(**at, server=uid, words=words, kind="")
+    return steps.Arrow(
+        **at, start=uid, end=receiver, words=words, short=words, tip=steps.Tip.ARRIVES, proposer=uid
+    )
