@@ -27,7 +27,7 @@ def frame_saying(words: str) -> Mapping[str, Any]:
     "words, moves, step, verdict",
     [
         (
-            "Then A, the proposer, dies",
+            "But A, the proposer, dies",
             ["run"],
             "B heard no result, and asked for promises under 3.B.",
             "The ticket goes to x, because A and B accepted it.",
@@ -45,19 +45,19 @@ def frame_saying(words: str) -> Mapping[str, Any]:
             "The ticket goes to x, because A and B accepted it.",
         ),
         (
-            "At half speed",
+            "With a slow clock",
             ["read A, run"],
             "A answered z.",
             "A answers z, which is out of date: a later slot is filled.",
         ),
         (
-            "B fills the gap",
+            "a chosen value never changes",
             ["order B, run"],
             "A and C promised 2.B, and reported no vote.",
             "Slot 4 holds w, because A and B accepted it.",
         ),
         (
-            "B fills the gap",
+            "a chosen value never changes",
             ["crash B", "wipe B"],
             "B lost its disk.",
             "B came back, knowing nothing.",
@@ -131,11 +131,11 @@ def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
     [
         ("3.99", ["run"], None, "no frame of that name"),
         ("", ["run"], None, "there is no chapter"),
-        ("3.1", [], None, "1 to 100 moves"),
-        ("3.1", ["run"] * 101, None, "1 to 100 moves"),
-        ("3.1", ["restart A"], None, "not possible in this picture"),
-        ("3.1", ["advance 1000s"], None, "not possible in this picture"),
-        ("3.1", ["solve"], None, "not possible in this picture"),
+        ("2.10", [], None, "1 to 100 moves"),
+        ("2.10", ["run"] * 101, None, "1 to 100 moves"),
+        ("2.10", ["restart A"], None, "not possible in this picture"),
+        ("2.10", ["advance 1000s"], None, "not possible in this picture"),
+        ("2.10", ["solve"], None, "not possible in this picture"),
         ("7.14", ["run"], 11, "the slider has 11 stops"),
     ],
 )

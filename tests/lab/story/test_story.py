@@ -15,7 +15,8 @@ from multipaxos.instruments.lab.story.reading import chapters
 from multipaxos.instruments.lab.story.telling import told, touched
 
 WORDS_MAX = 25
-MAIN_ROAD_MAX = 72
+MAIN_ROAD_MAX = 80
+PASSIVE_MAX = 6
 NAMES = [chapter.name for chapter in chapters()]
 NUMBER = re.compile(r"\b\d\.[A-E]\b")
 VALUE = re.compile(r"\b[w-z]\b")
@@ -91,12 +92,47 @@ def road_from(name: str) -> list[Mapping[str, Any]]:
 
 
 def test_the_main_road_is_short_and_ends_at_the_example() -> None:
-    """It says what must be on disk, and when a server that lost its disk may vote again."""
+    """Nobody has to leave it."""
     road = road_from("1.1")
 
     assert len(road) <= MAIN_ROAD_MAX
     assert ("next" in road[-1], "multipaxos example" in road[-1]["words"]) == (False, True)
-    assert {"8.16", "8.17", "8.7", "8.8", "8.12"} <= {frame["name"] for frame in road}
+
+
+REASONS = {
+    "why a reported value wins": "It *may* have been",
+    "why the highest": "later ones carry the chosen value",
+    "when a value is chosen": "Votes add up only under the same number",
+    "why proposers duel": "This *duel* could go on forever",
+    "why numbers can be used again": "numbers start afresh",
+    "why the master skips Prepare": "Only A may use 1",
+    "what a lease rests on": "A lease rests on all clocks",
+    "what does not rest on clocks": "A bad clock can spoil a read, but never the list",
+    "a forgotten promise": "has forgotten its promise",
+    "a forgotten vote": "If it forgot this vote",
+    "when an empty server may vote": "cannot have forgotten a promise or a vote there",
+}
+
+
+def test_the_main_road_gives_the_reasons() -> None:
+    """In its own words, not on a side trip or in a note."""
+    words = " ".join(frame["words"] for frame in road_from("1.1"))
+
+    assert [reason for reason, said in REASONS.items() if said not in words] == []
+
+
+def test_the_reader_is_never_left_idle_for_long() -> None:
+    """A question, a dare or something to drag comes every few pictures."""
+    marks = ["?" if f.keys() & {"question", "dare", "drag"} else "." for f in road_from("1.1")]
+
+    assert "." * (PASSIVE_MAX + 1) not in "".join(marks)
+
+
+def test_a_server_joins_again_with_one_ticket_sold() -> None:
+    """Two served customers would look like the mistake of the pictures before."""
+    scene = all_frames()["8.11"]["beats"][-1]["scene"]
+
+    assert [word for _, word in scene["servers"]["A"]["list"]] == ["x", "B joins", "nothing"]
 
 
 def test_every_other_frame_is_on_a_side_trip_that_returns() -> None:
@@ -111,12 +147,12 @@ def test_every_other_frame_is_on_a_side_trip_that_returns() -> None:
     assert names == sorted(name for name in all_frames() if name.partition(".")[2].isdigit())
 
 
-def test_each_link_of_release_0_3_names_one_frame() -> None:
+def test_each_link_of_an_earlier_release_names_one_frame() -> None:
     """A frame that was merged into another is among that one's former names."""
-    lengths = (10, 15, 13, 14, 13, 13, 23, 14, 9, 5)
+    lengths = (10, 15, 13, 14, 13, 13, 23, 18, 9, 5)
     old = [f"{c}.{n + 1}" for c, length in enumerate(lengths, start=1) for n in range(length)]
     old += ["2.5a1", "2.10a1", "2.10b1", "3.5b1", "4.6a1", "4.6a2", "5.3a1", "6.8b1"]
-    old += ["7.12a1", "7.19a1", "8.5a1"]
+    old += ["7.12a1", "7.19a1", "8.5a1", "8.11a1"]
 
     names = [name for one in all_frames().values() for name in (one["name"], *one["formerly"])]
 

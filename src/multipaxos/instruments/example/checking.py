@@ -31,7 +31,7 @@ def first_failure(folder: Path) -> str | None:
             return f"It cannot be imported.\n{_explained(error, folder)}"
         example = SimpleNamespace(**vars(servers) | vars(core) | vars(wire))
         run = shortest_failure(runs(example, range(RUNS)))
-    return run and report(run, folder)
+    return report(run, folder) if run else None
 
 
 def runs(example: Any, seeds: Iterable[int]) -> Iterator[Run]:
@@ -45,6 +45,7 @@ def runs(example: Any, seeds: Iterable[int]) -> Iterator[Run]:
 
 def shortest_failure(played: Iterator[Run]) -> Run | None:
     """Find a run that fails. Leave out what moves it can spare, and try others while work lasts."""
+    run: Run
     best, events = None, 0
 
     def still_fails(moves: tuple[Move, ...]) -> bool:
