@@ -22,7 +22,7 @@ LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated attacks live live-1 live-2 failover wheels portable browser proof docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated attacks live live-1 live-2 failover wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -103,6 +103,9 @@ browser: test-venv  ## test the lab in a real browser, if there is one
 
 proof: test-venv  ## prove the protocol's rules safe, and show that each is needed; make test does too
 	@$(BIN)/python -m spec.proof
+
+one-value: test-venv  ## prove that one instance of Paxos is safe; WITHOUT=RULE shows how it fails
+	@$(BIN)/python -m spec.one_value $(if $(WITHOUT),--without $(WITHOUT))
 
 docs: docs-venv  ## make a site of the manual, with search, in build/manual/site
 	@$(BIN)/python tools/site/make.py

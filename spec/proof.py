@@ -162,10 +162,10 @@ def solve(facts: Sequence[Formula], work: int = WORK) -> Any:
     raise TimeoutError("the solver found neither a proof nor a model")
 
 
-def is_proved(facts: Sequence[Formula]) -> bool:
+def is_proved(facts: Sequence[Formula], work: int = WORK) -> bool:
     """Tell whether the solver shows that *facts* contradict each other."""
     try:
-        return solve(facts) is None
+        return solve(facts, work) is None
     except TimeoutError:
         return False
 

@@ -181,6 +181,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "json trace": check_trace,
     "text picture": check_shown,
     "text stack": check_shown,
+    "text one-value": check_shown,  # tests/spec compares it.
     "text exchange": check_exchange,
     "text layers": check_layers,
     "text runtime-layers": check_layers,

@@ -1,0 +1,59 @@
+"""The learner's proof: the page's argument holds, and each weakened rule has a bad run."""
+
+import inspect
+import re
+import runpy
+from pathlib import Path
+
+import pytest
+from spec import one_value, rules
+from spec.counterexample import counterexample
+
+from multipaxos.instruments.invariants.specification import rules as running_rules
+
+PAGE = (Path(__file__).parents[2] / "docs/why-safe.md").read_text(encoding="utf-8")
+PROVED, WEAKENED = re.findall(r"```text one-value\n(.*?)```", PAGE, re.DOTALL)
+
+
+def test_the_argument_is_proved(capsys: pytest.CaptureFixture[str]) -> None:
+    """The page argues the claims that the solver proves, and names the rules that it uses."""
+    assert (one_value.main([]), capsys.readouterr().out) == (0, PROVED)
+    assert re.findall(r"\*\*\d\. (.*?)\*\*", PAGE) == list(one_value.CLAIMS)
+    assert [rule for rule in one_value.RULES if f"(`{rule}`)" not in PAGE] == []
+
+
+def test_a_rule_can_be_switched_off(capsys: pytest.CaptureFixture[str]) -> None:
+    """As the page shows."""
+    code = one_value.main(["--without", "respect-promise"])
+
+    assert (code, capsys.readouterr().out) == (1, WEAKENED)
+
+
+@pytest.mark.parametrize("rule", one_value.RULES)
+def test_without_any_one_rule_two_values_are_chosen(rule: str) -> None:
+    """In a run from the very start."""
+    assert re.findall(r"(\w) counts as chosen", counterexample(rule)) in (["x", "y"], ["y", "x"])
+
+
+def test_with_all_rules_no_run_chooses_two_values() -> None:
+    """So the runs above are due to the missing rule."""
+    assert "no run of 3 servers and 3 rounds" in counterexample()
+
+
+def test_a_change_of_the_rules_file_reaches_the_proof_and_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The page's exercise: a proposer that takes any reported value fails in the third round."""
+    (words,) = re.findall(r"delete the words\s`(.*?)`", PAGE)
+    changed = tmp_path / "rules.py"
+    changed.write_text(inspect.getsource(rules).replace(words, ""), encoding="utf-8")
+    propose = runpy.run_path(str(changed))["World"].propose
+    for module in (rules, running_rules):
+        monkeypatch.setattr(module.World, "propose", propose)
+
+    code = one_value.main([])
+
+    said = capsys.readouterr().out
+    assert code == 1
+    assert "lower number.\n   NOT PROVED: the step propose" in said
+    assert (said.count("begins round"), said.count("counts as chosen")) == (3, 2)
