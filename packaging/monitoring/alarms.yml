@@ -99,8 +99,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }} refuses new keys or a new certificate"
-          description: "A changed key or certificate file is unusable. The server keeps the old one, but could not restart."
+          summary: "{{ $labels.instance }} of {{ $labels.job }} refuses new keys, users or a certificate"
+          description: "A changed file of keys, users or TLS is unusable. The server keeps the old one, but could not restart."
           action: "Fix the file; multipaxos status says what is wrong."
 
       - alert: MultipaxosCertificateEnds

@@ -135,6 +135,13 @@ def test_a_password_is_hashed_once(site: Site, hashes: list[bytes]) -> None:
     assert hashes == [b"stale", b"old"]
 
 
+def test_a_padded_password_does_not_lock_out_the_plain_one(site: Site) -> None:
+    """To scrypt, zero bytes at a password's end make no difference."""
+    replies = Client(site).ask_all(("AUTH", "ann", "old\0"), ("AUTH", "ann", "old"))
+
+    assert replies == ["OK", "OK"]
+
+
 def test_a_flood_of_wrong_passwords_holds_nobody_up(site: Site, hashes: list[bytes]) -> None:
     """Users are served while a hash is computed, and another host's login takes the next turn."""
     bob, ann = site.log_in("bob"), Client(site)

@@ -37,7 +37,7 @@ class FileWatch(ABC):
         self._last_error = ""
         self._reported_error = ""
         self._next = Timeout()
-        self._look(is_first=True)
+        self._load(self._path, is_first=True)
 
     @property
     def trouble(self) -> str:
@@ -59,18 +59,15 @@ class FileWatch(ABC):
     def _poll(self) -> None:
         self.start()
         try:
-            self._look(is_first=False)
+            path = self._path or self._find_path()
+            self._load(path, is_first=False)
+            self._path = path
             self._last_error = self._reported_error = ""
         except (ConfigError, OSError) as error:
             before, self._last_error = self._last_error, str(error)
             if before == self._last_error != self._reported_error:
                 self._reported_error = self._last_error
                 self._tell(f"keeps its current {self.what}: {error}")
-
-    def _look(self, *, is_first: bool) -> None:
-        path = self._path or self._find_path()
-        self._load(path, is_first=is_first)
-        self._path = path
 
     def _find_path(self) -> Path | None:
         """Return the file that the configuration currently names."""

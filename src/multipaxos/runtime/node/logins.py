@@ -63,7 +63,7 @@ class Logins:
     Checks passwords and certificates against the old password and the users.
 
     A slow hash is computed once for each password, in one thread at a time. Hosts and users take
-    turns at it, so a flood of wrong passwords delays nobody else's login by more than a few hashes.
+    turns at it, so a flood of wrong passwords delays their logins by only a few hashes.
 
     State: the *users*, if there is a file; the logins in use; for each hash, a quick digest of the
     password that *matched* it; the *mismatches*; the attempts that are *waiting* for a hash, by
@@ -83,7 +83,7 @@ class Logins:
         self._reactor = reactor
         self._log = log
         self._logins: dict[tuple[str, Proof], Login] = {}
-        self._quick_digest = partial(blake2b, key=secrets.token_bytes(32))
+        self._key = secrets.token_bytes(32)
         self._matched: dict[str, bytes] = {}
         self._mismatches: set[tuple[str, bytes]] = set()
         self._waiting: dict[tuple[str, str], deque[Attempt]] = {}
@@ -158,13 +158,17 @@ class Logins:
         is_ignored = attempt.user == DEFAULT_USER and self._old_passwords
         return () if user is None or is_ignored else user.passwords[::-1]
 
+    def _quick_digest(self, attempt: Attempt) -> bytes:
+        # Like scrypt, ignore zeros at the end: only one digest is remembered for a hash.
+        return blake2b(attempt.password.rstrip(b"\0"), key=self._key).digest()
+
     def _proof_of(self, attempt: Attempt) -> Proof:
         """Return what the password of *attempt* is known to match."""
         if attempt.user == DEFAULT_USER and any(
             compare_digest(attempt.password, each) for each in self._old_passwords
         ):
             return OLD_PASSWORD
-        quick = self._quick_digest(attempt.password).digest()
+        quick = self._quick_digest(attempt)
         for hashed in self._hashes_of(attempt):
             if compare_digest(self._matched.get(hashed, b""), quick):
                 return "hash", hashed
@@ -172,7 +176,7 @@ class Logins:
 
     def _open_hash(self, attempt: Attempt) -> str | None:
         """Return a hash that must be computed before *attempt* can be judged, if any."""
-        quick = self._quick_digest(attempt.password).digest()
+        quick = self._quick_digest(attempt)
         for hashed in self._hashes_of(attempt) if self._proof_of(attempt) == NO_PROOF else ():
             if hashed not in self._matched and (hashed, quick) not in self._mismatches:
                 return hashed
@@ -203,15 +207,14 @@ class Logins:
 
     def _hash(self, attempt: Attempt, hashed: str) -> None:
         try:
-            then = partial(
-                self._remember, attempt, hashed, is_right=matches(attempt.password, hashed)
-            )
+            is_right = matches(attempt.password, hashed)
+            then = partial(self._remember, attempt, hashed, is_right=is_right)
         except (ValueError, MemoryError) as error:
             then = partial(self._fail, attempt, error)
         self._reactor.callFromThread(then)
 
     def _remember(self, attempt: Attempt, hashed: str, *, is_right: bool) -> None:
-        quick = self._quick_digest(attempt.password).digest()
+        quick = self._quick_digest(attempt)
         if len(self._mismatches) >= MISMATCHES_MAX:
             self._mismatches.clear()
         if is_right:
@@ -244,12 +247,9 @@ class Logins:
     def _log_wrong(self) -> None:
         count, self._unlogged, self._quiet = self._unlogged, 0, None
         if count:
-            user, address = (
-                self._last_wrong["user"] or "an unknown user",
-                self._last_wrong["address"],
-            )
+            user, address = self._last_wrong.values()
             which = "a wrong password" if count == 1 else f"{count} wrong passwords, the last"
-            text = f"refused {which} for {user} from {address}"
+            text = f"refused {which} for {user or 'an unknown user'} from {address}"
             self._log.alert("wrong password", text, count=count, **self._last_wrong)
             self._quiet = Timeout()
             self._quiet.set(self._reactor, QUIET_SECONDS, self._log_wrong)
