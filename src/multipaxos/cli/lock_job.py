@@ -96,6 +96,9 @@ class Job:
                 close_fds=False,
                 preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()),
             )
+            its_end.close()
+            self._answers = helpers.enter_context(self._line.makefile("rb"))
+            self._answers.readline()  # On a busy machine, its start can take longer than a lease.
             self._helpers = helpers.pop_all()
         return self
 
@@ -143,8 +146,8 @@ class Job:
 
     def _conclude(self) -> None:
         said: dict[str, Any] = {}
-        with suppress(OSError), self._line.makefile("rb") as answers:
-            for answer in answers:
+        with suppress(OSError):
+            for answer in self._answers:
                 said |= json.loads(answer)
         if "code" not in said:
             self._family.names = {said.get("pid", -1): ""}  # On macOS, nobody adopts it.

@@ -143,11 +143,15 @@ class Watchdog:
     """
 
     def __init__(self, line: socket.socket) -> None:
-        """Wait for the first order, which comes once the wrapper has the lock."""
+        """Say that it is ready, and wait for the first order: the wrapper has the lock."""
         self.line = line
         self.wrapper, self.group, self.family = os.getppid(), os.getpgrp(), Family()
         self.orders = line.makefile("rb", buffering=0)
-        self.first = json.loads(self.orders.readline() or sys.exit())
+        self._answer()
+        try:
+            self.first = json.loads(self.orders.readline())
+        except (OSError, ValueError):
+            sys.exit()  # The wrapper is gone.
         self.stop_at: float = self.first["stop_at"]
         self.is_job = _is_job_of_a_shell(self.wrapper, self.first["caller"])
         self.is_stopped = False
