@@ -214,7 +214,8 @@ class Watchdog:
             self.stop_at, wait_seconds = order["stop_at"], 0
             for number, is_for_group in order["signals"]:
                 numbers.add(number)
-                self._look()  # The signal may end the command, and orphan its children.
+                if number in ENDING:
+                    self._look()  # The signal may end the command, and orphan its children.
                 with suppress(OSError):
                     self._pass_on(number, is_for_group=is_for_group)
         return numbers
