@@ -54,6 +54,16 @@ def _has_room(directory: str) -> bool:
     return may_execute and system.f_bavail * system.f_frsize >= FREE_BYTES_MIN
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the umask, which importing Patroni changes: some tests make files for another user."""
+    os.umask(umask := os.umask(0o077))
+    try:
+        return (yield)
+    finally:
+        os.umask(umask)
+
+
 def pytest_collection_finish() -> None:
     """Let the garbage collector pass over what all tests brought along: it finds nothing there."""
     gc.collect()
