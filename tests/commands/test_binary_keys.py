@@ -104,7 +104,7 @@ def test_keys_that_version_4_left_out_of_reach_come_back() -> None:
     old = Map({escapes.text_of(key): "old" for key in (MARK + b"/w==", MARK + b"again", longest)})
     state = FOURTH.upgraded(old).set(text_of(MARK + b"again"), "new")
 
-    state = Dictionary().upgraded(state)
+    state = Dictionary().upgraded_from(4, state)
 
     read = ("MGET", *map(text_of, (MARK + b"/w==", MARK + b"again", longest)))
     assert (Dictionary().apply(state, read)[1], len(state)) == (("old", "new", "old"), 3)
