@@ -60,6 +60,7 @@ class KeyedMachine(StateMachine):
     commands: ClassVar[Commands] = COMMANDS
     coding: ClassVar[Coding] = TODAY
     _is_ours: ClassVar[bool]
+    _takes_limit: ClassVar[bool]
 
     time = 0
 
@@ -68,6 +69,7 @@ class KeyedMachine(StateMachine):
         """Give one of our classes what its version has, and the class of the version before."""
         super().__init_subclass__()
         cls._is_ours = cls.__module__.startswith(__package__)
+        cls._takes_limit = cls._is_ours and cls.version > FOURTH_VERSION
         if cls._is_ours:
             cls.commands, cls.coding = earlier.VERSIONS[cls.version - 1]
             cls.forms = cls.forms_of(cls.commands)
@@ -102,13 +104,10 @@ class KeyedMachine(StateMachine):
 
     # -- the limit on values -----------------------------------------------------------------------
 
-    @property
-    def _takes_limit(self) -> bool:
-        return self._is_ours and self.version > FOURTH_VERSION
-
     def _as_declared(self, command: Command) -> tuple[Command, int | None]:
         """Return *command* with its key and without its limit on values, and that limit."""
-        command, limit = without_limit(command) if self._takes_limit else (command, None)
+        has_limit = self._takes_limit and command[-1].startswith(LIMIT)
+        command, limit = without_limit(command) if has_limit else (command, None)
         return self.with_key(command), limit
 
     @override
