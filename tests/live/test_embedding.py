@@ -30,6 +30,7 @@ from multipaxos.configuration.config import Config
 from multipaxos.embedding import NotRunningError, replicated_value
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
 from multipaxos.recipes import AsyncLock
+from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.requests import GATHERED_MAX
 from multipaxos.runtime.options import NotStartedError
@@ -172,6 +173,32 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
             assert halted == []
 
     run(main())
+
+
+def test_without_on_change_a_large_flush_is_not_worked_out_key_by_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a million keys, that would stop the server for seconds."""
+    monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
+    asked: list[object] = []
+
+    def changes_of(commands: object, *_: object) -> tuple[()]:
+        asked.append(commands)
+        return ()
+
+    async def main() -> None:
+        a, *_ = values = servers(tmp_path, state="dictionary")
+        async with running(*values):
+            await a.set_many(dict.fromkeys("abc", "1"))
+            await until(
+                lambda: all(one.server and one.server.replica.snapshot.value for one in values)
+            )
+            monkeypatch.setattr(change_log, "changes_of", changes_of)
+            await a.call("FLUSHDB")
+            assert await a.size() == 0
+            assert asked == []
+
+    asyncio.run(main())
 
 
 def test_a_program_gets_each_change_once_and_in_order(tmp_path: Path) -> None:

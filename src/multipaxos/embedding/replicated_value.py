@@ -202,7 +202,8 @@ class ReplicatedValue(AsyncMethods):
             for caution in server.cautions():
                 if caution != trouble:
                     self._warn(caution)
-            server.change_log.listen(self, self._changed)
+            # A listener makes the server work out every change, even those of a large FLUSHDB.
+            server.change_log.listen(self, None if self._on_change is None else self._changed)
             self.server = server
             server.start()
         except BaseException:
@@ -429,7 +430,7 @@ class ReplicatedValue(AsyncMethods):
 
     def _changed(self, changes: Changes) -> None:
         # Defer the callback: an exception in it must not break the driver's current event.
-        if self._on_change is None or self.server is None or self._event_loop is None:
+        if self.server is None or self._event_loop is None:
             return
         if not self._undelivered:
             self._event_loop.later(0, self._deliver_changes)
