@@ -22,12 +22,12 @@ def scenario(function: Callable[[Any], None]) -> Callable[[Any], None]:
 
 def plain(example: Any, uids: str = "ABC") -> Cluster:
     """Start *uids* of three servers without a master."""
-    return Cluster(example, example.Server).start(uids)
+    return Cluster(example, example.Server, "ABC", 0, None).start(uids)
 
 
 def with_master(example: Any) -> Cluster:
     """Start three servers of which A has just become master."""
-    cluster = Cluster(example, example.MasterServer, trusted_seconds=example.TRUSTED_SECONDS)
+    cluster = Cluster(example, example.MasterServer, "ABC", 0, example.TRUSTED_SECONDS)
     cluster.loses = lambda sent: isinstance(sent.message, Prepare) and sent.sender != "A"
     cluster.start().run(1)
     cluster.loses = lambda _: False
@@ -316,7 +316,7 @@ def one_nack_ends_a_round_if_the_third_server_is_down(example: Any) -> None:
 @scenario
 def a_server_never_syncs_with_itself(example: Any) -> None:
     """Defect 20. A cluster of one works too."""
-    three, one = plain(example), Cluster(example, example.Server, uids="A").start()
+    three, one = plain(example), Cluster(example, example.Server, "A", 0, None).start()
 
     one.propose("A", "x")
     for cluster in (three, one):

@@ -128,6 +128,16 @@ def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:
     assert (refused.exit_code, "is no copy of the example" in refused.output) == (2, True)
 
 
+def test_a_copy_with_its_own_roles_is_not_checked(tmp_path: Path) -> None:
+    """Its servers would import them, while the check would pass the installed ones."""
+    CliRunner().invoke(main, ["example", str(tmp_path)])
+    (tmp_path / "composable_paxos.py").touch()
+
+    refused = CliRunner().invoke(main, ["example", "--check", str(tmp_path)])
+
+    assert (refused.exit_code, "write a mixin" in refused.output) == (2, True)
+
+
 def test_a_copy_never_overwrites_a_change(tmp_path: Path) -> None:
     """The second copy into one directory is refused."""
     copy = tmp_path / "my paxos"

@@ -155,6 +155,7 @@ def test_a_failure_is_shrunk_and_drawn_as_in_the_guide() -> None:
     run = shortest_failure(runs(with_mixin(solution("stubborn.py"), "Stubborn"), [50]))
 
     assert run is not None
-    assert blocks("text", "Change it")[0] in report(run, Path()) + "\n"
+    diagram, explanation = blocks("text", "Change it")[0].split("\n\n")
+    assert report(run, Path()).endswith(f"{diagram}\n\n{' '.join(explanation.split())}")
     fewer = (run.moves[:place] + run.moves[place + 1 :] for place in range(len(run.moves)))
     assert not any(run.replayed(moves).error for moves in fewer)

@@ -19,6 +19,7 @@ def example(directory: str, check: bool) -> None:
 
     DIR is created if it does not exist. No file is overwritten. The copy's README.md is the guide.
     --check runs the copy's code, with all your rights, and exits with 1 if it breaks a rule.
+    It then names the rule, and draws the shortest run that it can find.
     """
     target = Path(os.path.expanduser(directory))  # noqa: PTH111 - Path's raises for an unknown user.
     if check:
@@ -32,6 +33,8 @@ def _check(copy: Path) -> None:
 
     if missing := [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]:
         raise BadInputError(f"{copy} is no copy of the example: it has no {missing[0]}.")
+    if (copy / "composable_paxos.py").exists() or (copy / "composable_paxos/__init__.py").exists():
+        raise BadInputError(f"The check cannot use the composable_paxos in {copy}; write a mixin.")
     if failure := first_failure(copy):
         raise FailedError(failure)
     click.echo(f"No rule was broken in {RUNS} random runs, with and without --master.")

@@ -1,7 +1,6 @@
 """Check a copy of the example, as changed by its reader, and show the shortest run that fails."""
 
 import sys
-import textwrap
 import traceback
 from collections.abc import Iterable, Iterator
 from contextlib import redirect_stdout
@@ -71,7 +70,6 @@ def shortest_failure(played: Iterator[Run]) -> Run | None:
 
 def report(run: Run, folder: Path) -> str:
     """Return the diagram of *run*, and then what went wrong in the copy in *folder*."""
-    assert run.error is not None
     return (
         f"The shortest failing run that was found begins {run.mode}.\n"
         "A message is drawn when it arrives; all others are lost, or still on their way.\n\n"
@@ -79,9 +77,9 @@ def report(run: Run, folder: Path) -> str:
     )
 
 
-def _explained(error: BaseException, folder: Path) -> str:
+def _explained(error: Any, folder: Path) -> str:
     if isinstance(error, BrokenRule):
-        return textwrap.fill(str(error), 80, break_on_hyphens=False)
+        return str(error)
     frames = traceback.extract_tb(error.__traceback__)
     theirs = [frame for frame in frames if Path(frame.filename).is_relative_to(folder)]
     return "".join(traceback.format_list(theirs) + traceback.format_exception_only(error)).rstrip()

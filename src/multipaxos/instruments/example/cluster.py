@@ -3,11 +3,10 @@
 from collections import defaultdict
 from collections.abc import Callable
 from heapq import heappop, heappush
-from math import inf
 from random import Random
 from typing import Any
 
-from composable_paxos import PeerID
+from composable_paxos import Message, PeerID, Promise
 from multipaxos.instruments.example.picture import Row
 from multipaxos.instruments.example.requests import Requests
 from multipaxos.instruments.example.steps import ExampleSteps, Sent, require
@@ -17,19 +16,10 @@ EVENTS_MAX = 100_000
 
 
 class Cluster:
-    """
-    Servers of *server_class*, not yet started. One that breaks a rule raises BrokenRule.
-
-    A message arrives after its *delay*, unless the network *loses* it.
-    """
+    """Servers of *server_class*, not yet started. One that breaks a rule raises BrokenRule."""
 
     def __init__(
-        self,
-        example: Any,
-        server_class: Any,
-        uids: str = "ABC",
-        seed: int = 0,
-        trusted_seconds: float | None = None,
+        self, example: Any, server_class: Any, uids: str, seed: int, trusted_seconds: float | None
     ) -> None:
         self.example = example
         self.server_class = server_class
@@ -77,7 +67,8 @@ class Cluster:
         """Check a message, and put it on its way."""
         self.remark(sent.sender, f"sends {sent.words}")  # Shown only if this breaks a rule.
         self.steps.note_sent(sent, self.hosts[sent.sender].disk)
-        self.requests.note_sent(sent.message)
+        if not isinstance(sent.message, Message):
+            self.requests.passed_on.add(str(getattr(sent.message, "value", "")))
         alike = self.sent_alike[sent.sender, sent.receiver, type(sent.message)]
         if sent.receiver in self.hosts and not alike:  # Try the real messenger's encoding.
             datagram = self.example.encode(sent.instance, sent.message)
@@ -90,14 +81,14 @@ class Cluster:
 
     def deliver(self, sent: Sent) -> None:
         """Let *sent* arrive now, if its receiver is running."""
-        host = self.hosts.get(sent.receiver)
-        if host is None or host.server is None:
+        if (host := self.hosts.get(sent.receiver)) is None or host.server is None:
             return
         method = self.example.method_name(type(sent.message).__name__)
         if hasattr(self.example.MasterServer, method) and not hasattr(host.server, method):
             return  # It is left over from a run with --master; the messenger ignores it too.
         self.remark(sent.sender, sent.words, sent.receiver)
-        self.steps.note_delivered(sent)
+        if isinstance(sent.message, Promise):
+            self.steps.hears(self.steps.server(sent.receiver), sent.instance, sent.message)
         host.perform(host.server.receive, sent.sender, sent.instance, sent.message)
 
     def timers(self) -> list[tuple[float, PeerID, str]]:
@@ -105,27 +96,25 @@ class Cluster:
         hosts = self.hosts.values()
         return sorted((due, h.uid, name) for h in hosts for name, (due, _) in h.timers.items())
 
-    def fire(self, uid: PeerID, name: str, *, is_shown: bool = False) -> None:
+    def fire(self, uid: PeerID, name: str) -> None:
         """Wait until the timer *name* of *uid* is due, if it is not yet, and let it go off."""
         due, action = self.hosts[uid].timers.pop(name)
         self.now = max(self.now, due)
-        if is_shown:
-            self.remark(uid, f"wakes up for its timer {name!r}")
+        self.remark(uid, f"wakes up for its timer {name!r}")
         self.hosts[uid].perform(action)
 
     def run(self, seconds: float) -> None:
         """Let *seconds* pass, in which messages and timers are on time."""
         end = self.now + seconds
-        while True:
-            due, uid, name = min(self.timers(), default=(inf, "", ""))
-            if self._under_way and self._under_way[0][0] <= min(due, end):
+        while self.now < end:
+            due, uid, name = min([*self.timers(), (end, "", "")])
+            if self._under_way and self._under_way[0][0] <= due:
                 self.now, _, sent = heappop(self._under_way)
                 self.deliver(sent)
-            elif due <= end:
+            elif uid:
                 self.fire(uid, name)
             else:
                 self.now = end
-                return
 
     def masters(self) -> list[PeerID]:
         """Return the servers that believe they are master."""

@@ -23,11 +23,7 @@ class Move(NamedTuple):
 
 
 class Nemesis:
-    """
-    Plays the network, the clocks and the clients of a *cluster*, with its own mix of faults.
-
-    State: the messages that it holds; the server that is cut off, and the class that is jammed.
-    """
+    """Plays the network, the clocks and the clients of a *cluster*, with its own mix of faults."""
 
     def __init__(self, cluster: Cluster, random: Random) -> None:
         self.cluster, self.random, choose = cluster, random, random.choice
@@ -39,7 +35,7 @@ class Nemesis:
         self._held: list[Sent] = []
         self._seen = 0
         self._cut_off = ""
-        self._jammed: type | None = None
+        self._jammed: type | None = None  # It holds back all messages of this class.
 
     def moves(self, count: int) -> Iterator[Move]:
         """Yield up to *count* moves, each of which suits the cluster as it is by then."""

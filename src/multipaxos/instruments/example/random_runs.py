@@ -53,7 +53,7 @@ class Run:
     def rows(self) -> list[Row]:
         """Return what happened; of a long calm, only the beginning and the end."""
         rows = self.cluster.history[: self._calm_since]
-        calm = [row for row in self.cluster.history[len(rows) :] if "Sync" not in row.words]
+        calm = [r for r in self.cluster.history[len(rows) :] if "sync" not in r.words.lower()]
         if len(calm) > 3 * CALM_ROWS:
             calm[CALM_ROWS:-CALM_ROWS] = [Row("", "and so on", seconds=calm[CALM_ROWS].seconds)]
         return rows + calm
@@ -92,7 +92,7 @@ class Run:
         if verb == "deliver" and (alike := cluster.sent_alike[what[0], uid, what[1]]):
             cluster.deliver(alike[max(0, len(alike) - 1 - what[2])])
         elif verb == "fire" and what in cluster.hosts[uid].timers:
-            cluster.fire(uid, what, is_shown=True)
+            cluster.fire(uid, what)
         elif verb == "propose":
             cluster.propose(uid, next(self._values))
         elif verb == "wait":
@@ -117,14 +117,14 @@ class Run:
                 cluster.crash(uid)
         self._wait_until_settled()
         written = len(cluster.requests.written)
-        for attempts_left in (2, 1, 0):  # A master may be replaced at just this moment.
+        for _ in range(3):  # A master may be replaced at just this moment.
             for uid in cluster.masters() or [h.uid for h in cluster.hosts.values() if h.server][:2]:
                 cluster.propose(uid, next(self._values))
                 cluster.run(3.5 * DELAY_SECONDS)
             self._wait_until_settled()
             if len(cluster.requests.written) > written:
                 return
-            require("progress", attempts_left, "no client's value is written any more")
+        raise BrokenRule('The rule "progress" is broken: no value is written any more.')
 
     def _wait_until_settled(self) -> None:
         cluster, end = self.cluster, self.cluster.now + PATIENCE_SECONDS
@@ -136,8 +136,11 @@ class Run:
 
     def _complaints(self) -> Iterator[str]:
         running = [host for host in self.cluster.hosts.values() if host.server]
+        requests = self.cluster.requests
         for host in running:
-            for value in self.cluster.requests.open_at(host.uid):
+            for value in sorted(
+                requests.owed[host.uid] - requests.written.keys() - requests.passed_on
+            ):
                 yield f"{host.uid} has neither written {value!r} nor printed why not"
             if host.disk.acceptor.accepted_id != LOWEST:
                 yield f"what {host.uid} has accepted is still undecided"

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from typing import Any
 
-from composable_paxos import Message, PeerID
+from composable_paxos import PeerID
 from multipaxos.instruments.example.steps import ExampleSteps, require
 
 
@@ -11,8 +11,9 @@ class Requests:
     """
     A copy may build its links as it likes, so this watches what ``link_for`` makes of each value.
 
-    State: the values that each server has queued since its start, and has neither passed on nor
-    named on its console (*owed*); and the link in which each value is *written*.
+    State: the values that each server has queued since its start, and not named on its console
+    (*owed*); the link in which each is *written*; and those *passed_on* in a message of the copy's
+    own, which the network may lose or repeat.
     """
 
     def __init__(self, steps: ExampleSteps) -> None:
@@ -22,7 +23,7 @@ class Requests:
         self._links_seen = 1
         self._made: dict[int, dict[str, Any]] = defaultdict(dict)
         self._values: set[str] = set()
-        self._passed_on: set[str] = set()
+        self.passed_on: set[str] = set()
 
     def watch(self, server: Any) -> None:
         """Record the links that *server* makes from now on."""
@@ -40,11 +41,6 @@ class Requests:
         self._values.add(value)
         self.owed[uid].add(value)
 
-    def note_sent(self, message: Any) -> None:
-        """Note a value that is passed on: the network may lose or repeat it, like a client's."""
-        if not isinstance(message, Message):
-            self._passed_on.add(str(getattr(message, "value", "")))
-
     def note_printed(self, uid: PeerID, line: str) -> None:
         """Take *line* as an answer for each value that it names."""
         for value in sorted(value for value in self.owed[uid] if value in line):
@@ -61,14 +57,10 @@ class Requests:
             for value in values:
                 first = self.written.setdefault(value, v.place)
                 # If several values lead to one link, it need not hold all of them.
-                is_excused = len(values) > 1 or value in self._passed_on
+                is_excused = len(values) > 1 or value in self.passed_on
                 again = f"{value!r} is written in link {first}, and again in link {v.place}"
                 require("written-once", first == v.place or is_excused, again)
         self._links_seen = len(self._chain)
-
-    def open_at(self, uid: PeerID) -> list[str]:
-        """Return the values that *uid* has queued, and neither written nor answered."""
-        return sorted(self.owed[uid].difference(self.written, self._passed_on))
 
     def _values_in(self, number: int, link: Any) -> set[str]:
         made_from = [text for text, made in self._made[number].items() if made == link]

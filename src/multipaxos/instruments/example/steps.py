@@ -72,8 +72,7 @@ class ExampleSteps(Steps):
     def describe(self, v: Node, proposer: rules.Server) -> None:
         if v.content.master is None:
             self.grant(v, NOBODY, 0, 0)
-        else:
-            # The lease ends when the master's trust would, on the slowest clock.
+        else:  # The lease ends when the master's trust would, on the slowest clock.
             self.grant(v, self.server(v.content.master).run, self.trusted_seconds or 0, -DRIFT)
 
     def note_started(self, server: Any) -> None:
@@ -98,11 +97,6 @@ class ExampleSteps(Steps):
             saved = votes.promised_id if isinstance(message, Promise) else votes.accepted_id
             is_saved = (disk.instance, saved) >= (number, message.proposal_id)
             require("save-first", is_saved, "a promise or a vote must be on disk before it leaves")
-
-    def note_delivered(self, sent: Sent) -> None:
-        """Note a promise that reaches a proposer."""
-        if isinstance(sent.message, Promise):
-            self.hears(self.server(sent.receiver), sent.instance, sent.message)
 
     def note_saved(self, uid: PeerID, old: Any, new: Any) -> None:
         """Check a change of the disk of *uid*."""
