@@ -110,7 +110,7 @@ REASONS = {
     "what does not rest on clocks": "A bad clock can spoil a read, but never the list",
     "a forgotten promise": "has forgotten its promise",
     "a forgotten vote": "If it forgot this vote",
-    "when an empty server may vote": "cannot have forgotten a promise or a vote there",
+    "when an empty server may vote": "B has forgotten nothing about them",
 }
 
 
