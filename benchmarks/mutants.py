@@ -1,0 +1,328 @@
+"""
+Plant mistakes by machine: ``python benchmarks/mutants.py``; needs ``pip install cosmic-ray``.
+
+Cosmic Ray makes the mutants. Each meets the tests that run its line, and then a short campaign. All
+this happens in a copy of the checkout, and a run that was interrupted resumes where it stopped.
+"""
+
+import argparse
+import ast
+import difflib
+import json
+import os
+import random
+import resource
+import shutil
+import signal
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import asdict, dataclass
+from functools import partial
+from importlib.util import cache_from_source
+from pathlib import Path
+from typing import Any
+
+import coverage
+import hypothesis.strategies  # noqa: F401 - imported once, for all mutants
+import pytest
+from cosmic_ray.ast import ast_nodes, get_ast
+from cosmic_ray.mutating import mutate_code
+from cosmic_ray.plugins import get_operator, operator_names
+from rich.console import Console
+
+CHECKOUT = Path(__file__).resolve().parent.parent
+COPIED = ("src", "spec", "example", "tests", "benchmarks")
+MUTATED = ("chain/*.py", "strategies/*.py", "speed/*.py", "runtime/driver.py")
+TESTS = (
+    *("tests/chain", "tests/strategies", "tests/test_composition.py"),
+    *(f"tests/runtime/test_{name}.py" for name in ("driver", "early_votes", "old_copies")),
+    *(f"tests/runtime/test_{name}.py" for name in ("codec", "long_messages", "requests")),
+)
+CAMPAIGN = ("simulate", "--runs", "56", "--seed", "1", "--jobs", "1")
+"""Two runs for each level of faults and each combination of strategies."""
+CAMPAIGN_SECONDS_MAX = 60
+SPARE_SECONDS = 5
+"""A mutant hangs if a test takes this much more processor time than it took under coverage."""
+MEMORY_BYTES_MAX = 4 * 2**30
+ONLY_FOR_TYPES = ("override", "final", "overload", "abstractmethod")
+VERDICT = Path("verdict.txt")
+"""What a child process is trying at the moment, and so what has killed the mutant if it fails."""
+SURVIVED = "survived"
+
+console = Console(markup=False, highlight=False, soft_wrap=True)
+
+
+@dataclass(kw_only=True)
+class Mutant:
+    """The text *before* at *line* of a file becomes *after*. *fate* names what killed it."""
+
+    path: str
+    line: int
+    before: str
+    after: str
+    fate: str | None = None
+
+    def find(self, source: str) -> int | None:
+        """Return the line at which the text stands now, since the file may have changed."""
+        lines = source.splitlines(keepends=True)
+        length = self.before.count("\n")
+        found = [n + 1 for n in range(len(lines)) if "".join(lines[n : n + length]) == self.before]
+        return min(found, key=lambda line: abs(line - self.line), default=None)
+
+    def planted(self, source: str) -> str:
+        """Return *source* with this mistake."""
+        lines = source.splitlines(keepends=True)
+        lines[self.line - 1 : self.line - 1 + self.before.count("\n")] = [self.after]
+        return "".join(lines)
+
+
+# -- the sample ------------------------------------------------------------------------------------
+
+
+def typing_only(source: str) -> Iterator[ast.expr]:
+    """Yield the expressions that only a type checker reads."""
+    for node in ast.walk(ast.parse(source)):
+        yield from filter(None, (getattr(node, name, None) for name in ("annotation", "returns")))
+        decorators = getattr(node, "decorator_list", ())
+        yield from (each for each in decorators if ast.unparse(each) in ONLY_FOR_TYPES)
+
+
+def places(path: Path) -> list[list[tuple[Path, Any, int]]]:
+    """Return Cosmic Ray's mutations of a file, grouped by the place that they change."""
+    source = path.read_text(encoding="utf-8")
+    nodes = list(ast_nodes(get_ast(source)))
+    skipped = [
+        ((each.lineno, each.col_offset - len("@")), (each.end_lineno, each.end_col_offset))
+        for each in typing_only(source)
+    ]
+    found = defaultdict(list)
+    for kind in map(get_operator, sorted(operator_names())):
+        if not kind.arguments():
+            operator = kind()
+            spans = (span for node in nodes for span in operator.mutation_positions(node))
+            for occurrence, span in enumerate(spans):
+                if not any(start <= span[0] < end for start, end in skipped):
+                    found[span].append((path, operator, occurrence))
+    return list(found.values())
+
+
+def draw(count: int, seed: int) -> list[Mutant]:
+    """Draw places, and one mutation for each: else the eleven ways to spoil a ``+`` dominate."""
+    rng = random.Random(seed)
+    paths = sorted(path for pattern in MUTATED for path in Path("src/multipaxos").glob(pattern))
+    population = [place for path in paths for place in places(path)]
+    console.print(f"Drawing {count} of {len(population):,} places.")
+    return [mutant_of(*rng.choice(place)) for place in rng.sample(population, count)]
+
+
+def mutant_of(path: Path, operator: object, occurrence: int) -> Mutant:
+    """Let Cosmic Ray mutate a file, and keep the lines that differ."""
+    source = path.read_text(encoding="utf-8")
+    old = source.splitlines(keepends=True)
+    new = mutate_code(source, operator, occurrence).splitlines(keepends=True)
+    opcodes = difflib.SequenceMatcher(a=old, b=new, autojunk=False).get_opcodes()
+    changes = [each for each in opcodes if each[0] != "equal"]
+    (_, first, _, start, _), (_, _, last, _, end) = changes[0], changes[-1]
+    before, after = "".join(old[first:last]), "".join(new[start:end])
+    return Mutant(path=str(path), line=first + 1, before=before, after=after)
+
+
+# -- which tests run which line --------------------------------------------------------------------
+
+
+class Survey:
+    """A pytest plugin that notes the lines and the processor time of each test."""
+
+    def __init__(self) -> None:
+        include = [f"src/multipaxos/{pattern}" for pattern in MUTATED]
+        self.coverage = coverage.Coverage(data_file=None, config_file=False, include=include)
+        self.seconds: dict[str, float] = {}
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
+        """Run one test in a context of its own."""
+        self.coverage.switch_context(item.nodeid)
+        began = time.process_time()
+        result = yield
+        self.seconds[item.nodeid] = time.process_time() - began
+        return result
+
+    def write(self, path: Path) -> bool:
+        """Run all tests; if they and the campaign pass, write the survey to *path*."""
+        with self.coverage.collect():
+            failed = pytest.main([*TESTS, "-x", "-q"], plugins=[self])
+        if failed or not passes_campaign():
+            return False
+        measured = self.coverage.get_data()
+        lines = {
+            os.path.relpath(file): measured.contexts_by_lineno(file)
+            for file in measured.measured_files()
+        }
+        path.write_text(json.dumps({"seconds": self.seconds, "lines": lines}), encoding="utf-8")
+        return True
+
+
+def tests_of(mutant: Mutant, survey: dict[str, Any]) -> list[dict[str, float]]:
+    """Return the tests that can notice *mutant*, with their seconds: the likeliest file first."""
+    lines = survey["lines"][mutant.path]
+    tests = {*lines.get(str(mutant.line), ())} - {""}
+    # The line runs at import, as that of a constant does.
+    tests = tests or {test for each in lines.values() for test in each} - {""}
+    files: dict[str, dict[str, float]] = defaultdict(dict)
+    for test in sorted(tests):
+        files[test.partition("::")[0]][test] = survey["seconds"][test]
+    own = f"test_{Path(mutant.path).name}"
+    order = sorted(files, key=lambda file: (not file.endswith(own), sum(files[file].values())))
+    return [files[file] for file in order]
+
+
+# -- the trial of one mutant -----------------------------------------------------------------------
+
+
+@dataclass
+class Selection:
+    """A pytest plugin that runs only the tests in *seconds*, the quickest first."""
+
+    seconds: dict[str, float]
+
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        """Drop the other tests."""
+        chosen = (item for item in items if item.nodeid in self.seconds)
+        items[:] = sorted(chosen, key=lambda item: self.seconds[item.nodeid])
+
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        """Give the test its time."""
+        begin(item.nodeid, self.seconds[item.nodeid] + SPARE_SECONDS)
+
+
+def begin(what: str, seconds: float) -> None:
+    """Note *what* is tried next. A signal ends this process after *seconds* of processor time."""
+    VERDICT.write_text(what, encoding="utf-8")
+    signal.setitimer(signal.ITIMER_PROF, seconds)
+
+
+def passes_campaign() -> bool:
+    """Run the short campaign."""
+    from multipaxos.cli import main  # noqa: PLC0415 - only a child may import the mutated code
+
+    begin("the campaign", CAMPAIGN_SECONDS_MAX)
+    sys.argv = ["multipaxos", *CAMPAIGN]
+    try:
+        main()
+    except SystemExit as end:
+        return not end.code
+    return True
+
+
+def passes(files: list[dict[str, float]]) -> bool:
+    """Run the tests, file by file, and then the campaign; stop at the first failure."""
+    for tests in files:
+        file = next(iter(tests)).partition("::")[0]
+        begin(file, 4 * SPARE_SECONDS)
+        if pytest.main([file, "-x", "-q", "--tb=no", "--assert=plain"], plugins=[Selection(tests)]):
+            return False
+    return passes_campaign()
+
+
+def in_child(work: Callable[[], bool]) -> int:
+    """Do *work* in a process of its own, and return its wait status: zero for success."""
+    if pid := os.fork():
+        return os.waitpid(pid, 0)[1]
+    try:
+        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+        with Path("output.txt").open("wb") as output:
+            os.dup2(output.fileno(), sys.stdout.fileno())
+            os.dup2(output.fileno(), sys.stderr.fileno())
+        has_passed = work()
+        sys.stdout.flush()
+        os._exit(not has_passed)
+    finally:
+        os._exit(1)
+
+
+def judge(mutant: Mutant, survey: dict[str, Any]) -> str:
+    """Plant *mutant* in the copy, and return its fate."""
+    path = Path(mutant.path)
+    source = (Path("original") / path).read_text(encoding="utf-8")
+    line = mutant.find(source)
+    if line is None:
+        return "its code is gone"
+    mutant.line = line
+    try:
+        rewrite(path, mutant.planted(source))
+        status = in_child(partial(passes, tests_of(mutant, survey)))
+    finally:
+        rewrite(path, source)
+    if status == 0:
+        return SURVIVED
+    return f"{'hangs in' if os.WIFSIGNALED(status) else 'killed by'} {VERDICT.read_text('utf-8')}"
+
+
+def rewrite(path: Path, source: str) -> None:
+    """Change a module. Python could take its cached bytecode for current, so delete that."""
+    path.write_text(source, encoding="utf-8")
+    Path(cache_from_source(str(path))).unlink(missing_ok=True)
+
+
+# -- the whole run ---------------------------------------------------------------------------------
+
+
+def enter_copy(copy: Path) -> dict[str, Any]:
+    """Make *copy* the source that is imported, and return its survey. Create both if need be."""
+    survey = copy / "survey.json"
+    if not survey.exists():
+        shutil.rmtree(copy, ignore_errors=True)
+        for name in COPIED:
+            shutil.copytree(CHECKOUT / name, copy / name, ignore=lambda *_: ["__pycache__"])
+        shutil.copy(CHECKOUT / "pyproject.toml", copy)
+        shutil.copytree(copy / "src", copy / "original/src")
+    os.chdir(copy)
+    sys.path.insert(0, str(copy / "src"))
+    sys.dont_write_bytecode = False
+    os.environ |= {"PYTHONPATH": str(copy / "src"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    for pattern in MUTATED:  # A run that was killed leaves its mutant behind.
+        for path in Path("src/multipaxos").glob(pattern):
+            rewrite(path, (Path("original") / path).read_text(encoding="utf-8"))
+    if not survey.exists() and in_child(lambda: Survey().write(survey)):
+        sys.exit(f"The checks fail even without a mutant: see {copy / 'output.txt'}.")
+    return dict(json.loads(survey.read_text(encoding="utf-8")))
+
+
+def main() -> None:
+    """Judge each mutant that has no fate yet, and print the survivors."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seed", type=int, default=1, help="default: 1")
+    parser.add_argument("--sample", type=int, default=300, help="default: 300")
+    parser.add_argument("--keep", type=Path, default=CHECKOUT / "build/mutants", metavar="FOLDER")
+    parser.add_argument("--again", action="store_true", help="retry the survivors on a new copy")
+    options = parser.parse_args()
+    folder = options.keep.resolve() / f"{options.sample}-of-seed-{options.seed}"
+    kept = folder / "mutants.json"
+    if options.again:
+        shutil.rmtree(folder / "copy", ignore_errors=True)
+    survey = enter_copy(folder / "copy")
+    if kept.exists():
+        mutants = [Mutant(**each) for each in json.loads(kept.read_text(encoding="utf-8"))]
+    else:
+        mutants = draw(options.sample, options.seed)
+    for mutant in mutants:
+        if options.again and mutant.fate == SURVIVED:
+            mutant.fate = None
+    for number, mutant in enumerate(mutants, start=1):
+        if mutant.fate is None:
+            mutant.fate = judge(mutant, survey)
+            console.print(f"{number:3} {mutant.path}:{mutant.line} {mutant.fate}")
+            draft = kept.with_suffix(".new")
+            draft.write_text(json.dumps([*map(asdict, mutants)], indent=1), encoding="utf-8")
+            draft.replace(kept)
+    survivors = [mutant for mutant in mutants if mutant.fate == SURVIVED]
+    for mutant in survivors:
+        console.print(f"\n{mutant.path}:{mutant.line}")
+        console.print(f"- {mutant.before.strip()}\n+ {mutant.after.strip()}")
+    console.print(f"\n{len(survivors)} of {len(mutants)} mutants survived.")
+
+
+if __name__ == "__main__":
+    main()

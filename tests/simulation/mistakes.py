@@ -1,0 +1,132 @@
+"""Mistakes that tests plant in the real code, to see that random runs find them."""
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+from multipaxos.chain.links import Founding, RequestID, Snapshot
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import Charter
+from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.node.long_reads import LongReads
+from multipaxos.runtime.old_copies import OldCopyAlarm, Stamp
+from multipaxos.runtime.peers.address_book import AddressBook
+from multipaxos.speed.parts import ChunkedSnapshots, SnapshotPart
+from multipaxos.speed.transfer import OutgoingSnapshot
+from multipaxos.strategies.forwarding import Forwarding
+from multipaxos.strategies.recovery import Recovering
+from multipaxos.strategies.strangers import MeetingStrangers
+
+Method = Callable[..., Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mistake:
+    """A *bug* that has a switch, or a change to the code that lasts while it is *planted*."""
+
+    bug: str | None = None
+    planted: Callable[[], AbstractContextManager[object]] = nullcontext
+
+
+def instead(owner: type, name: str, wrong: Method) -> Callable[[], AbstractContextManager[object]]:
+    """Replace a method of *owner* by *wrong*, which gets the right one as its first argument."""
+    right = getattr(owner, name)
+    return partial(patch.object, owner, name, lambda *arguments: wrong(right, *arguments))
+
+
+def take_any_part(
+    right: Method, server: ChunkedSnapshots, envelope: Envelope, part: SnapshotPart
+) -> None:
+    """Do not check which snapshot the helper's part belongs to."""
+    incoming = server.incoming
+    if incoming is not None and min(incoming.at, part.at) > server.instance:
+        part = replace(part, at=incoming.at)
+    right(server, envelope, part)
+
+
+def take_own_echo(right: Method, alarm: OldCopyAlarm, stamp: Stamp) -> object:
+    """Count the stamps of this very run against its disk."""
+    return right(alarm, stamp._replace(run="another"))
+
+
+def count_ahead(right: Method, alarm: OldCopyAlarm, envelope: Envelope) -> Envelope:
+    """Stamp a message with the save that is still to come."""
+    stamp = alarm.stamp and alarm.stamp._replace(saves=alarm.stamp.saves + 1)
+    stamped: Envelope = right(alarm, envelope)
+    return replace(stamped, stamp=stamp)
+
+
+def recover_in_place(right: Method, server: Recovering) -> None:
+    """Change the members without a jump, so that no replay of the links reproduces the change."""
+
+    def stay(_instance: int, founding: Founding, snapshot: Snapshot) -> None:
+        assert snapshot.charter is not None
+        server.founding, server.votes_from = founding, server.instance
+        charter = replace(snapshot.charter, since=server.instance - 1)
+        server.advance_instance(server.instance, replace(snapshot, charter=charter), learned=None)
+
+    with patch.object(server, "install", stay):
+        right(server)
+
+
+def keep_first_address(right: Method, book: AddressBook, charter: Charter, own: str) -> None:
+    """Take an address from the chain only for a server that has none."""
+    new = (each for each in charter.members if book.address_of(each.uid) is None)
+    right(book, replace(charter, members=tuple(new)), own)
+
+
+def trust_any_lease(right: Method, driver: Driver, commands: Mapping[object, Command]) -> object:
+    """Do not look at the clock after a read that needs no event."""
+    with patch.object(driver, "seconds_left", lambda _timer: 1.0):
+        return right(driver, commands)
+
+
+def overlook_flush(right: Method, machine: KeyedMachine, commands: Iterable[Command]) -> object:
+    """Take FLUSHDB for a command that changes no key, because it names none."""
+    return right(machine, [command for command in commands if command[0] != "FLUSHDB"])
+
+
+def read_without_asking(
+    _right: Method, reads: LongReads, _id: RequestID, command: Command, on_outcome: Method
+) -> None:
+    """Begin a long read on this server's state, however old that is."""
+    vars(reads)["_slices"].begin(reads.steps(command), on_outcome)
+
+
+MISTAKES = {
+    "read at once without the clock": Mistake(
+        planted=instead(Driver, "read_at_once", trust_any_lease)
+    ),
+    "read past a FLUSHDB": Mistake(planted=instead(KeyedMachine, "keys_of_all", overlook_flush)),
+    "long read at once": Mistake(planted=instead(LongReads, "begin", read_without_asking)),
+    "lease respected from the bid": Mistake(bug="lease-respected-early"),
+    "acceptance without a value": Mistake(bug="late-vote-misread"),
+    "snapshots mixed by the sender": Mistake(bug="mixed-snapshots"),
+    "snapshots mixed by the receiver": Mistake(
+        planted=instead(ChunkedSnapshots, "receive_part", take_any_part)
+    ),
+    "one server without parts": Mistake(
+        planted=instead(OutgoingSnapshot, "fits_one_message", lambda *_: False)
+    ),
+    "forward never repeated": Mistake(
+        planted=instead(Forwarding, "_forward_oldest", lambda *_: None)
+    ),
+    "recovery is not saved": Mistake(planted=instead(Recovering, "go_on_alone", recover_in_place)),
+    "alarm hears its own echo": Mistake(planted=instead(OldCopyAlarm, "_exposes", take_own_echo)),
+    "save counted too soon": Mistake(planted=instead(OldCopyAlarm, "stamped", count_ahead)),
+    "founding does not listen first": Mistake(
+        planted=instead(MeetingStrangers, "may_found_yet", lambda *_: True)
+    ),
+    "local addresses beat the chain's": Mistake(
+        planted=instead(AddressBook, "follow", keep_first_address)
+    ),
+    "link too large to be sent": Mistake(
+        planted=instead(BaseReplicatedValue, "fits_link", lambda *_: True)
+    ),
+}
