@@ -10,6 +10,7 @@ import pytest
 from tests.simulation.campaigns import all_runs
 
 from composable_paxos import PeerID, ProposalID
+from multipaxos.instruments.invariants.step_coverage import NEEDS
 from multipaxos.instruments.simulation.campaigns.campaign import (
     COMBINATIONS,
     DEMANDING_RUNS_MIN,
@@ -230,6 +231,17 @@ def test_every_sometimes_property_is_reached() -> None:
     assert 0 not in search.counts.values()
     assert total.crashes > 30
     assert total.partitions > 30
+
+
+def test_each_step_of_the_specification_is_taken_in_a_tenth_of_the_runs() -> None:
+    """Of those that could take it. A run that I14 could not follow to its end is counted, too."""
+    plan = CampaignPlan(seed=2, runs=20, combinations=[Combination(master=True)])
+
+    total = sum((play(run, disks_of=disks_of).statistics for run in all_runs(plan)), Statistics())
+
+    assert [step for step in NEEDS if total.took[step] <= total.could_take[step] / 10] == []
+    assert total.took["lose_disk"] < total.took["restart"] < total.took["accept"]
+    assert 0 < total.stopped_early <= total.took["lose_disk"]
 
 
 def test_required_properties_depend_on_the_plan() -> None:

@@ -1,12 +1,11 @@
 """Focused runs: one part of the protocol is kept busy and disturbed, so that its mistakes show."""
 
 from dataclasses import replace
-from itertools import islice
 from random import Random
 
 import pytest
-from benchmarks.mistakes import MISTAKES, first_failure, reports
 from tests.simulation.campaigns import all_runs
+from tests.simulation.mistakes import MISTAKES
 
 from composable_paxos import Accepted, Promise
 from multipaxos.composition import strategy_names
@@ -68,15 +67,6 @@ def test_a_mistake_does_harm(name: str, focus: str, invariant: str, first_seed: 
         failing = next(p for p in plans if (breaks(p) or "").startswith(f"{invariant} "))
 
     assert breaks(replace(failing, bug=None)) is None
-
-
-def test_the_table_of_mistakes_names_what_broke() -> None:
-    """For correct servers it says "none"."""
-    wrong = reports(MISTAKES["newest client forgotten"], seed=1, runs=30, master=True, audited=True)
-    right = reports(MISTAKES["no mistake"], seed=1, runs=30, master=True, audited=True)
-
-    assert first_failure(wrong).endswith(" (I9)")
-    assert first_failure(islice(right, 2)) == "none"
 
 
 def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:

@@ -3,8 +3,8 @@
 from dataclasses import dataclass, replace
 
 import pytest
-from benchmarks.mistakes import MISTAKES
 from tests.simulation.campaigns import all_runs
+from tests.simulation.mistakes import MISTAKES
 from typing_extensions import override
 
 from multipaxos.instruments.cli.simulated_storage import real_run

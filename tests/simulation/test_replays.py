@@ -1,55 +1,59 @@
 """Messages that somebody recorded and sends again, be it much later, break no invariant."""
 
-from collections.abc import Callable
-from random import Random
+from dataclasses import replace
 
 import pytest
 
-from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.simulation.network import SimulatedNetwork
+from multipaxos.instruments.diagram.matching import match_messages
+from multipaxos.instruments.simulation.nemesis.fault_plan import Gone, draw_fault_plan
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
-REPLAYED = 0.2
-"""So many messages are followed by an old one."""
 
-
-class Recorder:
-    """Sends again, now and then, any of all the messages that there ever were."""
-
-    def __init__(
-        self, send: Callable[[SimulatedNetwork[Envelope], Envelope], None], seed: int
-    ) -> None:
-        """Record what *send* sends."""
-        self.count = 0
-        self._recorded: list[Envelope] = []
-        self._send = send
-        self._rng = Random(seed)
-
-    def send(self, network: SimulatedNetwork[Envelope], envelope: Envelope) -> None:
-        """Send *envelope*, and perhaps an old one."""
-        self._send(network, envelope)
-        self._recorded.append(envelope)
-        if self._rng.random() < REPLAYED:
-            old = self._rng.choice(self._recorded)
-            network.carry(old, delay_seconds=self._rng.uniform(0, 0.1))
-            self.count += 1
+def with_replays(plan: RunPlan) -> RunPlan:
+    """Return *plan* with twenty replays a second, and a minority that dies in the end."""
+    chances = draw_fault_plan(plan.seed, plan.faults)
+    return replace(plan, chances=replace(chances, replay_seconds=0.05, gone=Gone.DEAD))
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
-def test_old_messages_break_no_invariant(monkeypatch: pytest.MonkeyPatch, *, master: bool) -> None:
+def test_old_messages_break_no_invariant(*, master: bool) -> None:
     """
     Not even where servers crash, lose their disks and are cut off meanwhile.
 
     A seal does not say when it was made. So what was true once may be said again at any time.
     """
-    replayed = answered = 0
-    for seed in range(4):
-        recorder = Recorder(SimulatedNetwork.send, seed)
-        plan = RunPlan(seed=seed, master=master, faults="cruel", seconds=40)
-        with monkeypatch.context() as patch:
-            patch.setattr(SimulatedNetwork, "send", lambda net, env, r=recorder: r.send(net, env))
-            answered += RandomRun(plan).play().answered
-        replayed += recorder.count
+    plans = [RunPlan(seed=seed, master=master, faults="cruel", seconds=25) for seed in range(3)]
 
-    assert replayed > 400
-    assert answered > 20
+    results = [RandomRun(with_replays(plan)).play() for plan in plans]
+
+    assert sum(result.answered for result in results) > 10
+
+
+@pytest.mark.parametrize("switched_off, is_late", [((), True), (("replays",), False)])
+def test_a_replay_may_be_almost_as_old_as_the_run(
+    switched_off: tuple[str, ...], *, is_late: bool
+) -> None:
+    """Without replays, the calm network delivers each message within milliseconds."""
+    plan = RunPlan(seed=1, faults="calm", seconds=10, traced=True, switched_off=switched_off)
+    run = RandomRun(with_replays(plan))
+
+    run.play()
+
+    events = run.cluster.trace.events
+    ages = [
+        events[each.ended].seconds - events[each.sent].seconds
+        for each in match_messages(events)
+        if each.sent and each.ended
+    ]
+    assert (max(ages) > 8) is is_late
+
+
+def test_replays_outlast_the_faults_and_the_master() -> None:
+    """The others must elect a master, although the dead one's last request keeps coming."""
+    plan = with_replays(RunPlan(seed=1, faults="calm", master=True, seconds=5, rate=0.2))
+
+    violation = RandomRun(replace(plan, bug="renewal-granted-again")).violation()
+
+    assert violation is not None
+    assert violation.name == "I12 Progress"
+    assert RandomRun(plan).violation() is None

@@ -12,6 +12,7 @@ from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.workloads.timed_history import Unit, check_timed
 from multipaxos.machines import units
 from multipaxos.machines.workspace import Effects, Workspace
+from multipaxos.runtime.redis.scripting import lane
 
 Method = Callable[..., Any]
 
@@ -41,7 +42,7 @@ MISTAKES: dict[str, tuple[Any, str, Method]] = {
     "a stale time": (Effects, "needs_link", lambda *_, **__: False),
     "a half-applied unit": (units, "_results", stop_halfway),
     "no conditions": (Workspace, "effects", without("conditions")),
-    "a stale read": (Workspace, "effects", without("keys")),
+    "a stale read": (lane, "is_unchanged", lambda *_: True),
 }
 
 

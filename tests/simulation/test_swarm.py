@@ -127,7 +127,7 @@ def test_stragglers_arrive_long_after_their_originals() -> None:
 
     assert longest_delay(plan) > 1
     assert longest_delay(replace(plan, faults="calm")) < 1
-    assert longest_delay(replace(plan, switched_off=("duplication",))) < 1
+    assert longest_delay(replace(plan, switched_off=("duplication", "replays"))) < 1
 
 
 def test_a_lookalike_arrives_just_ahead_of_the_message_that_it_resembles() -> None:

@@ -51,7 +51,7 @@ def test_random_runs_take_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_what_is_assumed_and_proved_is_true_after_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """Python evaluates the claims here, so this tests both the solver's reading and the labels."""
-    runs = (RandomRun(replace(WINDOWS, seed=seed, seconds=2)) for seed in range(10))
+    runs = (RandomRun(replace(WINDOWS, seed=seed, seconds=2, founded=True)) for seed in range(10))
     followed = (steps_of(run) for run in runs if run.play().links)
     steps = next(each for each in followed if any(v.early for v in each.chain))
     links, servers = [steps.chain[0], *steps.chain[0].descendants()], [*steps.servers.values()]

@@ -46,6 +46,7 @@ from multipaxos.instruments.bugs.reads import (
 )
 from multipaxos.instruments.bugs.renewals import (
     ForgetsItsGrant,
+    GrantsAgain,
     GrantsDespitePromise,
     HelpsItsRival,
     KeepsRenewalForNewMembers,
@@ -84,6 +85,7 @@ _WINDOWS = {
     "rate": 80.0,
     "clients": 6,
 }
+_AT_REST = {"extra": ("heartbeats",), "focus": "rest", "founded": True, "seconds": 3.0, "rate": 2.0}
 _WINDOW_OF_TWO = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
 
 # Bugs of one kind are looked for in the same way.
@@ -97,7 +99,7 @@ _of_leases = partial(
 )
 _of_heartbeats = partial(
     _of_leases,
-    plan={"extra": ("heartbeats",), "focus": "rest", "founded": True, "seconds": 3.0, "rate": 2.0},
+    plan=_AT_REST,
     not_explored="it takes three servers, a renewal and a rival, which is too many states. "
     "multipaxos simulate finds it.",
 )
@@ -366,4 +368,5 @@ BUGS_OF_CHAINS = (
     _of_progress(
         "batch-without-timer", WaitsForCompany, master=True, plan={"faults": "none", "seconds": 1.0}
     ),
+    _of_progress("renewal-granted-again", GrantsAgain, master=True, plan=_AT_REST),
 )

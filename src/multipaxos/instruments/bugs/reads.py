@@ -6,6 +6,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead
 from multipaxos.chain.links import Chosen, Update
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.state_machine import apply_safely
 
 
 class ReadsWithoutSecondLook(BaseReplicatedValue):
@@ -50,7 +51,7 @@ class ReadsPastTheLinkInFlight(BaseReplicatedValue):
         if self.lease is None or not self.machine.is_read(update.command):
             super().take_update(update, origin=origin)
             return
-        _, result = self.machine.apply(self.snapshot.value, update.command)
+        _, result = apply_safely(self.machine, self.snapshot.value, update.command)
         outcome = Chosen(link=self.instance - 1, result=result)
         self.read_locally(
             LocalRead(update=update, origin=origin, outcome=outcome, lease=self.lease)
@@ -77,5 +78,5 @@ class ReadsFromAnybody(BaseReplicatedValue):
         if self.memoryless or not self.machine.is_read(update.command):
             super().take_update(update, origin=origin)
             return
-        _, result = self.machine.apply(self.snapshot.value, update.command)
+        _, result = apply_safely(self.machine, self.snapshot.value, update.command)
         self.answer(update.request_id, Chosen(link=self.instance - 1, result=result))

@@ -4,7 +4,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.events import Refusal
-from multipaxos.speed.heartbeats import Heartbeats
+from multipaxos.speed.heartbeats import Heartbeats, RenewLease
 
 
 class ForgetsItsGrant(Heartbeats):
@@ -77,3 +77,21 @@ class KeepsRenewalForNewMembers(Heartbeats):
     @override
     def send_accept(self, accept: Accept) -> None:
         super(Heartbeats, self).send_accept(accept)
+
+
+class GrantsAgain(Heartbeats):
+    """
+    Grants the same renewal whenever it arrives.
+
+    Mistake: each copy of a dead master's last request starts the wait for its lease again. While
+    somebody replays that request, nobody is elected.
+
+    Rule: messages may be duplicated, and take arbitrarily long (Paxos Made Simple, 2.1), so one
+    that has arrived before is no sign of life.
+
+    Met: where every heartbeat resets the election timer, and heartbeats have no numbers.
+    """
+
+    @override
+    def _is_repeated(self, request: RenewLease) -> bool:
+        return False

@@ -1,5 +1,6 @@
 """Request handling that is wrong on purpose."""
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from typing_extensions import override
@@ -63,10 +64,8 @@ class TakesAgeFromNewestTry(BaseReplicatedValue):
     """
 
     @override
-    def propose_update(
-        self, request_id: RequestID, command: Command, since: int | None = None
-    ) -> None:
-        super().propose_update(request_id, command)
+    def propose_updates(self, requests: Iterable[tuple[RequestID, Command, int | None]]) -> None:
+        super().propose_updates((request_id, command, None) for request_id, command, _ in requests)
 
 
 class ForgetsTheNewestClient(BaseReplicatedValue):

@@ -19,6 +19,7 @@ from multipaxos.instruments.cli.simulate_report import (
     tell_situations,
     tell_sometimes,
     tell_speed,
+    tell_steps,
     tell_tally,
     tell_violation,
 )
@@ -73,6 +74,7 @@ def simulate_many(
     tell_tally(page, tally)
     has_all = interrupted or folder is not None or tell_sometimes(page, plan, tally.total)
     tell_old_copies(page, tally.total)
+    tell_steps(page, tally.total)
     tell_situations(page, search)
     tell_speed(page, tally.total, seconds)
     page.say()

@@ -9,6 +9,7 @@ from multipaxos.instruments.cli.page import GAP, INDENT, Page, aligned
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.invariants.names import RULES
+from multipaxos.instruments.invariants.step_coverage import NEEDS
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, Tally
 from multipaxos.instruments.simulation.campaigns.search import Search
@@ -20,6 +21,8 @@ from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted
 
 DIAGRAM_LINES_MAX = 120
+RARE = 0.1
+"""A step is marked if less than this share of the runs that could take it did."""
 
 HEADS = (
     ("", "", "", "", "", "parti-", "wasted", "simulated"),
@@ -163,6 +166,21 @@ def tell_sometimes(page: Page, plan: CampaignPlan, total: Statistics) -> bool:
             style=f"bold {RED}",
         )
     return not missing
+
+
+def tell_steps(page: Page, total: Statistics) -> None:
+    """Print how many runs took each step of the specification, and how many I14 gave up on."""
+    page.say()
+    page.say("Runs that took a step of the specification, of those that could", style="bold")
+    width = len(f"{total.runs:,}")
+    for step in filter(total.could_take.get, NEEDS):
+        took, could = total.took[step], total.could_take[step]
+        counts = f"{took:>{width},} of {could:>{width},}", AMBER if took < RARE * could else ""
+        page.console.print(Text.assemble(INDENT, counts, f"  {step}"))
+    page.say(
+        f"I14 stopped early in {total.stopped_early:,} of {counted(total.runs, 'run')}, "
+        "where an old copy of a disk took part."
+    )
 
 
 def tell_situations(page: Page, search: Search) -> None:

@@ -1,9 +1,10 @@
 """I14 for the service: the steps that its saves, messages and answers stand for."""
 
+from bisect import bisect_left, insort
 from collections.abc import Callable, Mapping
 from copy import copy
 from math import inf
-from typing import Any, TypeVarTuple
+from typing import Any, TypeVarTuple, cast
 
 from typing_extensions import override
 
@@ -20,11 +21,12 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.instruments.invariants.cluster import ACCEPTED, ACCEPTED_EARLY, VOTES
+from multipaxos.instruments.invariants.results import same
 from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.invariants.steps import NOBODY, NONE, ONE, ROUNDING_SECONDS, Node, Steps
 from multipaxos.machines.charter import MULTIPAXOS, amend
 from multipaxos.machines.pipelines import commands_of
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, State, StateMachine, apply_safely
 from multipaxos.speed.heartbeats import LeaseRenewed, RenewLease
 from multipaxos.speed.pipelining import AcceptEarly
 
@@ -39,8 +41,9 @@ class ServiceSteps(Steps):
 
     State: *lost* says why the run can no longer be followed; the servers that were *put_back* to an
     old copy of their disk, and have not begun a new life; the links that have a tag; the reads that
-    were forwarded; the links as of which a master has answered them; and for each run, the length
-    of its lease, the renewals that it asked for, and its state when it was last asked for one.
+    were forwarded; the links as of which a master has answered them; each server's empty reads, by
+    their time and link; and for each run, the length of its lease, the renewals that it asked for,
+    and its state when it was last asked for one.
     """
 
     SAID = frozenset({Prepare, Accept, AcceptEarly, Answered, RenewLease, LeaseRenewed})
@@ -58,6 +61,7 @@ class ServiceSteps(Steps):
         self._tagged: dict[tuple[int, str], Node] = {}
         self._forwarded: dict[tuple[PeerID, RequestID], tuple[Command, float]] = {}
         self._told: set[tuple[PeerID, int]] = set()
+        self._looks: dict[PeerID, list[tuple[float, int]]] = {}
         self._lease_seconds: dict[rules.Run, float] = {}
         self._renewals: dict[rules.Run, dict[tuple[str, int], rules.Renewal]] = {}
         self._when_asked: dict[rules.Run, rules.Server] = {}
@@ -148,18 +152,25 @@ class ServiceSteps(Steps):
                 self._forwarded.setdefault((uid, update.request_id), (update.command, self.now()))
 
     def answered(self, uid: PeerID, number: int, command: Command, called_at: float) -> None:
-        """Take the answer to *command* as of the link *number*: a decision, or a local read."""
-        if (uid, number) in self._told or number < self.founding.place:
+        """
+        Take the answer to *command* as of the link *number*: a decision, or a local read.
+
+        A long read is neither. It relies on an empty read that its server made after the call.
+        """
+        looks = self._looks.setdefault(uid, [])
+        is_told = (uid, number) in self._told
+        is_covered = any(link <= number for _, link in looks[bisect_left(looks, (called_at,)) :])
+        if not commands_of(command):
+            insort(looks, (called_at, number))
+        if is_told or number < self.founding.place:
             return
         s = self.server(uid)
         self.action = s, number, "answers a client", NONE
         p = self.before(number + 1)
         self.learn(s, p)
-        if self.model.machine.is_read(command):
-            held = (one for each in _commands_in(p.content) for one in commands_of(each))
-            if not set(commands_of(command)).issubset(held):
-                self.action = s, number, "reads alone", NONE
-                self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS, self.renewal_of(s, p))
+        if self.model.machine.is_read(command) and not (is_covered or _holds(p.content, command)):
+            self.action = s, number, "reads alone", NONE
+            self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS, self.renewal_of(s, p))
 
     def _live(self, s: rules.Server, state: DurableState) -> None:
         first = self.model.first
@@ -297,14 +308,31 @@ class ServiceSteps(Steps):
         return ""
 
     @override
-    def may_change(self, content: Any, read: rules.Read) -> bool:
-        machine, commands = self.model.machine, _commands_in(content)
-        changed = machine.keys_of_all(commands) if machine.is_keyed else None
-        named = [set(machine.keys(command)) for command in commands_of(read)]
-        return bool(commands) and (
-            changed is None or any(not keys or not keys.isdisjoint(changed) for keys in named)
-        )
+    def changes(self, v: Node, read: rules.Read) -> bool:
+        """Apply *v*, and compare. The keys that it claims to change are not taken on trust."""
+        machine, before = self._state_after(v.parent)
+        _, after = self._state_after(v)
+        if not commands_of(read):
+            return bool(before != after)  # An empty read vouches for the whole state.
+        return not same(*(apply_safely(machine, each, read)[1] for each in (before, after)))
+
+    def _state_after(self, v: rules.Link) -> tuple[StateMachine, State]:
+        """Return the machine at the chain's time, and the state that *v* leaves once decided."""
+        model = self.model
+        if v is self.founding or (v.is_decided and v.place < model.length):
+            prefix = model.prefix(min(v.place + 1, model.length))
+            return model.machine.at(prefix.time), prefix.value
+        machine, state = self._state_after(v.parent)
+        for command in _commands_in(cast("Node", v).content):
+            state = apply_safely(machine, state, command)[0]
+        return machine, state
 
 
 def _commands_in(link: Link) -> list[Command]:
     return [update.command for update in updates_in(link)]
+
+
+def _holds(link: Link, read: Command) -> bool:
+    """Tell whether *link* holds all commands of *read*, be it in a coalesced request."""
+    held = {one for each in _commands_in(link) for one in commands_of(each) or (each,)}
+    return held.issuperset(commands_of(read) or (read,))

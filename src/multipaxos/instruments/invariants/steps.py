@@ -49,7 +49,7 @@ class Node(rules.Link):
 
     @override
     def changes(self, read: rules.Read) -> bool:
-        return self.steps.may_change(self.content, read)
+        return self.steps.changes(self, read)
 
     @override
     def promised_at(self, s: rules.Server, b: ProposalID) -> float:
@@ -123,8 +123,8 @@ class Steps(rules.World):
         """Return the renewal that *s* may rely on behind *p*: by default, one that is void."""
         return rules.Renewal(link=p, expires=-inf)
 
-    def may_change(self, content: Any, read: rules.Read) -> bool:  # noqa: ARG002 - the same
-        """Tell whether *content* may change the result of *read*: by default, yes."""
+    def changes(self, v: Node, read: rules.Read) -> bool:  # noqa: ARG002 - the same
+        """Tell whether *v* changes the result of *read*: by default, yes."""
         return True
 
     # -- the actions -------------------------------------------------------------------------------

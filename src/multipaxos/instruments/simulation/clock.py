@@ -109,6 +109,10 @@ class Gate:
         else:
             self.perform(action)
 
+    def prefer_newest(self, count: int) -> None:
+        """Let the *count* newest events from outside go first: sockets are read in any order."""
+        self._from_outside.rotate(count)
+
     def open(self) -> None:
         """Run the queued events; any of them may close the gate again."""
         self.closed = False

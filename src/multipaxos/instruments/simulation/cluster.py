@@ -1,6 +1,7 @@
 """A whole cluster in one process, on simulated ports, in virtual time, from one seed."""
 
 from collections.abc import Callable
+from functools import partial
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
@@ -10,6 +11,7 @@ from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.fault_injection import FaultInjection
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
+from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.state_machine import Command
 
 __all__ = ["CLUSTER", "FOUNDED_CHAIN", "ClientCall", "SimulatedCluster", "SimulatedServer"]
@@ -87,13 +89,17 @@ class SimulatedCluster(FaultInjection):
         call.tried.append(uid)
         server.trace.called(call.request_id, call.command)
         driver = server.driver
-        if driver is not None:
+        if server.requests is not None:
+            server.gate.run(partial(server.requests.enter, call))
+        elif driver is not None:
             server.gate.run(lambda: driver.submit(call.request_id, call.command, call.since))
 
     def was_read_locally(self, call: ClientCall) -> bool:
         """Tell whether *call* was answered by a master alone: no link holds it."""
         if not (isinstance(call.outcome, Chosen) and self.machine.is_read(call.command)):
             return False
+        if self.has_real_requests and call.command[0] in WALKING:
+            return False  # A long read, which any server answers.
         chosen = self.invariants.chosen.get(call.outcome.link)
         return chosen is not None and not holds(chosen.value, call.request_id)
 

@@ -10,11 +10,13 @@ from composable_paxos import PeerID
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.errors import MultipaxosError
+from multipaxos.instruments.invariants.step_coverage import FAULTS, NEEDS
 from multipaxos.instruments.simulation.nemesis.fault_plan import (
     HARD_LEVELS,
     LEVELS,
     PARTS,
     FaultPlan,
+    Gone,
     draw_fault_plan,
 )
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES, focused
@@ -29,6 +31,7 @@ from multipaxos.instruments.simulation.workloads.schedule import (
     churning,
     draw_requests,
     filling_requests,
+    flushing,
 )
 from multipaxos.instruments.simulation.workloads.scripts import with_scripts
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
@@ -171,6 +174,12 @@ class RunPlan:
         """Whether every request must be answered in the end, which takes resolution and sync."""
         return not {"resolution", "sync"} & set(self.without)
 
+    @property
+    def possible_steps(self) -> tuple[str, ...]:
+        """The steps of the specification for which it has the strategies and the faults."""
+        has = {*self.strategies, FAULTS} if self.faults in HARD_LEVELS else {*self.strategies}
+        return tuple(step for step, needs in NEEDS.items() if has.issuperset(needs))
+
     def fault_plan(self) -> FaultPlan:
         """Return this run's fault probabilities."""
         plan = self.chances or draw_fault_plan(self.seed, self.faults)
@@ -180,6 +189,12 @@ class RunPlan:
         swarm = self.draw_swarm_config()
         if swarm is not None:
             plan = replace(plan, network=swarm.network_model(plan.network))
+        if swarm is not None and self.faults in HARD_LEVELS:
+            plan = replace(plan, hand_overs=swarm.hand_overs)
+            # Replays do most harm when they speak for the dead. They may also confuse a chain with
+            # its predecessor, so an operator who founds one changes the key.
+            if swarm.replay_seconds and not self.operations:
+                plan = replace(plan, replay_seconds=swarm.replay_seconds, gone=Gone.DEAD)
         return plan.without(*self.switched_off)
 
     def draw_swarm_config(self) -> SwarmConfig | None:
@@ -253,6 +268,8 @@ class RunPlan:
         if swarm is not None:
             if swarm.churns:
                 drawn = tuple(churning(each, self.machine, swarm.entries) for each in drawn)
+            if swarm.flushes:
+                drawn = tuple(flushing(each, self.asked_machine) for each in drawn)
             drawn = (*filling_requests(self.machine, swarm.entries), *drawn)
             drawn = tuple(
                 replace(request, retry_seconds=swarm.patience * request.retry_seconds)

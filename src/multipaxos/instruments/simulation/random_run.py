@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from random import Random
+from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
@@ -18,6 +19,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import PROGRESS
+from multipaxos.instruments.invariants.step_coverage import NEEDS
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
 from multipaxos.instruments.simulation.clock import draw_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -25,11 +27,16 @@ from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
 from multipaxos.instruments.simulation.garbage import collecting_seldom
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.nemesis.replays import Replays
 from multipaxos.instruments.simulation.nemesis.schedule import Fault
 from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
 from multipaxos.instruments.simulation.nemesis.triggers import TriggerWatcher
 from multipaxos.instruments.simulation.network_model import CALM, NONE
-from multipaxos.instruments.simulation.operations.operator import OnCall, Operator
+from multipaxos.instruments.simulation.operations.operator import (
+    OnCall,
+    Operator,
+    keep_handing_over,
+)
 from multipaxos.instruments.simulation.operations.runbook import Runbook
 from multipaxos.instruments.simulation.operations.schedule import StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -37,9 +44,9 @@ from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.workloads.commands import Commands, commands_of
 from multipaxos.instruments.simulation.workloads.schedule import Request
-from multipaxos.instruments.simulation.workloads.scripts import ScriptClient
 from multipaxos.instruments.simulation.workloads.timed_history import check_timed
 from multipaxos.machines import find_machine
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 
 __all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult", "collecting_seldom"]
@@ -78,6 +85,8 @@ class RunResult:
     subsets. *delivered* counts messages, and *steps* all events. *seconds* is the virtual time of
     both phases, and *peace_seconds* that of the second, which has no faults. *old_copies* counts
     those that the alarm caught "in time" or "late", or "missed"; *harm* is what one of them broke.
+    Of the specification's steps, the run *could_take* some, and *took* some while I14 followed it;
+    *stopped_early* is true if I14 did not follow it to the end.
     """
 
     happened: Mapping[FaultKind, int]
@@ -96,6 +105,9 @@ class RunResult:
     peace_seconds: float
     old_copies: Mapping[str, int] = field(default_factory=dict)
     harm: str | None = None
+    could_take: tuple[str, ...] = ()
+    took: tuple[str, ...] = ()
+    stopped_early: bool = False
 
 
 class RandomRun:
@@ -153,13 +165,9 @@ class RandomRun:
             messengers=messengers if plan.operations else None,
         )
         self.cluster.expects_stray_chains = plan.changes_members
-        usual = partial(
-            SimulatedClient,
-            echo_of=self._echo_of,
-            on_heard=self._spread_news,
-            stays_with=self._deserves_loyalty,
-        )
-        make_client = ScriptClient if plan.runs_scripts else usual
+        self.cluster.has_real_requests = True
+        self.cluster.gathers_requests = swarm is not None and swarm.gathers
+        make_client = self._kind_of_client()
         self.clients = [
             make_client(
                 self.cluster,
@@ -171,7 +179,12 @@ class RandomRun:
         self.listeners = [
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
         ]
-        self.nemesis = Nemesis(self.cluster, self.faults, clock_error=error)
+        self.nemesis = Nemesis(
+            self.cluster,
+            self.faults,
+            clock_error=error,
+            draw_read=self._draw_read if swarm else None,
+        )
         self.operator = self.runbook = None
         if plan.operations:
             self.runbook = Runbook(
@@ -188,6 +201,11 @@ class RandomRun:
             self.cluster.watch(OnCall(self.cluster, is_strict=plan.operations))
         if late := swarm and swarm.straggler_seconds:
             self.cluster.watch(Stragglers(self.cluster, delay_seconds_max=late, until=plan.seconds))
+        self.replays = None
+        if every := self.fault_plan.replay_seconds:
+            self.replays = Replays(self.cluster, every_seconds=every)
+            self.cluster.watch(self.replays)
+            self.nemesis.hunts_master = True
 
         self.undecided: str | None = None
         """The reason why the check of I11 gave up, if it did."""
@@ -227,6 +245,7 @@ class RandomRun:
         cluster = self.cluster
         calls = cluster.calls.values()
         good = [call for call in calls if isinstance(call.outcome, Chosen)]
+        followed = [chain.steps for chain in cluster.chains.known.values() if chain.steps]
 
         def count(kind: type[Outcome]) -> int:
             return sum(isinstance(call.outcome, kind) for call in calls)
@@ -248,6 +267,22 @@ class RandomRun:
             peace_seconds=max(0.0, cluster.time.now - self.plan.seconds),
             old_copies=self.nemesis.old_copies.counts(),
             harm=self._harm,
+            could_take=self.plan.possible_steps,
+            took=tuple(step for step in NEEDS if any(step in steps.taken for steps in followed)),
+            stopped_early=self._harm is not None or any(steps.lost for steps in followed),
+        )
+
+    def _kind_of_client(self) -> Callable[..., Any]:
+        if self.plan.runs_scripts:
+            # Only these clients need the libraries of a real server.
+            from multipaxos.instruments.simulation.workloads import script_clients  # noqa: PLC0415
+
+            return partial(script_clients.ScriptClient, lanes={})
+        return partial(
+            SimulatedClient,
+            echo_of=self._echo_of,
+            on_heard=self._spread_news,
+            stays_with=self._deserves_loyalty,
         )
 
     def _note_machine_error(self, traceback: str) -> None:
@@ -264,6 +299,9 @@ class RandomRun:
             self.operator.start()
         if self.runbook is not None:
             self.runbook.start()
+        if self.replays is not None:
+            self.replays.repeat(lambda: self.nemesis.gone)
+        keep_handing_over(self.cluster, self.fault_plan.hand_overs, seconds=self.plan.seconds)
         self.cluster.run_for(self.plan.seconds)
 
     def _start_servers(self) -> None:
@@ -310,6 +348,9 @@ class RandomRun:
     def _reads(self) -> Commands:
         return commands_of(self.plan.asked_machine, Random(f"{self.plan.variety}/reads"))
 
+    def _draw_read(self) -> Command:
+        return self._reads.draw(0, is_read=True)
+
     def _spread_news(self, request: Request) -> None:
         """
         Read at every server right away, if the swarm configuration has listeners.
@@ -342,6 +383,9 @@ class RandomRun:
                 self.nemesis.stop()
                 cluster.run_for(CHANGE_SECONDS_MAX)
         self.nemesis.stop(self.fault_plan.gone)
+        if self.replays is not None and self.requests:
+            # With no call open, nobody would notice if replays kept the cluster from going on.
+            self.listeners[0].ask_now(replace(self.requests[-1], command=self._draw_read()))
         for client in (*self.clients, *self.listeners):
             client.stop()
         if not self.plan.demands_progress:
@@ -444,8 +488,8 @@ class RandomRun:
     def _check_results(self) -> None:
         """I11: what the clients saw fits one order of single steps."""
         try:
-            if scripted := [one for one in self.clients if isinstance(one, ScriptClient)]:
-                check_timed(unit for client in scripted for unit in client.units())
+            if self.plan.runs_scripts:
+                check_timed(unit for client in self.clients for unit in client.units())
             else:
                 check_linearizable(history_of(self.cluster), self.cluster.machine)
         except UndecidedError as error:

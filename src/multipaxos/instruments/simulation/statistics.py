@@ -72,7 +72,8 @@ class Statistics:
 
     *rounds* counts the proposal numbers that were sent; a round is wasted unless it chose its link.
     *crashes* and *partitions* count injected faults, and *seconds* is simulated time.
-    Old copies of disks were caught in time, late or never, and *harmed* so many runs.
+    Old copies of disks were caught in time, late or never, and *harmed* so many runs. For each step
+    of the specification, so many runs *could_take* it, and *took* it. I14 *stopped_early* in some.
     """
 
     runs: int = 0
@@ -91,6 +92,9 @@ class Statistics:
     copies_late: int = 0
     copies_missed: int = 0
     harmed: int = 0
+    could_take: Counter[str] = field(default_factory=Counter)
+    took: Counter[str] = field(default_factory=Counter)
+    stopped_early: int = 0
 
     def __add__(self, other: "Statistics") -> "Statistics":
         """Return the sum of both, field by field."""
@@ -175,6 +179,9 @@ class Counting:
             copies_late=result.old_copies.get("late", 0),
             copies_missed=result.old_copies.get("missed", 0),
             harmed=int(result.harm is not None),
+            could_take=Counter({*result.could_take, *result.took}),
+            took=Counter(result.took),
+            stopped_early=int(result.stopped_early),
             **self.counts,
         )
 

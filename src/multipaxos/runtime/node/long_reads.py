@@ -113,7 +113,7 @@ class LongReads:
     ) -> None:
         """Read from the state of *replica*; during a scan, *change_log* tells of new keys."""
         self._replica = replica
-        self._submitter = Submitter("look", asking, replica, clock)
+        self.submitter = Submitter("look", asking, replica, clock)
         self._slices = slices
         self._clock = clock
         self._change_log = change_log
@@ -146,7 +146,7 @@ class LongReads:
             del self._ends[request_id]
             on_outcome(outcome)
 
-        self._ends[request_id] = self._submitter.submit(LOOK, confirmed)
+        self._ends[request_id] = self.submitter.submit(LOOK, confirmed)
 
     def end(self, request_id: RequestID) -> None:
         """Cancel a read that no client waits for."""

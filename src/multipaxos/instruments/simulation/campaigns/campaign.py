@@ -218,6 +218,7 @@ class CampaignPlan:
             return plan
         present = set(plan.strategies)
         names = [name for name, focus in FOCUSES.items() if present.issuperset(focus.strategies)]
+        names = [name for name in names for _ in range(FOCUSES[name].weight)]
         return replace(plan, faults=hard[0], focus=source.choice("focus", names), founded=True)
 
     def _is_free(self, name: str) -> bool:
@@ -300,7 +301,6 @@ def play(
     *,
     disks_of: DisksOf,
     messengers: MessengerFactory | None = None,
-    audited: bool = True,
 ) -> RunReport:
     """
     Play *run* and report on it. Campaign workers call this.
@@ -314,7 +314,6 @@ def play(
         observers=(counting,),
         disks=disks_of(run.plan),
         messengers=messengers,
-        audited=audited,
     )
     witness = Witness(random_run.cluster)
     random_run.cluster.watch(witness)

@@ -18,7 +18,7 @@ LEVELS = ("none", "calm", "rough", "cruel")
 HARD_LEVELS = ("rough", "cruel")
 """Levels at which there are faults."""
 
-PARTS = ("loss", "duplication", "detour", "delay", "clocks", "gone")
+PARTS = ("loss", "duplication", "detour", "delay", "clocks", "gone", "replays", "hand-overs")
 """The parts of a plan that can be switched off, besides individual faults."""
 
 
@@ -55,7 +55,8 @@ class FaultPlan:
 
     *network* applies per message. *chances* are per second for the whole cluster, by kind of fault;
     each fault lasts at most *outage_seconds_max*. *clock_error* is the largest drift, as a share of
-    the allowed error. *gone* says whether a minority stays away when the faults end.
+    the allowed error. *gone* says whether a minority stays away when the faults end. Recorded
+    messages are replayed every *replay_seconds*, and an operator asks for so many *hand_overs*.
     """
 
     network: NetworkModel = CALM
@@ -63,6 +64,8 @@ class FaultPlan:
     outage_seconds_max: float = 9.0
     clock_error: float = 0.0
     gone: Gone = Gone.NOBODY
+    replay_seconds: float = 0.0
+    hand_overs: int = 0
 
     def without(self, *parts: str) -> "FaultPlan":
         """Return a copy with some of :data:`PARTS` switched off."""
@@ -83,6 +86,8 @@ class FaultPlan:
             network=network,
             clock_error=0.0 if "clocks" in parts else self.clock_error,
             gone=Gone.NOBODY if "gone" in parts else self.gone,
+            replay_seconds=0.0 if "replays" in parts else self.replay_seconds,
+            hand_overs=0 if "hand-overs" in parts else self.hand_overs,
         )
 
     def describe(self) -> list[str]:
@@ -112,6 +117,12 @@ class FaultPlan:
             lines.append(f"mended: after at most {self.outage_seconds_max:g} s")
         if self.clock_error:
             lines.append(f"clocks: up to {self.clock_error:.0%} of the allowed error")
+        if self.hand_overs:
+            lines.append(f"hand-overs: an operator asks for {self.hand_overs}")
+        if self.replay_seconds:
+            lines.append(
+                f"replays: every {self.replay_seconds:g} s, also when the faults have ended"
+            )
         if self.gone is not Gone.NOBODY:
             lines.append(f"in the end: a minority stays {self.gone}")
         return lines

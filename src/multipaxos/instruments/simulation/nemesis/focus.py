@@ -34,7 +34,8 @@ class Focus:
     for up to *delay_seconds*. *triggers* are the events at which faults may strike repeatedly, and
     *aimed* is the share of them that do; *faults* and *outages* hold the kinds and lengths to draw
     from. *plan* holds the arguments with which a campaign runs it. The servers are *distance*
-    seconds apart.
+    seconds apart. If it *is_complete*, no server lacks a strategy, so the express lane is open. A
+    campaign draws it by its *weight*. If it *flushes*, many writes are FLUSHDB.
     """
 
     settings: Mapping[str, float]
@@ -46,6 +47,9 @@ class Focus:
     delay_seconds: float
     distance: float = 0.0
     aimed: float = 1.0
+    is_complete: bool = False
+    weight: int = 1
+    flushes: bool = False
     triggers: tuple[Trigger, ...]
     faults: tuple[FaultKind, ...]
     outages: tuple[float, ...]
@@ -147,6 +151,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
             "rejoin_seconds": 0.02,
         },
         strategies=("heartbeats",),
+        weight=2,
         messages=(RenewLease, LeaseRenewed, Prepare, Accept),
         delay_seconds=0.3,
         aimed=0.6,
@@ -154,6 +159,26 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         faults=(FaultKind.CRASH, FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.LOST_DISK),
         outages=(0.005, 0.15, 0.3),
         plan={"seconds": 3.0, "rate": 2.0},
+    ),
+    "reads": Focus(
+        settings={
+            "lease_seconds": 0.2,
+            "renewal_head_start_seconds": 0.1,
+            "retransmit_seconds": 0.05,
+            "election_seconds_max": 0.01,
+            "rejoin_seconds": 0.02,
+        },
+        strategies=("reads",),
+        is_complete=True,
+        weight=3,
+        flushes=True,
+        messages=(Accepted, AcceptedEarly),
+        delay_seconds=0.02,
+        distance=0.003,
+        triggers=(Trigger.IS_MASTER,),
+        faults=(FaultKind.PAUSE,),
+        outages=(0.25, 0.3),
+        plan={"state": "dictionary", "seconds": 1.0, "rate": 100.0, "clients": 8},
     ),
 }
 """The focuses by name."""
@@ -190,6 +215,7 @@ def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConf
         straggler_seconds=focus.delay_seconds,
         entries=focus.entries,
         churns=focus.entries > 0,
+        flushes=focus.flushes,
         patience=PATIENCE,
         are_loyal=True,
         distance=focus.distance,
@@ -206,7 +232,9 @@ def _draw_servers(
     for uid, server in servers.items():
         without = server.without.difference(focus.strategies)
         without |= {name for name in focus.rivals if source.happens(f"{uid}/{name}", UNRIVALLED)}
-        if uid == odd:
+        if focus.is_complete:
+            without = frozenset()
+        elif uid == odd:
             without |= {source.choice("lacks", focus.strategies)}
         settings = {**server.settings, **focus.settings}
         yield uid, ServerConfig(settings=settings, without=without, starts_at=0.0)

@@ -25,6 +25,12 @@ from multipaxos.machines.state_machine import Command
 READINGS_MAX = 4
 """An event reads its clock a few times; a stall may come at any of them."""
 
+WAKING_READS = 3
+"""So many reads reach a master that wakes from a pause, ahead of any news."""
+
+DRAWS_MAX = 8
+"""How often to look for a majority without the master."""
+
 LOOK_SECONDS = 0.02
 """The shortest interval at which to check whether a doomed process has died."""
 
@@ -33,19 +39,26 @@ class Nemesis:
     """
     Injects each of *faults* when it is due, until stopped.
 
-    *clock_error* is the largest drift of a clock, as a share of true time.
+    *clock_error* is the largest drift of a clock, as a share of true time. *draw_read* returns a
+    read for a master that wakes from a pause.
 
     State: *stopped* is true between :meth:`stop` and :meth:`resume`. *gone* lists the servers that
     stay away for good. *happened* counts the faults by kind (a server that is down cannot crash).
-    *spares_disks* is true while an operator relies on the servers that have their state.
+    *spares_disks* is true while an operator relies on the servers that have their state. If
+    *hunts_master* is true, the master is likely to be among those that stay away.
     """
 
     def __init__(
-        self, cluster: SimulatedCluster, faults: Sequence[Fault], *, clock_error: float = 0.0
+        self,
+        cluster: SimulatedCluster,
+        faults: Sequence[Fault],
+        *,
+        clock_error: float = 0.0,
+        draw_read: Callable[[], Command] | None = None,
     ) -> None:
         """Prepare the faults without scheduling them."""
         self.stopped = False
-        self.spares_disks = False
+        self.spares_disks = self.hunts_master = False
         self._stops = 0
         self._changes: list[Command] = []
         self._lost_disks: set[PeerID] = set()
@@ -54,6 +67,7 @@ class Nemesis:
         self._cluster = cluster
         self._faults = tuple(faults)
         self._clock_error = clock_error
+        self._draw_read = draw_read
         self._cuts: dict[int, tuple[Pair, ...]] = {}
         self.old_copies = OldCopies(cluster)
 
@@ -110,8 +124,13 @@ class Nemesis:
         They include servers that lost their memory and do not vote yet, since these already count
         against the failures that the cluster tolerates.
         """
-        majority = draw_majority(self._cluster, self._cluster.rng)
-        return tuple(uid for uid in self._cluster.enabled() if uid not in majority)
+        cluster = self._cluster
+        master = cluster.invariants.applied.model.prefixes[-1].master
+        majority = draw_majority(cluster, cluster.rng)
+        for _ in range(DRAWS_MAX):
+            if self.hunts_master and master is not None and master.uid in majority:
+                majority = draw_majority(cluster, cluster.rng)
+        return tuple(uid for uid in cluster.enabled() if uid not in majority)
 
     def _strike(self, fault: Fault) -> None:
         """Call the method that is named after the kind of *fault*; it returns whether it hit."""
@@ -231,8 +250,13 @@ class Nemesis:
         driver = server.driver
 
         def resume() -> None:
-            if server.driver is driver:
-                cluster.resume(uid)
+            if server.driver is not driver:
+                return
+            if self._draw_read is not None and server.replica.lease is not None:
+                for _ in range(WAKING_READS):
+                    cluster.submit(uid, self._draw_read(), client=f"reader-{len(cluster.calls)}")
+                server.gate.prefer_newest(WAKING_READS)
+            cluster.resume(uid)
 
         cluster.pause(uid)
         if fault.companions[0]:

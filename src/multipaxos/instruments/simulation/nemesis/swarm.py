@@ -115,6 +115,12 @@ PATIENCE = (1.0, 1.0, 0.1, 0.02)
 STRAGGLERS = (0.0, 1.0, 5.0, 15.0)
 """The longest delay of a late copy of a message, in seconds; 0: there are no such copies."""
 
+REPLAYS = (0.0, 0.0, 0.05, 0.15)
+"""The seconds between two replays of recorded messages, less than any lease; 0: there are none."""
+
+HAND_OVERS = (0, 0, 3, 8)
+"""How often an operator asks the master to hand over."""
+
 SAVES = (0.0, 0.0, 0.002, 0.011, 0.011, 0.05, 1.5)
 """The seconds that a save takes: slow only for a master with readers, slow, and nearly hung."""
 
@@ -151,10 +157,12 @@ class SwarmConfig:
     longest delay of a late copy of a message. *echoes* is the share of requests that are sent again
     long after they ended. Listeners read at every server after each acknowledged update. *entries*
     is the number of extra keys that a dictionary starts with, and *patience* scales the clients'
-    retry interval.
+    retry interval. *replay_seconds* and *hand_overs* go into the :class:`FaultPlan`. If it
+    *gathers*, simultaneous requests reach the protocol in one event.
 
     Only a focus sets the rest. *hindrances* affect some kinds of message. *are_loyal* is true if
-    clients stay with a server that works, and *churns* if every write changes the entries.
+    clients stay with a server that works, *churns* if every write changes the entries, and
+    *flushes* if many writes are FLUSHDB.
     """
 
     limits: Mapping[str, int]
@@ -168,10 +176,14 @@ class SwarmConfig:
     entries: int
     patience: float
     straggler_seconds: float = 0.0
+    replay_seconds: float = 0.0
+    hand_overs: int = 0
+    gathers: bool = False
     tempo: int = 1
     hindrances: Mapping[type, Hindrance] = field(default_factory=dict)
     are_loyal: bool = False
     churns: bool = False
+    flushes: bool = False
 
     def equipment(
         self, strategies: Sequence[str], settings: Settings, *, bug: str | None, inherited: bool
@@ -254,6 +266,8 @@ class SwarmConfig:
             yield f"entries: a dictionary has {self.entries} more from the beginning"
         if self.churns:
             yield "churn: each write changes all of these entries"
+        if self.flushes:
+            yield "flushes: one write in three empties a dictionary"
         if self.patience < 1:
             yield f"patience: clients ask the next server after {self.patience:.0%} of the time"
         if self.are_loyal:
@@ -305,6 +319,9 @@ def draw_swarm_config(
         entries=source.choice("entries", ENTRIES),
         patience=source.choice("patience", PATIENCE),
         straggler_seconds=source.choice("stragglers", STRAGGLERS),
+        replay_seconds=source.choice("replays", REPLAYS),
+        hand_overs=source.choice("hand-overs", HAND_OVERS) if "hand-over" in strategies else 0,
+        gathers=source.happens("gathers", 0.5),
         tempo=source.choice("tempo", TEMPOS),
     )
 

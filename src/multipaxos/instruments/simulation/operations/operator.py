@@ -120,5 +120,18 @@ class OnCall:
             self.cluster.start(server.uid)
 
 
+def keep_handing_over(cluster: SimulatedCluster, count: int, *, seconds: float) -> None:
+    """Ask the master *count* times within *seconds* to hand over to any server, even a dead one."""
+    rng = Random(f"{cluster.seed}/hand-overs")
+
+    def ask(successor: PeerID) -> None:
+        for server in cluster.live():
+            if server.up and server.replica.master == server.uid:
+                cluster.hand_over(server.uid, successor)
+
+    for _ in range(count):
+        cluster.time.call_at(rng.uniform(0, seconds), partial(ask, rng.choice(cluster.uids)))
+
+
 def _addresses(uid: PeerID) -> tuple[str, str]:
     return f"{uid}.peer:1", f"{uid}.client:1"

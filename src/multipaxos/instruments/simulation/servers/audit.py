@@ -18,6 +18,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.invariants.leases import check_respected
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.service_steps import ServiceSteps
+from multipaxos.instruments.invariants.step_coverage import CountedSteps
 from multipaxos.instruments.invariants.transfers import TRANSFERS, check_transfer
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.servers.calls import ClientCall
@@ -46,11 +47,11 @@ class Audit:
         self._servers = servers
         self._audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = {}
 
-    def steps_of(self, uid: PeerID, chain_id: str) -> ServiceSteps:
+    def steps_of(self, uid: PeerID, chain_id: str) -> CountedSteps:
         """Return what holds the chain of *uid* to the specification: I14."""
         chain = self._chains.of(uid, chain_id)
         if chain.steps is None:
-            chain.steps = ServiceSteps(chain.invariants.applied, self._now, self._rate_error)
+            chain.steps = CountedSteps(chain.invariants.applied, self._now, self._rate_error)
         return chain.steps
 
     def started(self, server: SimulatedServer) -> None:

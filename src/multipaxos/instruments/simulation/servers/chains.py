@@ -12,7 +12,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import Backup, DurableState, Founding, Snapshot
 from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
-from multipaxos.instruments.invariants.service_steps import ServiceSteps
+from multipaxos.instruments.invariants.step_coverage import CountedSteps
 from multipaxos.instruments.invariants.timing import TimeWatch
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -31,7 +31,7 @@ class Chain:
     """The checkers of one chain; its *name* and *founders*, once known; its *branch*, if any."""
 
     invariants: Invariants
-    steps: ServiceSteps | None = None
+    steps: CountedSteps | None = None
     time_watch: TimeWatch = field(default_factory=TimeWatch)
     name: str = ""
     founders: frozenset[PeerID] = frozenset()

@@ -9,6 +9,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
+from multipaxos.chain.links import Outcome, RequestID
 from multipaxos.chain.messages import SHARED, Envelope, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
@@ -20,9 +21,12 @@ from multipaxos.instruments.simulation.disks.disk import PowerCut
 from multipaxos.instruments.simulation.network import LostBecause
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER, ClusterAssembly
 from multipaxos.instruments.simulation.servers.audit import Audit
+from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import TagWatch
+from multipaxos.instruments.simulation.servers.requests import SimulatedRequests
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import StorageError
@@ -34,13 +38,16 @@ class Processes(ClusterAssembly):
     The servers as processes: they start, take events, stall, and end.
 
     State: *audit* holds the early checks, if any. A stray chain is a violation unless
-    *expects_stray_chains* is true.
+    *expects_stray_chains* is true. If *has_real_requests* is true, clients' calls pass through a
+    real server's code, which perhaps *gathers_requests*; else straight to the driver, as a scenario
+    expects. *own_calls* are those that servers then make themselves.
     """
 
     def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:
         """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
         super().__init__(*arguments, **options)
-        self.expects_stray_chains = False
+        self.expects_stray_chains = self.has_real_requests = self.gathers_requests = False
+        self.own_calls: dict[RequestID, ClientCall] = {}
         rate_error = self.settings.clock_rate_error
         audit = Audit(self.chains, self.servers, lambda: self.time.now, rate_error)
         self.audit = audit if audited else None
@@ -181,22 +188,48 @@ class Processes(ClusterAssembly):
             self.audit.started(server)
             self.audit.watch_learner(replica)
         self.invariants.quorums.choose(server.uid, replica.choose_quorums)
+        server.requests = self._requests_of(server, replica) if self.has_real_requests else None
         server.driver = self.driver_class(
             replica,
             storage=storage,
             messenger=self,
             clock=server.clock,
             observer=observer,
-            on_answer=partial(self._answered, server.uid),
             on_halt=partial(self._halted, server),
             on_charter=self.addresses.connect(replica, server.ask_where),
             stopwatch=lambda: disk.busy_seconds,
             worker=server.worker,
             alarm=self._alarm_of(server, replica),
+            **self._callbacks_of(server),
         )
+        if server.requests is not None:
+            server.requests.driver = server.driver
         if disk.cut or disk.fails:
             server.note_outboxes()
         server.gate.run(server.driver.start)
+
+    def _requests_of(
+        self, server: SimulatedServer, replica: BaseReplicatedValue
+    ) -> SimulatedRequests:
+        return SimulatedRequests(
+            f"{server.uid}{server.starts}",
+            replica,
+            server.clock,
+            gathers=self.gathers_requests,
+            on_call=partial(self._called, server),
+            on_return=partial(self._answered, server),
+        )
+
+    def _callbacks_of(self, server: SimulatedServer) -> dict[str, Any]:
+        """Return the driver's arguments that lead back to the clients of *server*."""
+        requests = server.requests
+        if requests is None:
+            return {"on_answer": lambda one: self._answered(server, one.request_id, one.outcome)}
+        return {
+            "on_answer": requests.answer,
+            "on_idle": requests.hand_over,
+            "on_changes": requests.change_log.take,
+        }
 
     def _alarm_of(self, server: SimulatedServer, replica: BaseReplicatedValue) -> OldCopyAlarm:
         alarm = OldCopyAlarm(
@@ -314,7 +347,7 @@ class Processes(ClusterAssembly):
 
     def _halted(self, server: SimulatedServer, reason: str | None) -> None:
         server.halted = reason
-        server.driver = None
+        server.driver = server.requests = None
         server.clock.cancel_all()
         server.gate.forget()
         # The messages that it had not read were not delivered.
@@ -376,17 +409,28 @@ class Processes(ClusterAssembly):
             self.transmissions.copy(envelope, opened)
         return opened
 
-    def _answered(self, uid: PeerID, answer: Answer) -> None:
-        call = self.calls[answer.request_id]
-        chain = self.chain_of(self.servers[uid])
+    def _called(self, server: SimulatedServer, request_id: RequestID, command: Command) -> None:
+        if request_id not in self.calls:
+            self.own_calls[request_id] = ClientCall(
+                request_id=request_id,
+                command=command,
+                called_at=self.time.now,
+                on_return=lambda: None,
+            )
+            server.trace.called(request_id, command)
+
+    def _answered(self, server: SimulatedServer, request_id: RequestID, outcome: Outcome) -> None:
+        call = self.calls.get(request_id) or self.own_calls[request_id]
+        chain = self.chain_of(server)
         earlier = call.outcome if call.chain is chain else None
-        chain.invariants.check_return(uid, call.command, answer, earlier=earlier)
+        answer = Answer(request_id=request_id, outcome=outcome)
+        chain.invariants.check_return(server.uid, call.command, answer, earlier=earlier)
         if self.audit is not None:
-            self.audit.answered(self.servers[uid], call, answer.outcome)
+            self.audit.answered(server, call, outcome)
         if call.outcome is None:
             call.chain = chain
-            call.outcome = answer.outcome
-            call.answered_by = uid
+            call.outcome = outcome
+            call.answered_by = server.uid
             call.returned_at = self.time.now
-            self.servers[uid].trace.returned(answer.request_id, call.command, answer.outcome)
+            server.trace.returned(request_id, call.command, outcome)
             call.on_return()

@@ -11,6 +11,7 @@ from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock
 from multipaxos.instruments.simulation.disks.disk import Disk
 from multipaxos.instruments.simulation.disks.save_worker import SimulatedWorker
+from multipaxos.instruments.simulation.servers.requests import SimulatedRequests
 from multipaxos.runtime.driver import Driver
 from multipaxos.trace import TraceObserver
 
@@ -28,11 +29,12 @@ class SimulatedServer:
     """
     One server: what outlives its process (*disk*, *clock*), and the process, while it runs.
 
-    *driver* is None while the server is down. *halted* is the reason if it stopped itself. If
-    *loses_power* is true, the power fails when the process dies. *timers* maps each timer to its
-    call on the clock. *mail* holds the messages that arrived during a pause. *is_enabled* is false
-    while an operator keeps it down, and *backup* is one that it was given to found a chain with.
-    *lease_seen* is its state when the lease that it trusts or respects was last checked.
+    *driver* is None while the server is down, and *requests* stands before it in a random run.
+    *halted* is the reason if it stopped itself. If *loses_power* is true, the power fails when the
+    process dies. *timers* maps each timer to its call on the clock. *mail* holds the messages that
+    arrived during a pause. *is_enabled* is false while an operator keeps it down, and *backup* is
+    one that it was given to found a chain with. *lease_seen* is its state when the lease that it
+    trusts or respects was last checked.
     """
 
     uid: PeerID
@@ -45,6 +47,7 @@ class SimulatedServer:
     is_enabled: bool = True
     backup: Backup | None = None
     driver: Driver | None = None
+    requests: SimulatedRequests | None = None
     halted: str | None = None
     stalled: bool = False
     loses_power: bool = False

@@ -94,3 +94,10 @@ def churning(request: Request, machine: StateMachine, entries: int) -> Request:
     if command is None or machine.is_read(request.command):
         return request
     return replace(request, command=command)
+
+
+def flushing(request: Request, machine: StateMachine) -> Request:
+    """Turn one write in three into FLUSHDB, which changes keys without naming them."""
+    if request.number % 3 or "FLUSHDB" not in machine.forms or machine.is_read(request.command):
+        return request
+    return replace(request, command=("FLUSHDB",))

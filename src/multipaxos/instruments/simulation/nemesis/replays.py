@@ -1,0 +1,41 @@
+"""Replays: somebody has recorded all messages, and sends them again, however old they are."""
+
+from collections.abc import Callable, Iterable
+from random import Random
+
+from composable_paxos import PeerID
+from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+
+
+class Replays:
+    """
+    Watches *cluster*, and sends old messages again.
+
+    Unlike other faults, this one never ends: progress must not depend on its end. State: all
+    messages so far, and each server's last one of each kind to each peer.
+    """
+
+    def __init__(self, cluster: SimulatedCluster, *, every_seconds: float) -> None:
+        """Begin with nothing recorded."""
+        self._cluster = cluster
+        self._every_seconds = every_seconds
+        self._rng = Random(f"{cluster.seed}/replays")
+        self._recorded: list[Envelope] = []
+        self._last: dict[PeerID, dict[tuple[PeerID, type], Envelope]] = {}
+
+    def sent(self, envelope: Envelope) -> None:
+        """Record *envelope*."""
+        self._recorded.append(envelope)
+        last = self._last.setdefault(envelope.sender, {})
+        last[envelope.receiver, type(envelope.message)] = envelope
+
+    def repeat(self, gone: Callable[[], Iterable[PeerID]]) -> None:
+        """From now on, replay any one message, and the last ones of the servers that are *gone*."""
+        cluster = self._cluster
+        cluster.time.call_at(cluster.time.now + self._every_seconds, lambda: self.repeat(gone))
+        replayed = [each for uid in gone() for each in self._last.get(uid, {}).values()]
+        replayed += self._rng.sample(self._recorded, min(1, len(self._recorded)))
+        for envelope in replayed:
+            cluster.duplicated(envelope)
+            cluster.network.carry(envelope)

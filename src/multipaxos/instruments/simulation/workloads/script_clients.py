@@ -1,0 +1,175 @@
+"""Clients that run scripts and transactions, and note what they see for the check of I11."""
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from math import inf
+from typing import Any, TypeAlias
+
+from typing_extensions import override
+
+from multipaxos.chain.links import Chosen, Outcome, RequestID
+from multipaxos.instruments.simulation.cluster import ClientCall, SimulatedCluster, SimulatedServer
+from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
+from multipaxos.instruments.simulation.workloads.schedule import Request
+from multipaxos.instruments.simulation.workloads.script_lane import ScriptJob, SimulatedLane
+from multipaxos.instruments.simulation.workloads.timed_history import Seen, Unit
+from multipaxos.machines import pipelines
+from multipaxos.machines.expiry import SECOND
+from multipaxos.machines.state_machine import Command, Result
+
+WINDOW_SECONDS = 0.05
+"""A master with several links in flight may lose this much time until the last is decided."""
+LOOK_SECONDS, LOOKS_MAX = 0.005, 100
+"""How often a client looks for the reply to a script, before it goes on without."""
+
+_Steps: TypeAlias = Iterator[Request | float]
+"""What a client waits for: an answer, or a number of seconds."""
+
+
+class ScriptClient(SimulatedClient):
+    """
+    Makes its *requests*, and runs those that name a script at one server.
+
+    State: the *steps* that are left; and for each unit so far, a function that tells what has
+    become of it. An unknown outcome is known only when the run is over.
+    """
+
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        name: str,
+        requests: Iterable[Request],
+        *,
+        lanes: dict[str, SimulatedLane],
+    ) -> None:
+        """Be ready to call. All clients share the *lanes*, one for each process."""
+        super().__init__(cluster, name, ())
+        self._lanes = lanes
+        self._steps = (step for request in requests for step in self._make(request))
+        self._units: list[Callable[[], Unit | None]] = []
+
+    def units(self) -> list[Unit]:
+        """Return the units that have taken effect, with what their client saw."""
+        return [unit for find in self._units if (unit := find()) is not None]
+
+    @override
+    def _plan_next(self) -> None:
+        match None if self.stopped else next(self._steps, None):
+            case Request() as request:
+                self._requests.append(request)
+                self._ask()
+            case float(seconds):
+                self._cluster.time.call_at(self._cluster.time.now + seconds, self._plan_next)
+
+    def _make(self, request: Request) -> _Steps:
+        cluster = self._cluster
+        yield max(0.0, request.at - cluster.time.now)
+        began = _Beginning(cluster, f"{self.name}/{request.number}")
+        if request.command[0] == "EVAL":
+            server = cluster.servers[cluster.uids[request.server_draw % len(cluster.uids)]]
+            yield from self._run_script(request, server, began)
+        else:
+            request_id = RequestID(self.name, self._asked + 1)
+            self._units.append(lambda: began.unit_of_call(cluster.calls[request_id]))
+            yield request
+            began.look_at_master()
+
+    def _run_script(self, request: Request, server: SimulatedServer, began: "_Beginning") -> _Steps:
+        requests = server.requests
+        if requests is None:
+            return
+        if requests.name not in self._lanes:
+            self._lanes[requests.name] = SimulatedLane(requests)
+        lane = self._lanes[requests.name]
+        job = lane.job_for(request.command, began.hear)
+        self._units.append(partial(began.unit_of_script, job))
+        server.gate.run(partial(lane.add, job))
+        for _ in range(LOOKS_MAX):
+            if job.on_outcome is None or server.requests is not requests:
+                return
+            yield LOOK_SECONDS
+
+
+class _Beginning:
+    """
+    The moment at which a client called, and how far the chain's clock had certainly come.
+
+    For a script it also keeps the outcome, and when that was heard.
+    """
+
+    def __init__(self, cluster: SimulatedCluster, name: str) -> None:
+        self._cluster, self._name, self._at = cluster, name, cluster.time.now
+        self._model = model = cluster.invariants.applied.model
+        self._link, self._clock = model.length, model.prefixes[-1].time / SECOND
+        self._masters = [
+            (server, server.driver, _time_at(server) / SECOND - WINDOW_SECONDS)
+            for server in cluster.live()
+            if server.trusts_lease
+        ]
+        self._clock_of_master = 0.0
+        self._outcome: Outcome | None = None
+        self._heard_at = inf
+
+    def hear(self, outcome: Outcome) -> None:
+        """Take the *outcome* of a script."""
+        self._outcome, self._heard_at = outcome, self._cluster.time.now
+        self.look_at_master()
+
+    def look_at_master(self) -> None:
+        """Count the clock of a master that was in office all the time: it runs between links."""
+        since = self._model.prefixes[self._link :]
+        self._clock_of_master = 0.0
+        for server, driver, clock in self._masters:
+            is_alone = all(one.master and one.master.uid == server.uid for one in since)
+            if server.driver is driver and server.trusts_lease and is_alone:
+                self._clock_of_master = clock
+
+    def _unit(self, seen: Seen, link: int, returned_at: float, script_time: int = 0) -> Unit:
+        # A script counts from its own time, which is ahead of its link if the proposer lost some.
+        return Unit(
+            name=self._name,
+            seen=seen,
+            link=link,
+            called_at=self._at,
+            returned_at=returned_at,
+            clock_from=max(self._clock, self._clock_of_master if returned_at < inf else 0),
+            clock_to=max(self._model.prefix(link + 1).time, script_time) / SECOND,
+        )
+
+    def unit_of_call(self, call: ClientCall) -> Unit | None:
+        """Return the unit of *call*; None if it was not applied, or shows nothing."""
+        is_told = isinstance(call.outcome, Chosen)
+        done: Any = call.outcome if is_told else self._model.done.get(call.request_id)
+        seen = () if done is None else _seen_in(call.command, done.result)
+        returned_at = call.returned_at if is_told and call.returned_at is not None else inf
+        return self._unit(seen, done.link, returned_at) if seen else None
+
+    def unit_of_script(self, job: ScriptJob) -> Unit | None:
+        """Return the unit of the execution that the client was told of, or that was applied."""
+        if isinstance(self._outcome, Chosen):
+            seen, time, _ = job.executions[-1]
+            return self._unit(seen, self._outcome.link, self._heard_at, time)
+        for seen, time, request in job.executions:
+            done = request and self._model.done.get(request)
+            if done and isinstance(done.result, tuple):
+                return self._unit(seen, done.link, inf, time)
+        return None
+
+
+def _time_at(server: SimulatedServer) -> int:
+    """Return the chain's time at *server*. A master reads its clock, and disturbs no event."""
+    replica = server.replica
+    if not server.trusts_lease:
+        return replica.time_to_read_at()
+    event_began, replica.now = replica.now, server.clock.peek()
+    time, replica.now = replica.time_to_read_at(), event_began
+    return time
+
+
+def _seen_in(command: Command, result: Result) -> Seen:
+    """Return the commands and conditions of *command*, each with its part of *result*."""
+    if command[0] != pipelines.TRANSACTION:
+        return ((command, result),)
+    conditions = [(one, result is not None) for one in pipelines.conditions_of(command)]
+    results = result if isinstance(result, tuple) else ()
+    return (*conditions, *zip(pipelines.commands_of(command), results, strict=False))

@@ -1,0 +1,29 @@
+"""Reads enter simulated servers as they enter real ones, so campaigns find the stale ones."""
+
+import pytest
+from tests.simulation.campaigns import all_runs
+from tests.simulation.mistakes import MISTAKES
+
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
+from multipaxos.instruments.simulation.campaigns.search import FIRST_GENERATION
+from multipaxos.instruments.simulation.random_run import RandomRun
+
+
+@pytest.mark.parametrize(
+    "mistake, rule",
+    [
+        ("read at once without the clock", "lease-runs"),
+        ("read past a FLUSHDB", "wait-for-own-links"),
+        ("long read at once", "own-office"),
+    ],
+)
+def test_a_campaign_finds_a_stale_read_in_its_first_runs(mistake: str, rule: str) -> None:
+    """The same run without the mistake passes."""
+    runs = all_runs(CampaignPlan(seed=2, runs=FIRST_GENERATION))
+    plans = [run.plan for run in runs if run.plan.focus == "reads"]
+
+    with MISTAKES[mistake].planted():
+        plan, violation = next((each, v) for each in plans if (v := RandomRun(each).violation()))
+
+    assert f'reads alone, against the rule "{rule}"' in violation.explanation
+    assert RandomRun(plan).violation() is None
