@@ -45,6 +45,7 @@ CAMPAIGN = ("simulate", "--runs", "56", "--seed", "1", "--jobs", "1")
 CAMPAIGN_SECONDS_MAX = 60
 SPARE_SECONDS = 5
 """A mutant hangs if a test takes this much more processor time than it took under coverage."""
+QUICK_SECONDS = 0.01
 MEMORY_BYTES_MAX = 4 * 2**30
 ONLY_FOR_TYPES = ("override", "final", "overload", "abstractmethod")
 VERDICT = Path("verdict.txt")
@@ -168,8 +169,9 @@ def tests_of(mutant: Mutant, survey: dict[str, Any]) -> list[dict[str, float]]:
     """Return the tests that can notice *mutant*, with their seconds: the likeliest file first."""
     lines = survey["lines"][mutant.path]
     tests = {*lines.get(str(mutant.line), ())} - {""}
-    # The line runs at import, as that of a constant does.
-    tests = tests or {test for each in lines.values() for test in each} - {""}
+    if not tests:  # The line runs at import, as that of a constant does: any test may depend on it.
+        tests = {test for each in lines.values() for test in each} - {""}
+        tests |= {test for test, seconds in survey["seconds"].items() if seconds < QUICK_SECONDS}
     files: dict[str, dict[str, float]] = defaultdict(dict)
     for test in sorted(tests):
         files[test.partition("::")[0]][test] = survey["seconds"][test]

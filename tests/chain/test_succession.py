@@ -2,7 +2,17 @@
 
 import re
 
-from multipaxos.chain.succession import LINKS_SKIPPED, first_link_after, origin_of, successor_name
+import pytest
+
+from multipaxos.chain.links import Founding
+from multipaxos.chain.messages import IAmAt
+from multipaxos.chain.succession import (
+    LINKS_SKIPPED,
+    first_link_after,
+    is_superseded,
+    origin_of,
+    successor_name,
+)
 from multipaxos.runtime.codec.wire import NAME_PATTERN
 
 NOW = 1_800_000_000_000_000
@@ -32,3 +42,23 @@ def test_all_successors_share_the_origin_and_have_valid_names() -> None:
 
     assert origin_of(third) == origin_of(first)
     assert re.match(NAME_PATTERN, third)
+
+
+@pytest.mark.parametrize(
+    "theirs, succeeds, ours, is_later",
+    [
+        ("first.third", "first", "first.second", True),
+        ("first", "", "first.second", False),
+        ("first.second", "first", "first.second", False),
+    ],
+)
+def test_only_another_successor_supersedes_a_chain_by_being_ahead(
+    theirs: str, succeeds: str, ours: str, is_later: bool
+) -> None:
+    """Not the original chain, and not a server of the same one."""
+    founding = Founding(chain_id=theirs, machine_kind="register", founders=(), succeeds=succeeds)
+    ahead = IAmAt(
+        asked_in="", birth="b", newborn=False, may_have_voted_on=9, founders=(), founding=founding
+    )
+
+    assert is_superseded(ours, 5, by=ahead) is is_later

@@ -496,6 +496,7 @@ def test_lone_surrogates_cannot_be_sent(value: str) -> None:
         replace(carry(OtherChain()), cluster="two words"),
         replace(carry(OtherChain()), instance=2**53),
         replace(carry(OtherChain()), sender=""),
+        carry(Sync(votes_from=0, digest=(1, 2**32))),
         carry(Prepare(proposal_id=LOWEST)),
         carry(Accept(proposal_id=TWO_A, value=None)),
         carry(Accept(proposal_id=TWO_A, value="a bare text")),

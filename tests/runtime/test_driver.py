@@ -443,6 +443,7 @@ def test_a_cancelled_timer_does_not_fire() -> None:
 
     assert stage.value.seen == ["start", "message", "message"]
     assert stage.driver.seconds_left(Timer.SYNC) == 0
+    assert stage.log.count("cancelled sync") == 1
 
 
 def test_timers_count_from_the_beginning_of_the_event() -> None:

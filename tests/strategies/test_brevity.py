@@ -203,6 +203,18 @@ def test_the_decision_is_announced_after_tell_seconds() -> None:
     assert hand.timeout(Timer.TELL) == Outbox()
 
 
+def test_a_proposer_knows_its_own_number_when_it_was_decoded() -> None:
+    """A uid from the network equals the server's own, but is another object."""
+    hand = server()
+    hand.write("x")
+    decoded = ProposalID(2, type("Decoded", (str,), {})("A"))
+    hand.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
+
+    outbox = hand.receive(Accepted(acceptor="B", proposal_id=decoded, value=None))
+
+    assert timers(outbox)[Timer.TELL] == 0.001
+
+
 def test_the_next_accept_announces_the_decision() -> None:
     """What waited for the moment waits no more."""
     hand, _ = decided()

@@ -163,11 +163,14 @@ def test_many_keys_are_removed_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -
     cluster = running()
     for number in range(5):
         ask(cluster, "A", f"SET k{number} 1 PX 1000")
+    known_ends = []
     for seconds in range(2, 12):
         ask(cluster, "A", f"EXPIRE k0 {seconds}")
+        known_ends.append(len(vars(cluster.servers["A"].replica)["_heap"]))
 
     cluster.run_for(1.2)
 
+    assert max(known_ends) == 2 * 5 + 3
     assert [len(command) - 1 for command in removals(cluster)] == [2, 2]
     assert list(cluster.servers["A"].replica.snapshot.value) == ["k0"]
 

@@ -174,6 +174,30 @@ def test_the_fast_path_behaves_like_the_strategies(plan: RunPlan) -> None:
     assert TwinDriver.taken["receive, short"] > (0 if plan.faults == "cruel" else 20)
 
 
+def test_a_steady_master_counts_votes_in_the_lane() -> None:
+    """The strategies would do the same, so nothing but the speed shows if the lane is closed."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    cluster.submit(master, ("SET", "x"))
+    replica: Any = cluster.servers[master].replica
+    counted: list[Accepted] = []
+    replica._count = counted.append  # noqa: SLF001
+
+    cluster.run_for(0.01)
+
+    assert len(counted) == 2
+
+
+def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:
+    """The lane leaves it to the strategies, which must not wait for another event."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+
+    cluster.submit(master, ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "7"))
+
+    assert cluster.servers[master].replica.links_in_flight()
+
+
 @pytest.mark.parametrize("is_counted", [False, True])
 def test_an_untraced_master_records_only_what_metrics_count(*, is_counted: bool) -> None:
     """It proposes, counts and answers all the same, and saves each link if it may keep none."""

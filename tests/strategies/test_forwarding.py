@@ -329,6 +329,18 @@ def test_updates_that_wait_for_a_dead_master_are_proposed_after_its_lease() -> N
     assert result_of(read_call) == "x"
 
 
+@pytest.mark.parametrize("excess, sizes", [(0, [2]), (1, [1, 1])])
+def test_a_message_takes_updates_up_to_its_limit(excess: int, sizes: list[int]) -> None:
+    """One character more, and the last update goes alone."""
+    hand = follower()
+    hand.write("", client="first")
+    hand.write("x" * (FORWARD_CHARACTERS_MAX - 2 * write("").characters + excess), client="second")
+
+    forwards = [each for uid, each in sent(hand.timeout(Timer.FORWARD)) if uid == "B"]
+
+    assert [len(each.updates) for each in forwards if isinstance(each, Forward)] == sizes
+
+
 def test_large_updates_do_not_share_a_message() -> None:
     """Sixty-four values of a megabyte in one message would fit no transport, ever."""
     hand = follower()

@@ -138,6 +138,17 @@ def test_a_rival_brings_a_link_and_is_told_of_it() -> None:
     assert [uid for uid, _ in sent(hand.decide(replace(MASTER_B, bid="next")), CatchUp)] == ["C"]
 
 
+def test_a_rival_brings_a_link_after_a_catch_up_too() -> None:
+    """The snapshot has a copy of the bid that was renewed."""
+    hand = follower()
+    hand.receive(REQUEST)
+    hand.catch_up(9, replace(hand.value.snapshot, master=replace(MASTER_B)))
+
+    outbox = hand.receive(Prepare(proposal_id=C2), sender="C")
+
+    assert sent(outbox, LeaseRenewed) == [("B", replace(REFUSAL, count=0))]
+
+
 def test_a_lost_forward_is_repeated_with_the_next_renewal() -> None:
     """That is sooner than its timer."""
     hand = follower()

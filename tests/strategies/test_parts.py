@@ -772,3 +772,32 @@ def test_a_link_too_long_to_keep_does_not_stop_a_helper(monkeypatch: pytest.Monk
     helper.decide(link_of(Update(request_id=RequestID("c", 1), command=command, since=9)))
 
     assert helper.value.instance == 10
+
+
+@pytest.mark.parametrize("part_characters, keys", [(10, ["a"]), (11, ["a", "b"])])
+def test_a_part_ends_with_the_entry_that_fills_it(part_characters: int, keys: list[str]) -> None:
+    """Each entry here counts ten. A sender that was upgraded must cut at the same places."""
+    snapshot = Snapshot(value=Map(dict.fromkeys("abc", "x")))
+    outgoing = transfer.OutgoingSnapshot(9, snapshot, part_characters)
+
+    assert outgoing.prepare(1)
+    part = outgoing.part(1)
+
+    assert part is not None
+    assert sorted(part[0].value) == keys
+
+
+def test_an_unchanged_entry_with_an_expiry_is_kept_only_once() -> None:
+    """The new state shares it with the old one."""
+    old, sent_again = (Map(key=("x", end)) for end in (5, 5))
+    incoming = transfer.IncomingSnapshot(9, "A", FOUNDING, Snapshot(value=Map()), old)
+
+    incoming.add(sent_again)
+
+    assert incoming.finish().value["key"] is old["key"] is not sent_again["key"]
+
+
+@pytest.mark.parametrize("enough, counted", [(None, 58), (19, 28), (20, 38)])
+def test_measuring_a_state_stops_above_what_is_enough(enough: int | None, counted: int) -> None:
+    """A server must not walk a million entries to learn that they need several parts."""
+    assert transfer.characters_of_state(("ab",) * 5, enough=enough) == counted

@@ -38,7 +38,14 @@ from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Probed
+from multipaxos.speed.pipelining import (
+    PACE,
+    SLOW_LINKS_MAX,
+    WINDOW_LINKS_MAX,
+    AcceptEarly,
+    AcceptedEarly,
+    Probed,
+)
 
 ROUND_TRIP = 0.04
 
@@ -124,6 +131,16 @@ def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
     assert ("B", Accepted(acceptor="A", proposal_id=B1, value=Y)) in sent(true)
     assert (sent(false), refusals(false)) == ([], ["link 1 is not the one that it names"])
     assert sent(outbid) == [("B", Nack(acceptor="A", proposal_id=B1, promised_id=C2))]
+
+
+@pytest.mark.parametrize("beyond, votes", [(0, 1), (1, 0)])
+def test_a_server_votes_early_up_to_two_windows_ahead(beyond: int, votes: int) -> None:
+    """That bounds the early votes on its disk."""
+    hand = follower("pipelining")
+
+    outbox = hand.receive(replace(Y_AFTER_X, link=1 + 2 * WINDOW_LINKS_MAX + beyond))
+
+    assert len(sent(outbox, AcceptedEarly)) == votes
 
 
 @pytest.mark.parametrize(
@@ -255,6 +272,24 @@ def test_a_slow_first_answer_is_checked_at_once() -> None:
     cluster.run_for(0.0005)
 
     assert (was_open, replica["has_open_window"]) == (True, False)
+
+
+@pytest.mark.parametrize(
+    "slow_links, is_paced", [(SLOW_LINKS_MAX - 1, True), (SLOW_LINKS_MAX, False)]
+)
+def test_only_several_slow_links_in_a_row_end_the_pacing(slow_links: int, is_paced: bool) -> None:
+    """The count begins anew after a quick link."""
+    cluster, master = distant()
+    replica: Any = cluster.servers[master].replica
+    for seconds in (0.0, *[3 * ROUND_TRIP] * slow_links):
+        tag = replica.draw_tag()
+        replica.now += seconds
+        replica.tag_decided(tag)
+    replica.outbox.timers.clear()
+
+    replica.draw_tag()
+
+    assert (PACE in replica.outbox.timers) is is_paced
 
 
 def test_updates_gather_while_the_work_for_a_link_outweighs_the_distance() -> None:

@@ -136,16 +136,18 @@ def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
     assert outbox.reads == (local_read(origin="C", since=1),)
 
 
-def test_too_many_waiting_reads_make_a_server_busy() -> None:
+@pytest.mark.parametrize("queue_max", [1, Settings().queue_max])
+def test_too_many_waiting_reads_make_a_server_busy(queue_max: int) -> None:
     """The client may go elsewhere."""
-    hand = reading_hand(settings=Settings(queue_max=1))
+    hand = reading_hand(settings=Settings(queue_max=queue_max))
     hand.receive(Prepare(proposal_id=ProposalID(2, "B")))
-    hand.read(1)
+    for number in range(queue_max):
+        hand.read(number + 1)
 
-    outbox = hand.read(2)
+    outbox = hand.read(queue_max + 1)
 
     assert [answer.outcome for answer in outbox.answers] == [
-        Refused(reason="busy: 1 reads wait already")
+        Refused(reason=f"busy: {queue_max} reads wait already")
     ]
 
 

@@ -144,6 +144,17 @@ def test_stranger_is_asked_until_it_has_answered() -> None:
     assert at.voters == ("A",)
 
 
+@pytest.mark.parametrize("chain_id", ["another", "later"])
+def test_stranger_is_asked_again_when_it_keeps_another_chain(chain_id: str) -> None:
+    """Its earlier answer says nothing about that one."""
+    hand = founded()
+    report(hand, "DEF")
+
+    outbox = hand.receive(WhereAreYou(birth="birth-of-D"), sender="D", chain_id=chain_id)
+
+    assert len(sent(outbox, WhereAreYou)) == 1
+
+
 @pytest.mark.parametrize("link, asks", [(9, True), (5, False)])
 def test_server_that_was_away_asks_a_member_added_since(link: int, asks: bool) -> None:
     """All the peers that it knows may be gone."""

@@ -13,9 +13,9 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.expiry import SECOND
 from multipaxos.machines.state_machine import EXPIRED, End
 
-SECOND = 1_000_000
 REMOVED_TOGETHER = 500
 """The most keys that one link removes, so that it does not delay other updates."""
 FORMER_ENDS_MAX = 1000
