@@ -81,7 +81,8 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
     class ReportingDriver(Driver):
         def __init__(self, replica: Any, **ports: Any) -> None:
             self.links: set[int] = set()
-            super().__init__(replica, **ports | {"on_changes": self.take})
+            ports["on_changes"] = self.take
+            super().__init__(replica, **ports)
 
         def take(self, news: Changes | Applied) -> None:
             seen["twice"] += news.link in self.links
