@@ -9,7 +9,7 @@ from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT, bytes_in_message, siz
 
 
 class Coding(NamedTuple):
-    """Today's functions of these names, and the limit on values unless a command names another."""
+    """The functions on texts and sizes that a version uses, and its usual limit on values."""
 
     bytes_of: Callable[[str], bytes] = texts.bytes_of
     value_of: Callable[[bytes], str] = texts.value_of
@@ -21,6 +21,11 @@ class Coding(NamedTuple):
     length_of: Callable[[str], int] = texts.length_of
     size_of: Callable[[str], int] = size_of_value
     size_max: float = VALUE_BYTES_DEFAULT
+
+    @property
+    def is_bytewise(self) -> bool:
+        """Whether keys are matched by their bytes, and escapes count the work that they take."""
+        return self.spelled is not str
 
     def joined(self, key: str, ending: str) -> str:
         """Return the key that consists of *key* and the escaped *ending*."""

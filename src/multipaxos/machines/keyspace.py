@@ -165,7 +165,7 @@ class Keyspace:
 
     def spelled(self, keys: list[str]) -> list[str]:
         """Return *keys* with a character for each byte; the same list if they are all plain."""
-        if self.coding.spelled is str or _are_plain(keys):
+        if not self.coding.is_bytewise or _are_plain(keys):
             return keys
         # Plain keys count nothing: which of them come together differs from server to server.
         self.spend(ESCAPE_WORK * sum(map(len, filterfalse(texts.is_plain, keys))))
@@ -290,8 +290,8 @@ class Keyspace:
             self.peak = max(self.peak, self.growth)
 
     def _work_to_convert(self, text: str) -> int:
-        # Version 3 may have left escaped values. Earlier versions counted them like other texts.
-        is_slow = self.coding.spelled is not str and not text.isascii() and has_escapes(text)
+        # Version 3 may have left escaped values.
+        is_slow = self.coding.is_bytewise and not text.isascii() and has_escapes(text)
         return ESCAPE_WORK * len(text) if is_slow else work_to_copy(text)
 
     def _all(self) -> Entries:
