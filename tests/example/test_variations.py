@@ -108,6 +108,14 @@ RIGHT = {
         super()._enter(state)
         sizes = {"promise_size": len(self.peers), "accept_size": 1}
         self.paxos.quorums = replace(self.paxos.quorums, **sizes)""",
+    "A counts three times": """
+    def _enter(self, state):
+        super()._enter(state)
+        self.paxos.quorums = Weighted.majority(self.peers)
+class Weighted(Quorums):
+    def have_promised(self, uids):
+        return 2 * (len(uids) + 2 * ("A" in uids)) > len(self.acceptors) + 2
+    have_accepted = have_promised""",
     "a message to itself skips the network": """
     def broadcast(self, message):
         for uid in self.peers:
@@ -145,7 +153,7 @@ def test_a_right_variation_is_not_blamed(name: str) -> None:
     """The check knows the rules, not the example's own choices."""
     example = mixin(RIGHT[name]) if name in RIGHT else load(RIGHT_EDITS[name])
 
-    played = runs(example, range(500, 508))
+    played = runs(example, [40, *range(500, 508)])
 
     assert [run.error for run in played if run.error] == []
 

@@ -227,9 +227,10 @@ class Steps(rules.World):
         return chain[index] if index > 0 else chain[0]
 
     def count(self, v: Node) -> None:
-        """Decide *v*, under the number that has the most votes."""
-        voters = _voters_of(v)
-        b = max(voters, key=lambda b: len(voters[b]), default=NONE)
+        """Decide *v*, under a number that has a quorum, or else the most votes."""
+        voters, is_quorum = _voters_of(v), v.parent.charter.is_accept_quorum
+        ranks = {b: (is_quorum(frozenset(some)), len(some)) for b, some in voters.items()}
+        b = max(ranks, key=ranks.__getitem__, default=NONE)
         self.decide(b, v, frozenset(voters.get(b, ())))
         self.chain.append(v)
 
