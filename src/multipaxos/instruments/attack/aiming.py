@@ -36,7 +36,7 @@ BROADCASTS_MIN = 3
 LOOKS_MAX = 7
 CATCH_UP_BEATS_MAX = 10
 POLL_SECONDS = 0.01
-TAIL_LENGTH = 10
+TAIL_LENGTH = 16
 """So many writes make a log longer than what the next leader adds to its own."""
 
 Plot: TypeAlias = Generator[float, str | None, None]
@@ -130,11 +130,16 @@ class AimingNemesis(Nemesis):
         # It hears the election, so its next term is high enough.
         self._set_cut("plot", tuple((first, other) for other in self._others(first)))
         self._write(*[first] * TAIL_LENGTH)
+        began = self.scheduler.time.now
         second = yield from self._successor(besides=first)
-        # The voters go on hearing the second, so none of them runs before the first does.
+        election_seconds = max(self.scheduler.time.now - began, BEAT_SECONDS)
         self._set_cut("plot", between([first], [second]))
-        self._write(second, second)
-        yield from self._successor(besides=second)
+        # The voters go on hearing from the second, so none of them runs before the first does.
+        for _ in range(TAIL_LENGTH - 2):
+            self._write(second)
+            with suppress(_NoLeaderError):
+                yield from self._successor(besides=second, seconds=election_seconds / 3)
+                return
 
     def _depose(self, first: str) -> Plot:
         """Cut off the leader while answers are on their way to it. Clients go on asking it."""
@@ -231,10 +236,10 @@ class AimingNemesis(Nemesis):
 
         return count(name), max(map(count, self._others(name)))
 
-    def _successor(self, *, besides: str) -> Search:
+    def _successor(self, *, besides: str, seconds: float = ELECTION_SECONDS_MAX) -> Search:
         """Wait until another node begins to send what the leader sent. That has not arrived yet."""
         self._candidates = self._others(besides)
-        name = yield ELECTION_SECONDS_MAX
+        name = yield seconds
         if name is None:
             raise _NoLeaderError
         self._leader = name
@@ -254,6 +259,8 @@ class AimingNemesis(Nemesis):
         is_open = self.scheduler.network.wires.carry(sender, packet.receiver)
         if is_between_nodes and is_open and packet.receiver in self._deaf:
             self._held.append(packet)
+        elif is_open and self.is_quiet:  # A lost vote would spoil the plot.
+            self.scheduler.network.carry(packet, delay_seconds=USUAL.delay_seconds_min)
         else:
             self.scheduler.send(packet)
 
