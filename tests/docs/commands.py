@@ -106,8 +106,8 @@ def check_shell(command: str) -> None:
             for variable in variables:
                 name = variable.partition("=")[0]
                 assert f"$({name})" in makefile, f"{command}: nothing uses {name}"
-        case ["python3", "-m", "venv", _] | ["openssl", *_] | ["chmod", "o=", "password"]:
-            pass  # tests/tls runs what is said of certificates.
+        case ["python3", "-m", "venv", _] | ["openssl" | "scp" | "ssh" | "export", *_]:
+            pass  # tests/tls and tests/cli check what is said of certificates and of a set-up.
         case [str(pip), "install", str(wanted)] if Path(pip).name == "pip":
             check_requirement(wanted)
         case [".venv/bin/multipaxos" | "multipaxos" | "/opt/patroni/bin/multipaxos", *_]:
@@ -118,7 +118,7 @@ def check_shell(command: str) -> None:
             assert (ROOT / script).exists(), command
         case [".venv/bin/pytest", *arguments]:
             check_pytest(arguments)
-        case ["cp" | "docker" | "kubectl" | "systemctl" | "useradd", *_] as words:
+        case ["docker" | "kubectl", *_] as words:
             check_installation(words)
         case _:
             raise AssertionError(f"{command!r} is no command that the tests know")
@@ -148,17 +148,11 @@ def check_requirement(wanted: str) -> None:
 def check_installation(words: list[str]) -> None:
     """Hold a command that installs a service against the files that the checkout has for that."""
     match words:
-        case (
-            ["cp", file, _]
-            | ["docker", "compose", "--file", file, *_]
-            | ["kubectl", "apply", "--filename", file]
-        ):
+        case ["docker", "compose", "--file", file, *_] | ["kubectl", "apply", "--filename", file]:
             assert (ROOT / file).exists(), file
         case ["kubectl", "create", "secret", "generic", name, _]:
             manifest = (ROOT / "packaging/kubernetes/multipaxos.yaml").read_text(encoding="utf-8")
             assert f"secretName: {name}" in manifest, name
-        case ["useradd", "--system", "multipaxos"] | ["systemctl", *_, "multipaxos@A"]:
-            pass
         case _:
             raise AssertionError(f"{words} is no command that the tests know")
 

@@ -3,7 +3,7 @@
 import os
 import signal
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
@@ -90,11 +90,22 @@ class Commands(click.Group):
     """
 
     def __init__(
-        self, *arguments: Any, names: Mapping[str, Sequence[str]] | None = None, **extra: Any
+        self, *arguments: Any, sections: Mapping[str, Mapping[str, str]], **extra: Any
     ) -> None:
-        """Take the commands' *names* by the module or package that defines them."""
+        """Take the *sections* of the help: each maps commands to their module or package."""
         super().__init__(*arguments, **extra)
-        self.homes = {name: home for home, group in (names or {}).items() for name in group}
+        self.sections = sections
+        self.homes = {name: home for homes in sections.values() for name, home in homes.items()}
+
+    @override
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands under the titles of their sections."""
+        width = max(map(len, self.homes))
+        for title, names in self.sections.items():
+            commands = {name: self.get_command(ctx, name) for name in names}
+            rows = [(n.ljust(width), c.get_short_help_str()) for n, c in commands.items() if c]
+            with formatter.section(title):
+                formatter.write_dl(rows)
 
     @override
     def list_commands(self, ctx: click.Context) -> list[str]:

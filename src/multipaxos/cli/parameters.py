@@ -28,6 +28,7 @@ from multipaxos.configuration.config import (
     load_servers_or_hosts,
 )
 from multipaxos.configuration.password import read_password
+from multipaxos.configuration.server_defaults import TRANSPORTS
 from multipaxos.configuration.users import check_name
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.machines.texts import text_from
@@ -36,6 +37,7 @@ from multipaxos.text_file import TextFileError, read_text, user_path
 from multipaxos.trace import printable
 from multipaxos.trace.words.values import capitalized
 
+CONFIG_VARIABLE = "MULTIPAXOS_CONFIG"
 SECONDS_MAX = 86_400.0
 SHOWN_LENGTH_MAX = 40
 USER = f"{__name__}.user"
@@ -248,7 +250,8 @@ elect_master_option = partial(
 )
 
 data_option = state_directory_option(
-    help="The directory for the state. Default: where this system keeps application state."
+    help="The directory for the state. Default: as the configuration says, or else where this "
+    "system keeps application state."
 )
 storage_option = option(
     "--storage-format",
@@ -266,7 +269,7 @@ state_option = machine_option(
 )
 transport_option = option(
     "--transport",
-    type=click.Choice(["auto", "tcp"]),
+    type=click.Choice(TRANSPORTS),
     default="auto",
     help="How servers send to each other: auto uses UDP for what fits in a datagram, and TCP "
     "for the rest.",
@@ -275,8 +278,9 @@ config_option = file_option(
     "--config",
     "config_path",
     type=FilePath(what="file"),
-    help="The cluster's configuration, as TOML, or Patroni's YAML. Default: servers A, B and C on "
-    "this machine.",
+    envvar=CONFIG_VARIABLE,
+    help="The cluster's configuration, as TOML, or Patroni's YAML. Default: the file that "
+    f"{CONFIG_VARIABLE} names, or else servers A, B and C on this machine.",
 )
 json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
@@ -329,6 +333,8 @@ def state_directory(config: Config, named: Path | None) -> Path:
         return named
     if config.patroni is not None and config.patroni.directory is not None:
         return config.patroni.directory
+    if config.options.state_dir is not None:
+        return config.options.state_dir
     from multipaxos.configuration.state_directory import default_directory
 
     with bad_config_refused():

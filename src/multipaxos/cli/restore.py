@@ -77,7 +77,7 @@ def restore(
     with whole_file(beginning_path(directory, uid), may_replace=True) as file:
         _copy(path, file)
         with reading(Path(file.name), given=path) as reader:
-            _check_runs(reader.header, state)
+            _check_runs(reader.header, state or config.options.state_machine)
             for _ in reader.entries():
                 pass
         if os.geteuid() == 0:

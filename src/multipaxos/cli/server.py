@@ -13,18 +13,21 @@ from multipaxos.cli.parameters import (
     elect_master_option,
     file_option,
     host_and_port,
+    is_given,
     option,
     own_address,
     quiet_option,
     read_config,
     server_of,
     state_directory,
+    state_kind,
     state_option,
     storage_option,
     transport_option,
     verbose_option,
 )
 from multipaxos.cli.strategies import check_strategies, strategy_options
+from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
 
 
 @click.command(short_help="Run one server until Ctrl+C.")
@@ -45,7 +48,7 @@ from multipaxos.cli.strategies import check_strategies, strategy_options
 )
 @option(
     "--log-format",
-    type=click.Choice(["text", "json"]),
+    type=click.Choice(LOG_FORMATS),
     default="text",
     help="Print lines for people, or JSON objects with time, level, event and more.",
 )
@@ -100,12 +103,16 @@ def server(
     Prints the messages it sends and receives, except routine ones, and each value that it finds to
     be chosen. It prints "ready" when it listens. Exit code 2: it could not start. Exit code 1: it
     had to stop. Only systemd gets exit code 5 if it must not start the server again as it is.
-    """
-    if options["log_format"] == "json":
-        from multipaxos.runtime.operations.json_log import speak_json
 
-        speak_json(uid)
+    The table [options] of the configuration can replace the options that a service needs.
+    """
+    _speak(options["log_format"], uid)  # Before the configuration, which may be refused.
     config = read_config(config_path)
+    configured = _configured(config.options)
+    _speak(configured.get("log_format"), uid)
+    options |= configured
+    options["is_quiet"] |= config.options.quiet and not options["is_verbose"]
+    master |= config.options.elect_master
     server_of(config, uid)
     check_strategies(master=master, without=options["without"], extra=options["extra"])
 
@@ -117,3 +124,24 @@ def server(
         "storage": options["storage"] or "",
     }
     sys.exit(run_server(ServerOptions(config=config, uid=uid, is_master=master, **options)))
+
+
+def _configured(defaults: ServerDefaults) -> dict[str, str]:
+    """Return the options with a text that *defaults* sets, and the command line does not."""
+    named = {
+        "state": defaults.state_machine,
+        "log_format": defaults.log_format,
+        "transport": defaults.transport,
+        "listen": defaults.listen,
+    }
+    found = {name: text for name, text in named.items() if not (text is None or is_given(name))}
+    if "state" in found:
+        state_kind.parse(found["state"], "options.state_machine")
+    return found
+
+
+def _speak(log_format: str | None, uid: str) -> None:
+    if log_format == "json":
+        from multipaxos.runtime.operations.json_log import speak_json
+
+        speak_json(uid)

@@ -11,6 +11,9 @@ A cluster's servers, addresses and settings: built in, or read from a TOML file.
     client = "10.0.0.1:7001"    # TCP, for clients
     metrics = "10.0.0.1:9101"   # optional: HTTP, for Prometheus and for checks of its health
 
+    [options]                   # optional: see configuration.server_defaults
+    state_dir = "/var/lib/multipaxos"
+
     [settings]                  # optional: any of multipaxos.chain.settings.Settings
     lease_seconds = 2.0
 
@@ -45,6 +48,7 @@ from multipaxos.configuration.limits import (
 )
 from multipaxos.configuration.password import read_password
 from multipaxos.configuration.patroni import PatroniSection, is_yaml, section_in, texts_in
+from multipaxos.configuration.server_defaults import ServerDefaults, read_defaults
 from multipaxos.configuration.tls_files import TlsFiles, read_tls
 from multipaxos.configuration.toml_values import (
     read_boolean,
@@ -89,7 +93,7 @@ class Config:
     Servers also admit the users in *users_file*. With a *client_user*, the password is that user's,
     and means nothing to servers. *path* is the configuration file, if any, and *patroni* is our
     section if that is Patroni's. With *hold_version*, the chain switches to a new version only when
-    an operator says so.
+    an operator says so. *options* are the defaults of ``multipaxos server``.
     """
 
     cluster: str
@@ -104,6 +108,7 @@ class Config:
     users_file: Path | None = None
     client_user: str | None = None
     hold_version: bool = False
+    options: ServerDefaults = field(default_factory=ServerDefaults)
     path: Path | None = field(default=None, compare=False)
     patroni: PatroniSection | None = field(default=None, compare=False, repr=False)
 
@@ -238,6 +243,7 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
         users_file=read_path(document, "users_file", path.parent, "users.toml"),
         client_user=None if user is None else check_name(user, "client_user"),
         hold_version=read_boolean(document.get("hold_version", False), "hold_version"),
+        options=read_defaults(document, path.parent),
         path=path,
     )
 

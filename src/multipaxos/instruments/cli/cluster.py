@@ -1,5 +1,6 @@
 """``multipaxos cluster``: several servers in one terminal."""
 
+import os
 import signal
 import sys
 import time
@@ -10,10 +11,12 @@ import click
 
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.parameters import (
+    CONFIG_VARIABLE,
     bad_config_refused,
     config_option,
     data_option,
     elect_master_option,
+    is_given,
     number_option,
     quiet_option,
     read_config,
@@ -93,6 +96,9 @@ def cluster(  # noqa: PLR0917 - click passes them by name
     server ends, the others continue. With --lab, a web page shows what they do; it can kill, pause
     and restart servers, and drop, delay or block their messages.
     """
+    # The cluster that the environment names runs elsewhere. Our servers must not take it either.
+    os.environ.pop(CONFIG_VARIABLE, None)
+    config_path = config_path if is_given("config_path") else None
     if servers is not None and config_path is not None:
         raise BadInputError("--config already sets the number of servers: leave out --servers.")
     if not with_lab:

@@ -1,0 +1,99 @@
+"""A cluster's own certificate authority (CA), and the certificates that it gives to servers."""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+CA_DAYS = 3650
+SERVER_DAYS = 820
+"""Apple's systems refuse a server's certificate that lasts longer than 825 days."""
+
+CLOCK_MARGIN = timedelta(days=1)
+
+
+class Pair(NamedTuple):
+    """A *certificate* and its private *key*, in PEM."""
+
+    certificate: bytes
+    key: bytes
+
+
+def make_ca(cluster: str) -> Pair:
+    """Return a new CA for *cluster*."""
+    key, name = ec.generate_private_key(ec.SECP256R1()), _name(f"multipaxos CA of {cluster}")
+    usage = x509.KeyUsage(
+        key_cert_sign=True,
+        crl_sign=True,
+        digital_signature=False,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    draft = (
+        _draft(name, key, days=CA_DAYS)
+        .issuer_name(name)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(usage, critical=True)
+    )
+    return _pair(draft.sign(key, hashes.SHA256()), key)
+
+
+def issue(ca: Pair, uid: str, hosts: Sequence[str]) -> Pair:
+    """Return a certificate for the server *uid* at *hosts*. Raises ValueError if *ca* is unfit."""
+    ca_certificate = x509.load_pem_x509_certificate(ca.certificate)
+    ca_key = serialization.load_pem_private_key(ca.key, password=None)
+    is_ours = isinstance(ca_key, ec.EllipticCurvePrivateKey)
+    if not is_ours or ca_key.public_key() != ca_certificate.public_key():
+        raise ValueError("the key is not that of the certificate")
+    key = ec.generate_private_key(ec.SECP256R1())
+    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
+    # Commands on the host show it too, if the servers ask for client certificates.
+    uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    draft = (
+        _draft(_name(f"multipaxos server {uid}"), key, days=SERVER_DAYS)
+        .issuer_name(ca_certificate.subject)
+        .add_extension(issuer, critical=False)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+        .add_extension(x509.SubjectAlternativeName(map(_host_name, hosts)), critical=False)
+    )
+    return _pair(draft.sign(ca_key, hashes.SHA256()), key)
+
+
+def _draft(
+    name: x509.Name, key: ec.EllipticCurvePrivateKey, *, days: int
+) -> x509.CertificateBuilder:
+    now, public = datetime.now(UTC), key.public_key()
+    return x509.CertificateBuilder(
+        subject_name=name,
+        public_key=public,
+        serial_number=x509.random_serial_number(),
+        not_valid_before=now - CLOCK_MARGIN,
+        not_valid_after=now + timedelta(days=days),
+    ).add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host.removesuffix("."))
+
+
+def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pair:
+    pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, plain)
+    return Pair(certificate.public_bytes(pem), private)

@@ -1,0 +1,56 @@
+"""The table ``[options]`` of a configuration: what ``multipaxos server`` does unless it is told."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.keys import keys_under
+from multipaxos.configuration.toml_values import read_boolean, read_path, read_table
+
+TRANSPORTS = ("auto", "tcp")
+LOG_FORMATS = ("text", "json")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerDefaults:
+    """Each field stands for the option of its name. None leaves that option's own default."""
+
+    state_dir: Path | None = None
+    state_machine: str | None = None
+    elect_master: bool = False
+    quiet: bool = False
+    log_format: str | None = None
+    transport: str | None = None
+    listen: str | None = None
+
+
+def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefaults:
+    """Return the table ``[options]`` of *document*, whose paths are relative to *directory*."""
+    table = read_table(document.get("options", {}), "options", keys_under("options."))
+
+    def text(key: str, *choices: str) -> str | None:
+        value = table.get(key)
+        if value is None or (isinstance(value, str) and value in (choices or [value])):
+            return value
+        raise ConfigError(
+            f"options.{key} must be {' or '.join(choices) or 'a text'}, not {value!r}"
+        )
+
+    return ServerDefaults(
+        state_dir=read_path(table, "options.state_dir", directory, "/var/lib/multipaxos"),
+        state_machine=text("state_machine"),
+        elect_master=read_boolean(table.get("elect_master", False), "options.elect_master"),
+        quiet=read_boolean(table.get("quiet", False), "options.quiet"),
+        log_format=text("log_format", *LOG_FORMATS),
+        transport=text("transport", *TRANSPORTS),
+        listen=_numeric(text("listen")),
+    )
+
+
+def _numeric(host: str | None) -> str | None:
+    with suppress(ValueError):
+        return None if host is None else str(ip_address(host))
+    raise ConfigError(f"options.listen must be a numeric address, or 0.0.0.0 for all, not {host!r}")

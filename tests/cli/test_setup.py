@@ -1,0 +1,236 @@
+"""``multipaxos setup``, and the options that its configuration gives to a server."""
+
+import ssl
+import stat
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+from tests.docs.documents import blocks_in
+
+from multipaxos.cli import main, setup_plan
+from multipaxos.configuration.config import load_config
+from multipaxos.configuration.password_hash import hash_password, matches
+from multipaxos.configuration.users import read_users
+from multipaxos.runtime.options import ServerOptions
+
+THREE = "A=10.0.0.1 B=10.0.0.2,b.example.org C=10.0.0.3"
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(setup_plan, "hash_password", lambda text: hash_password(text, cost=1))
+
+
+def run(line: str) -> Result:
+    """Run the command line."""
+    return CliRunner().invoke(main, line, catch_exceptions=False)
+
+
+def files() -> dict[str, bytes]:
+    """Return all files below the current folder."""
+    return {path.as_posix(): path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+def shake_hands(uid: str, host: str) -> None:
+    """Let a strict client with the clients' folder greet the server *uid* as *host*."""
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(f"main/{uid}/server.crt", f"main/{uid}/server.key")
+    client = ssl.create_default_context(cafile="main/clients/ca.crt")
+    client.verify_flags |= ssl.VERIFY_X509_STRICT
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    asking = client.wrap_bio(back, there, server_hostname=host)
+    for end in (asking, server.wrap_bio(there, back, server_side=True)):
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    asking.do_handshake()
+
+
+def test_each_folder_has_what_its_reader_needs_and_no_other_secret() -> None:
+    """The CA's key goes to no host, and clients get neither the cluster key nor the admin."""
+    result = run(f"setup main {THREE}")
+
+    host, clients = load_config("main/B/cluster.toml"), load_config("main/clients/cluster.toml")
+    users = read_users(Path("main/B/users.toml"))
+    private = {name for name in files() if not Path(name).stat().st_mode & 0o077}
+    assert "scp -r main/B root@10.0.0.2:multipaxos-B" in result.output
+    assert host.servers == clients.servers
+    assert str(host.server("C").metrics) == "10.0.0.3:9101"
+    assert host.hold_version
+    assert [name for name in files() if name.endswith("ca.key")] == ["main/ca.key"]
+    assert {path.name for path in Path("main/clients").iterdir()} == {
+        *("cluster.toml", "ca.crt", "app.password")
+    }
+    assert private >= {name for name in files() if name.endswith(("key", "word", "users.toml"))}
+    assert stat.S_IMODE(Path("main").stat().st_mode) == 0o700
+    for config, is_admin in ((host, True), (clients, False)):
+        user = users[str(config.client_user)]
+        assert matches(str(config.client_password).encode(), user.passwords[0])
+        assert user.admin is is_admin
+
+
+def test_the_manual_shows_the_commands_that_are_printed() -> None:
+    """With the two that come before, they are ten."""
+    first, second = (b.text.splitlines() for b in blocks_in("docs/running.md")[:2])
+
+    output = run(f"setup main {THREE}").output.replace(str(Path.cwd()), "~")
+
+    shown = [line.replace("r ~/", "r ").replace(".venv/bin/", "")[2:] for line in second]
+    assert [line.strip() for line in output.splitlines() if line.startswith(" ")] == shown
+    assert len(first + second) == 10
+
+
+def test_a_certificate_is_good_for_its_own_host_alone() -> None:
+    """It has each name that was given, also for a host that is added later."""
+    run(f"setup main {THREE}")
+    run("setup main D=D.example.org.,2001:db8::4")
+
+    for uid, host in (("B", "10.0.0.2"), ("B", "b.example.org"), ("D", "2001:db8::4")):
+        shake_hands(uid, host)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands("B", "10.0.0.1")
+
+
+def test_hosts_are_added_without_a_change_to_any_file() -> None:
+    """A new host gets today's key, users and settings, and knows those added before it."""
+    run(f"setup main {THREE}")
+    run("users main/users.toml add team --certificate team")
+    config = Path("main/cluster.toml")
+    config.write_text(config.read_text() + "[settings]\nlease_seconds = 2.0")
+    before = files()
+
+    run("setup main D=10.0.0.4")
+    result = run(f"setup main {THREE} E=10.0.0.4")
+
+    added = load_config("main/E/cluster.toml")
+    assert before.items() <= files().items()
+    assert [*added.servers] == [*"ABCDE"]
+    assert added.settings.lease_seconds == 2
+    assert files()["main/E/users.toml"] == before["main/users.toml"]
+    assert files()["main/E/cluster.key"] == before["main/A/cluster.key"]
+    assert "members add E --peer 10.0.0.4:7102 --client 10.0.0.4:7002" in result.output
+
+
+def test_a_folder_that_was_moved_away_is_made_again() -> None:
+    """That renews its certificate."""
+    run(f"setup main {THREE}")
+    Path("main/A").rename("old")
+
+    result = run("setup main A=10.0.0.1")
+
+    shake_hands("A", "10.0.0.1")
+    assert files()["main/A/server.crt"] != files()["old/server.crt"]
+    assert "members add" not in result.output
+
+
+@pytest.mark.parametrize(
+    "line, said",
+    [
+        (f"main {THREE}", "has these hosts already"),
+        ("main A=10.0.0.9", "A is at 10.0.0.1"),
+        ("main D=10.0.0.4 --cluster other", "is for a new cluster"),
+        ("main D=10.0.0.4 --wheel none.whl", "none.whl cannot be read"),
+        ("main/A D=10.0.0.4", "ca.key cannot be read"),
+        ("new 10.0.0.1", "like A=10.0.0.1"),
+        ("new ../A=10.0.0.1", "like A=10.0.0.1"),
+        ("new A=a a=b", "Two folders would be called a"),
+        ("new Clients=a", "Two folders would be called Clients"),
+        ("new A=10.0.0.1:7001", "without a port"),
+        ("new A=0.0.0.0", "means all of them"),
+        ("new A=a;reboot", "neither a host name nor an address"),
+        ("new A=10.0.0.1 B=2001:db8::2", "use the same kind for all"),
+        ("new A=a --peer-port 7001", "only once"),
+        ("new A=a --cluster 'a\"b'", "--cluster must be"),
+        ("new " + " ".join(f"{n}=h{n}" for n in range(10)), "1 to 9 servers"),
+        ("taken A=a B=b", "server.key cannot be written: File exists"),
+    ],
+)
+def test_a_refused_set_up_writes_nothing(line: str, said: str) -> None:
+    """That holds also if a file is in the way of the very last folder."""
+    run(f"setup main {THREE}")
+    Path("taken/B").mkdir(parents=True)
+    Path("taken/B/server.key").write_text("mine")
+    before = files(), sorted(Path().rglob("*"))
+
+    result = run(f"setup {line}")
+
+    assert result.exit_code == 2
+    assert said in result.output
+    assert (files(), sorted(Path().rglob("*"))) == before
+
+
+def test_the_unit_and_its_script_leave_the_options_to_the_configuration() -> None:
+    """Otherwise a change there would have no effect."""
+    run(f"setup main {THREE}")
+
+    unit = Path("main/A/multipaxos@.service").read_text()
+
+    assert (
+        "multipaxos server %i\nEnvironment=MULTIPAXOS_CONFIG=/etc/multipaxos/cluster.toml\n" in unit
+    )
+    assert "HOLD" not in unit
+    subprocess.run(["/bin/sh", "-n", "main/A/install.sh"], check=True)
+
+
+def started(line: str, monkeypatch: pytest.MonkeyPatch) -> ServerOptions:
+    """Return the options with which *line* would start a server."""
+    found: list[ServerOptions] = []
+    monkeypatch.setattr("multipaxos.runtime.process.run_server", found.append)
+    run(line)
+    return found[0]
+
+
+def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The environment names the configuration, and what is typed wins over both."""
+    run("setup main A=a.example.org")
+    config = Path("main/A/cluster.toml")
+    config.write_text(config.read_text().replace("quiet", 'transport = "tcp"\nquiet'))
+    monkeypatch.setenv("MULTIPAXOS_CONFIG", str(config))
+
+    plain = started("server A", monkeypatch)
+    told = started("server A --transport auto --state-dir here --verbose", monkeypatch)
+    other = started("server A --config main/clients/cluster.toml --state-dir here", monkeypatch)
+
+    assert (plain.is_master, plain.is_quiet, plain.holds_version) == (True, True, True)
+    assert (plain.transport, plain.listen) == ("tcp", "0.0.0.0")  # noqa: S104
+    assert plain.directory == Path("/var/lib/multipaxos")
+    assert (told.transport, told.directory, told.is_quiet) == ("auto", Path("here"), False)
+    assert (other.is_master, other.is_quiet, other.transport) == (False, False, "auto")
+
+
+@pytest.mark.parametrize(
+    "line, said",
+    [
+        ("transport = 'udp'", "options.transport must be auto or tcp"),
+        ("log_format = 1", "options.log_format must be text or json"),
+        ("listen = 'everywhere'", "options.listen must be a numeric address"),
+        ("state_machine = 'abacus'", "abacus"),
+        ("master = true", "options.master is not a known key"),
+    ],
+)
+def test_a_bad_option_in_the_configuration_is_named(line: str, said: str) -> None:
+    """The server does not start."""
+    servers = "[servers.A]\npeer = '127.0.0.1:1'\nclient = '127.0.0.1:2'"
+    Path("c.toml").write_text(f"cluster = 'main'\n{servers}\n[options]\n{line}")
+
+    result = run("server A --config c.toml")
+
+    assert result.exit_code == 2
+    assert said in result.output
+
+
+def test_the_help_has_a_section_for_each_reader() -> None:
+    """Each command is in one of them."""
+    sections = run("--help").output.split("\nFor ")[1:]
+
+    names = [
+        [line.split()[0] for line in each.splitlines()[1:] if line[2:3].strip()]
+        for each in sections
+    ]
+
+    assert [each.split(",")[0] for each in sections] == ["users", "operators", "learners"]
+    assert [each[0] for each in names] == ["get", "setup", "demo"]
+    assert sorted(name for each in names for name in each) == sorted(main.homes)
