@@ -87,6 +87,18 @@ def test_a_store_without_a_leader_is_too_slow(tmp_path: Path) -> None:
     assert "deciding took 5 message delays" in violation.sentence
 
 
+def test_shrinking_goes_on_while_a_run_is_too_long_to_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each attempt at a long run is costly, so the usual effort is soon spent."""
+    monkeypatch.setattr("multipaxos.instruments.attack.shrink.EFFORT_MAX", 1)
+    monkeypatch.setattr("multipaxos.instruments.attack.shrink.READABLE_STEPS_MAX", 4)
+
+    outcome = attacked(server(tmp_path, HASTY), 3)
+
+    assert outcome.steps_before > len(outcome.last.steps) == 4
+
+
 def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Path) -> None:
     """Two proposals and two deliveries are enough, and the saved file shows the same again."""
     command = server(tmp_path, HASTY)

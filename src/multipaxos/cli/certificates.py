@@ -51,8 +51,10 @@ def issue(ca: Pair, uid: str, hosts: Sequence[str]) -> Pair:
     """Return a certificate for the server *uid* at *hosts*. Raises ValueError if *ca* is unfit."""
     ca_certificate = x509.load_pem_x509_certificate(ca.certificate)
     ca_key = serialization.load_pem_private_key(ca.key, password=None)
-    is_ours = isinstance(ca_key, ec.EllipticCurvePrivateKey)
-    if not is_ours or ca_key.public_key() != ca_certificate.public_key():
+    if not (
+        isinstance(ca_key, ec.EllipticCurvePrivateKey)
+        and ca_key.public_key() == ca_certificate.public_key()
+    ):
         raise ValueError("the key is not that of the certificate")
     key = ec.generate_private_key(ec.SECP256R1())
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
