@@ -92,11 +92,12 @@ def test_shrinking_goes_on_while_a_run_is_too_long_to_read(
 ) -> None:
     """Each attempt at a long run is costly, so the usual effort is soon spent."""
     monkeypatch.setattr("multipaxos.instruments.attack.shrink.EFFORT_MAX", 1)
-    monkeypatch.setattr("multipaxos.instruments.attack.shrink.READABLE_STEPS_MAX", 4)
+    monkeypatch.setattr("multipaxos.instruments.attack.shrink.READABLE_STEPS_MAX", 25)
+    mistake = MISTAKES["own value although one was reported"]
 
-    outcome = attacked(server(tmp_path, HASTY), 3)
+    outcome = attacked(solution(tmp_path, mistake.solution, mistake), 1, only=mistake.run)
 
-    assert outcome.steps_before > len(outcome.last.steps) == 4
+    assert outcome.steps_before > 25 >= len(outcome.last.steps)
 
 
 def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Path) -> None:
