@@ -7,6 +7,7 @@ from multipaxos.chain.strategy import Strategy
 from multipaxos.composition import (
     INDISPENSABLE,
     MASTER_ONLY,
+    NEEDLESS_IN_EXPLORATION,
     ON_REQUEST,
     SHORTCUTS,
     STRATEGIES,
@@ -85,6 +86,15 @@ def test_a_plain_server_has_the_textbook_and_what_safety_needs() -> None:
         *PLAIN[5:],
     )
     assert not [layer for layer in compose(names).__mro__ if "speed" in layer.__module__]
+
+
+def test_the_usual_and_the_explored_strategies_are_these() -> None:
+    """A change here gives users other servers, or the explorer other models."""
+    assert set(ON_REQUEST) == {"fixed-order", "flexible-quorums", "thrifty"}
+    assert set(NEEDLESS_IN_EXPLORATION) == {
+        *("recovery", "upgrade", "expiry", "comparison", "strangers", "replay", "parts"),
+        *("express", "courtesy", "heartbeats", "pipelining"),
+    }
 
 
 def test_an_unknown_strategy_cannot_be_left_out() -> None:

@@ -60,5 +60,6 @@ def test_only_another_successor_supersedes_a_chain_by_being_ahead(
     ahead = IAmAt(
         asked_in="", birth="b", newborn=False, may_have_voted_on=9, founders=(), founding=founding
     )
+    from_disk = ours.encode().decode()
 
-    assert is_superseded(ours, 5, by=ahead) is is_later
+    assert is_superseded(from_disk, 5, by=ahead) is is_later

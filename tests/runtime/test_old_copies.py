@@ -23,6 +23,7 @@ from multipaxos.instruments.simulation.network import NONE
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.instruments.simulation.stage import Stage
 from multipaxos.runtime.codec import envelopes, templates
+from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.old_copies import RUNS_KEPT, Stamp
 
 STACKS = pytest.mark.parametrize(
@@ -197,6 +198,24 @@ def test_the_protocol_waits_only_for_a_silent_peer_and_only_a_moment() -> None:
 
     assert waits == pytest.approx([0.002, cluster.settings.rejoin_seconds], abs=0.001)
     write(cluster, "B")
+
+
+def test_the_members_are_known_before_the_peers_are_asked() -> None:
+    """Only the chain may have their present addresses."""
+    told: list[object] = []
+
+    class Telling(Driver):
+        def __init__(self, *arguments: Any, **ports: Any) -> None:
+            super().__init__(*arguments, **ports)
+            self.on_charter = told.append
+
+    cluster = running(PLAIN, driver_class=Telling)
+    cluster.crash("A")
+    told.clear()
+
+    cluster.start("A")
+
+    assert told == [cluster.charter]
 
 
 def test_a_lost_question_is_repeated_in_time() -> None:

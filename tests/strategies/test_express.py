@@ -188,6 +188,26 @@ def test_a_steady_master_counts_votes_in_the_lane() -> None:
     assert len(counted) == 2
 
 
+def test_a_late_vote_costs_a_steady_master_no_work() -> None:
+    """With three servers, each link has one. The lane ends that event without the strategies."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    replica, peer = cluster.servers[master].replica, others(cluster, master)[0]
+    late = Envelope(
+        cluster=replica.membership.cluster,
+        chain_id=replica.chain_id,
+        instance=replica.instance - 1,
+        sender=peer,
+        receiver=master,
+        message=Accepted(acceptor=peer, proposal_id=ProposalID(1, master), value=None),
+    )
+
+    replica.receive(late)
+
+    assert vars(replica)["_complete"] is not None
+    assert replica.take_outbox() == Outbox()
+
+
 def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:
     """The lane leaves it to the strategies, which must not wait for another event."""
     cluster, master = running_with_master()

@@ -292,6 +292,12 @@ def test_only_several_slow_links_in_a_row_end_the_pacing(slow_links: int, is_pac
     assert (PACE in replica.outbox.timers) is is_paced
 
 
+def test_a_window_is_closed_until_a_distance_was_measured() -> None:
+    """So a server without this strategy never has one."""
+    for strategy in ("pipelining", "batching"):
+        assert vars(follower(strategy).value)["has_open_window"] is False
+
+
 def test_updates_gather_while_the_work_for_a_link_outweighs_the_distance() -> None:
     """Here the time goes into a network that has become slow. One quick link ends the waiting."""
     cluster, master = distant()

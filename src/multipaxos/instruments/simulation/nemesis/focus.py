@@ -32,10 +32,11 @@ class Focus:
     *rivals* are strategies that would do its work; most servers lack them. *entries* is the number
     of a dictionary's keys, which every write changes. *messages* are the kinds that are hindered,
     for up to *delay_seconds*. *triggers* are the events at which faults may strike repeatedly, and
-    *aimed* is the share of them that do; *faults* and *outages* hold the kinds and lengths to draw
-    from. *plan* holds the arguments with which a campaign runs it. The servers are *distance*
-    seconds apart. If it *is_complete*, no server lacks a strategy, so the express lane is open. A
-    campaign draws it by its *weight*. If it *flushes*, many writes are FLUSHDB.
+    *aimed* is the share of them that do, and *hits* the share that strike the server whose event it
+    is; *faults* and *outages* hold the kinds and lengths to draw from. *plan* holds the arguments
+    with which a campaign runs it, which draws it by its *weight*. The servers are *distance*
+    seconds apart. If it *is_complete*, they have all strategies and usual quorums, so the express
+    lane is open. If it *flushes*, many writes are FLUSHDB.
     """
 
     settings: Mapping[str, float]
@@ -47,6 +48,7 @@ class Focus:
     delay_seconds: float
     distance: float = 0.0
     aimed: float = 1.0
+    hits: float = 0.7
     is_complete: bool = False
     weight: int = 1
     flushes: bool = False
@@ -170,7 +172,8 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         },
         strategies=("reads",),
         is_complete=True,
-        weight=3,
+        hits=1.0,
+        weight=5,
         flushes=True,
         messages=(Accepted, AcceptedEarly),
         delay_seconds=0.02,
@@ -178,7 +181,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         triggers=(Trigger.IS_MASTER,),
         faults=(FaultKind.PAUSE,),
         outages=(0.25, 0.3),
-        plan={"state": "dictionary", "seconds": 1.0, "rate": 100.0, "clients": 8},
+        plan={"state": "dictionary", "seconds": 1.2, "rate": 120.0, "clients": 8},
     ),
 }
 """The focuses by name."""
@@ -209,6 +212,7 @@ def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConf
     return replace(
         swarm,
         limits={**swarm.limits, **focus.limits},
+        shifted=0 if focus.is_complete else swarm.shifted,
         servers=dict(_draw_servers(focus, swarm.servers, source.of("servers"))),
         aimed=tuple(_draw_aimed(focus, source.of("aims"))),
         hindrances=dict(_draw_hindrances(focus, source.of("messages"))),
@@ -244,7 +248,7 @@ def _draw_aimed(focus: Focus, source: RandomSource) -> Iterator[Fault]:
     triggers = [trigger for trigger in focus.triggers if source.happens(trigger.name, focus.aimed)]
     for number, trigger in enumerate(triggers):
         own = source.of(trigger.name)
-        count, hits = own.choice("count", COUNTS), own.happens("hits", 0.7)
+        count, hits = own.choice("count", COUNTS), own.happens("hits", focus.hits)
         outage_seconds = own.choice("outage", focus.outages)
         fault = draw_fault(
             own.stream("fault"),

@@ -25,7 +25,7 @@ from multipaxos.machines.state_machine import Command
 READINGS_MAX = 4
 """An event reads its clock a few times; a stall may come at any of them."""
 
-WAKING_READS = 3
+WAKING_READS = 6
 """So many reads reach a master that wakes from a pause, ahead of any news."""
 
 DRAWS_MAX = 8
