@@ -194,6 +194,17 @@ def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Valu
         assert next(changes).value == "y"
 
 
+def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value: Value) -> None:
+    """Its first link means nothing to servers that were wiped meanwhile."""
+    cluster.name_members(A, B, C)
+    with value.watch() as changes:
+        cluster.chain = "second"
+        cluster.someone_does("SET", "x")
+
+        with pytest.raises(OtherServerError, match="has chain second"):
+            next(changes)
+
+
 @pytest.mark.parametrize("what", ["watch", "value"])
 def test_close_from_another_thread_ends_a_watch(value: Value, what: str) -> None:
     """A loop over changes ends when the watch, or the whole value, is closed."""

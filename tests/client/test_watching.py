@@ -18,7 +18,7 @@ from tests.client.cluster import (
 )
 from typing_extensions import override
 
-from multipaxos.client.errors import CommandError
+from multipaxos.client.errors import CommandError, OtherServerError
 from multipaxos.client.servers import Endpoint, Progress, Servers
 from multipaxos.client.shell import finish
 from multipaxos.client.watching import (
@@ -322,6 +322,41 @@ def test_a_watch_skips_a_server_of_another_cluster(scene: Scene) -> None:
     assert scene.next() == _change(2, "y")
 
 
+def _wipe(scene: Scene, chain: str) -> None:
+    """End the watch's connection, and let the servers have *chain*; none if it is empty."""
+    scene.cluster.chain = chain
+    if scene.watching.source is not None:
+        scene.shell.connection.is_closed = True
+
+
+@pytest.mark.parametrize("age_seconds", [0, 10])
+@pytest.mark.parametrize("founding_seconds", [0, 10])
+def test_a_watch_ends_after_the_servers_were_wiped(
+    scene: Scene, age_seconds: float, founding_seconds: float
+) -> None:
+    """It takes nothing from the new chain, nor from a server that has none yet."""
+    scene.cluster.name_members(*THREE)
+    scene.set("old")
+    scene.next()
+    scene.clock.plan(age_seconds, partial(_wipe, scene, "" if founding_seconds else "2"))
+    scene.clock.plan(age_seconds + founding_seconds, lambda: vars(scene.cluster).update(chain="2"))
+    scene.clock.plan(age_seconds + founding_seconds, partial(scene.set, "new"))
+
+    with pytest.raises(OtherServerError, match="c:3 has chain 2, but this client has used chain"):
+        finish(scene.watching.next_change(scene.clock.time + 60))
+
+
+def test_a_watch_waits_for_a_server_that_may_still_have_its_chain(scene: Scene) -> None:
+    """Like any call, it gives up only if all servers are strangers."""
+    scene.cluster.name_members(*THREE)
+    scene.set("x")
+    scene.next()
+    _wipe(scene, "second")
+    scene.cluster.servers[C].is_down = True
+
+    assert finish(scene.watching.next_change(scene.clock.time + 60)) is None
+
+
 def test_all_keys_are_watched() -> None:
     """Without a key, each change has its own."""
     scene = Scene(machine=Dictionary())
@@ -403,7 +438,8 @@ def test_probe_connections_are_closed(scene: Scene) -> None:
 
 def _starting_link(scene: Scene, key: str | None) -> int:
     session, deadline = make_session(scene.shell), scene.clock.time + 1
-    return finish(newest_link(session.progress, key, partial(session.execute, deadline=deadline)))
+    execute = partial(session.execute, deadline=deadline)
+    return finish(newest_link(session.servers, session.progress, key, execute))
 
 
 @pytest.mark.parametrize("machine", [None, Dictionary()])

@@ -81,6 +81,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
     """Give hosts that look and remind often."""
     before = set(threading.enumerate())
     monkeypatch.setattr(multipaxos, "RECONNECT_SECONDS", 0.1)
+    monkeypatch.setattr(multipaxos, "IDLE_SECONDS", 0.5)
     monkeypatch.setattr(health, "CHECKS_PER_REMINDER", 1)
     for name in ("PAUSE_SECONDS", "PROBE_SECONDS"):
         monkeypatch.setattr(health, name, 0.1)

@@ -207,6 +207,7 @@ class AsyncWatch(AsyncIterator[Change]):
     async def _begin(self) -> Subscription:
         if self._subscription is None and not self._is_closed:
             link = await newest_link(
+                self._pool.servers,
                 self._pool.progress,
                 self._key,
                 lambda read: self._coalescer.execute(calls.as_words(read), self._timeout_seconds),

@@ -77,6 +77,11 @@ class Servers:
         self._origins |= origins
         return True
 
+    def learn_chain_soon(self) -> None:
+        """Ask for the members before the next request, unless the chain is known."""
+        if not self.chain:
+            self.learn_at = -inf
+
     def learn(self, members: Mapping[Endpoint, Identity]) -> None:
         """Replace the learned members by *members*."""
         self.learned = {

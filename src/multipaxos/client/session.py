@@ -91,7 +91,8 @@ class ClientSession:
     One client's conversation with one server at a time, through its *shell*.
 
     State: the *name* and the *sequence* of the newest request, which together identify each
-    request; the *server* with a usable connection, or None; when it last answered. Once
+    request; the *server* with a usable connection, or None; when it last answered; whether the
+    last server that was asked for the members *lacks the chain* that this client knows. Once
     it *uses_bytes*, it asks each server for binary values in their packed form, which is faster.
 
     Each name makes one request at a time, and continues even after an Unknown outcome. If the old
@@ -121,7 +122,7 @@ class ClientSession:
         self.seconds = shell.seconds
         self.sequence = sequence
         self.server: Endpoint | None = None
-        self.uses_bytes = self._is_packed = False
+        self.uses_bytes = self._is_packed = self.lacks_chain = False
         self._rng = rng
         self._user = () if user in (None, DEFAULT_USER) else (str(user),)
         self._password = password
@@ -318,6 +319,7 @@ class ClientSession:
         self.servers.learn_at = self.seconds() + LEARN_SECONDS
         reply = await self.ask(pack("MULTIPAXOS", "MEMBERS"), deadline=deadline)
         member_list = None if isinstance(reply, hiredis.ReplyError) else read_member_list(reply)
+        self.lacks_chain = bool(self.servers.chain and member_list and not member_list.chain)
         if member_list is None or not member_list.chain:
             return  # It runs an older version, or has no memory yet.
         self._follow_chain(server, member_list)

@@ -157,8 +157,8 @@ class Value(BaseValue, BlockingMethods):
         the changes of that link instead; if no server has them any more, the first change has
         *missed* set.
 
-        It never ends by itself: if a server fails, it continues at another one, and waits if there
-        is none. To end the loop, close it from any thread.
+        If a server fails, it continues at another one, and waits if there is none. To end the loop,
+        close it from any thread. It raises OtherServerError if all servers have other data now.
 
         >>> with value.watch() as changes:
         ...     value.set("hello")
@@ -169,9 +169,8 @@ class Value(BaseValue, BlockingMethods):
         2 hello
         """
         if from_link is None:
-            link = finish(
-                newest_link(self._pool.progress, key, partial(self._execute, seconds=None), prefix)
-            )
+            pool, execute = self._pool, partial(self._execute, seconds=None)
+            link = finish(newest_link(pool.servers, pool.progress, key, execute, prefix))
         else:
             link = link_before(from_link)
         return Watch(self._pool, link=link, key=key, prefix=prefix)

@@ -21,7 +21,7 @@ from multipaxos.client.errors import (
     ProtocolError,
     RefusedError,
 )
-from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Progress
+from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Progress, Servers
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import Words, from_json, given, in_bytes, outcome_of, pack, text_or_none
 from multipaxos.configuration.limits import END_OF_LINK
@@ -91,6 +91,7 @@ class Position(NamedTuple):
 
 
 async def newest_link(
+    servers: Servers,
     progress: Progress,
     key: Text | None,
     execute: Callable[[Words], Awaitable[Outcome]],
@@ -103,6 +104,7 @@ async def newest_link(
     the same link; changes after it were requested before the read was answered. Raises whatever
     *execute* raises.
     """
+    servers.learn_chain_soon()  # The link means something only in that chain.
     # A dictionary has no value without a key, and a user may have the right to only the prefix.
     of_all: list[Words] = [*([("EXISTS", prefix)] if prefix else []), ("GET",), ("DBSIZE",)]
     for command in of_all if key is None else [("GET", key)]:
@@ -134,9 +136,9 @@ class Watching:
     A watch of a *target*.
 
     State: the *position* up to which changes were reported; the *source*, the server that reports
-    them, or None; the *candidate* to ask next. For the source: the link that it must reach
-    (*goal*), since when, how long it has been silent, and when to ask another server next. *Until*
-    when the caller waits.
+    them, or None; the *candidate* to ask next; the *strangers*, which were not the expected server
+    or had another chain. For the source: the link that it must reach (*goal*), since when, how long
+    it has been silent, and when to ask another server next. *Until* when the caller waits.
     """
 
     def __init__(
@@ -155,6 +157,7 @@ class Watching:
         session.uses_bytes = target.is_in_bytes
         self._candidate = session.servers.from_preferred()[0]
         self._scouted = self._candidate
+        self._strangers: dict[Endpoint, str] = {}
         self._goal = 0
         self._goal_since = 0.0
         self._silence_seconds = 0.0
@@ -162,7 +165,11 @@ class Watching:
         self._until = inf
 
     async def next_change(self, until: float = inf) -> Change | None:
-        """Return the next change, or None at the time *until*; ClosedError once it is closed."""
+        """
+        Return the next change, or None at the time *until*.
+
+        Raises ClosedError once it is closed, and OtherServerError if all servers are strangers.
+        """
         self._until = until
         while self._has_time():
             change = await (self._subscribe() if self.source is None else self._listen())
@@ -284,7 +291,7 @@ class Watching:
 
     def _begin(self, source: Endpoint) -> None:
         now = self._session.seconds()
-        self.source, self._silence_seconds = source, 0.0
+        self.source, self._silence_seconds, self._strangers = source, 0.0, {}
         self._goal, self._goal_since = 0, now
         self._scout_at = now + SCOUT_SECONDS
 
@@ -298,16 +305,24 @@ class Watching:
         """Return whether *server* has all changes from here on; None if it gave no answer."""
         session = self._session
         deadline = self._deadline(SUBSCRIBE_SECONDS_MAX)
+        self._strangers.pop(server, None)
+        session.servers.learn_chain_soon()
         try:
             await session.attend(server, deadline=deadline)
+            if session.lacks_chain:
+                # It has lost its state, and may go on to report the changes of a new chain.
+                self._leave(server)
+                return None
             if self.position.setbacks != session.progress.setbacks:
                 # The position means nothing in the new chain. Servers report a gap after link 0.
                 self.position = Position(session.progress.setbacks, 0, END_OF_LINK)
             _, link, index = self.position
             packed = pack("MULTIPAXOS", "WATCH", link, index, *self._target.words)
             reply = await session.ask(packed, deadline=deadline)
-        except (*UNANSWERED, OtherServerError):
-            # The wrong server at an address counts as no answer.
+        except UNANSWERED:
+            return None
+        except OtherServerError as error:
+            self._note_stranger(server, str(error))
             return None
         if not isinstance(reply, hiredis.ReplyError):
             return True
@@ -316,6 +331,13 @@ class Watching:
         if str(reply).startswith("NOPERM "):
             raise RefusedError(str(reply))
         return False if str(reply).startswith("GAP ") else None
+
+    def _note_stranger(self, server: Endpoint, reason: str) -> None:
+        """Raise OtherServerError if no other server is left to wait for."""
+        self._strangers[server] = reason
+        if all(each in self._strangers for each in self._session.servers.endpoints):
+            reasons, self._strangers = self._strangers.values(), {}
+            raise OtherServerError("; ".join(reasons))
 
     async def _skip(self) -> Change | None:
         """

@@ -41,7 +41,7 @@ def watch_health(section: Section, key: str, ended: Event) -> None:
                 ended.wait(PAUSE_SECONDS)
 
 
-def ask_members(store: Value, *, asks_around: bool = False) -> MemberList:
+def _ask_members(store: Value, *, asks_around: bool = False) -> MemberList:
     """Return what the connected server knows of the members; *asks_around* probes them too."""
     return finish(store._run(partial(member_list, asks_around=asks_around)))  # noqa: SLF001
 
@@ -52,9 +52,9 @@ def _probe(store: Value, key: str, ended: Event) -> tuple[MemberList, float]:
         store.exists(key)  # This leaves a server that is cut off from the majority.
     began = boot_seconds()
     for _ in range(PROBES):
-        ask_members(store, asks_around=True)
+        _ask_members(store, asks_around=True)
         ended.wait(PROBE_SECONDS)
-    return ask_members(store), boot_seconds() - began
+    return _ask_members(store), boot_seconds() - began
 
 
 def why_fragile(members: MemberList, asked_seconds: float, *, listed: Collection[str]) -> str:

@@ -12,7 +12,7 @@ import logging
 import sys
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any
@@ -26,7 +26,7 @@ from multipaxos.client import Change, ClientError, Value, Version
 from multipaxos.client.calls import Timeout, stamping
 from multipaxos.errors import MultipaxosError
 from multipaxos.patroni.connection import Connection
-from multipaxos.patroni.health import ask_members, watch_health
+from multipaxos.patroni.health import watch_health
 from multipaxos.patroni.section import Section, read_section
 
 _log = logging.getLogger(__name__)
@@ -36,6 +36,8 @@ TTL_SECONDS, RETRY_SECONDS = 30, 10
 CLAIMANT = "claimant"
 """A key of our own: the name of the Patroni that has claimed the first bootstrap."""
 RECONNECT_SECONDS = 1.0
+IDLE_SECONDS = 30.0
+"""A watch without changes checks this often whether Patroni has stopped."""
 REPLICA_DELAY_SECONDS = 0.5
 """A replica sleeps this much longer than the leader, whose next write then wakes it."""
 
@@ -311,21 +313,12 @@ class Multipaxos(dcs.AbstractDCS):
                 connect() as store,
                 store.watch(prefix=self.client_path("")) as watch,
             ):
-                chain = ask_members(store).chain
-                listener = threading.Thread(target=self._listen, args=[watch], daemon=True)
-                listener.start()
                 if has_waited:
                     self.event.set()  # Anything may have changed meanwhile.
-                # After the servers were wiped, a watch would wait for the old chain for ever.
-                while listener.is_alive() and ask_members(store).chain == chain:
-                    if self._ended.wait(RECONNECT_SECONDS):
-                        return
+                while not self._ended.is_set():
+                    if (change := watch.next(IDLE_SECONDS)) and self._is_urgent(change):
+                        self.event.set()
             has_waited = not self._ended.wait(RECONNECT_SECONDS)
-
-    def _listen(self, watch: Iterable[Change]) -> None:
-        with suppress(ClientError):
-            for _ in filter(self._is_urgent, watch):
-                self.event.set()
 
     def _is_urgent(self, change: Change) -> bool:
         if change.key == self.leader_path:
