@@ -1,5 +1,7 @@
 """What Patroni's log says about a store that can bear no failure."""
 
+from dataclasses import replace
+
 import pytest
 
 from multipaxos import Member
@@ -49,3 +51,15 @@ def test_a_warning_ends_with_what_mends_it(
 ) -> None:
     """The configuration tells which server is meant to take over."""
     assert why_fragile(members(voters, silent, expected), 3, listed=listed).endswith(advice)
+
+
+def test_a_server_that_is_heard_but_learns_nothing_is_no_spare() -> None:
+    """A firewall may let its messages out, and none in."""
+    view = members("ABC", "", "")
+    a, b, c = view.members or ()
+    view = replace(view, members=(a, b, replace(c, link=6)))
+
+    assert why_fragile(view, 3, listed="ABC", decided_before=5) == ""
+    assert "C is heard, but does not keep up" in why_fragile(
+        view, 3, listed="ABC", decided_before=6
+    )

@@ -30,7 +30,7 @@ def watch_health(section: Section, key: str, ended: Event) -> None:
         # Patroni's own calls log why no server can be used.
         with suppress(ClientError), section.connect() as store:
             for number in count():
-                trouble = why_fragile(*_probe(store, key, ended), listed=section.config.servers)
+                trouble = _examine(store, key, ended, listed=section.config.servers)
                 if ended.is_set():
                     return
                 if trouble and (trouble != logged or number % CHECKS_PER_REMINDER == 0):
@@ -46,25 +46,33 @@ def _ask_members(store: Value, *, asks_around: bool = False) -> MemberList:
     return finish(store._run(partial(member_list, asks_around=asks_around)))  # noqa: SLF001
 
 
-def _probe(store: Value, key: str, ended: Event) -> tuple[MemberList, float]:
-    """Return the members, and for how many seconds they were asked."""
+def _examine(store: Value, key: str, ended: Event, *, listed: Collection[str]) -> str:
+    """Probe the members, and say why the store can bear no failure; nothing if it can."""
     with suppress(ClientError):
         store.exists(key)  # This leaves a server that is cut off from the majority.
-    began = boot_seconds()
+    began, decided = boot_seconds(), _ask_members(store).link
     for _ in range(PROBES):
         _ask_members(store, asks_around=True)
         ended.wait(PROBE_SECONDS)
-    return _ask_members(store), boot_seconds() - began
+    members = _ask_members(store)
+    return why_fragile(members, boot_seconds() - began, listed=listed, decided_before=decided)
 
 
-def why_fragile(members: MemberList, asked_seconds: float, *, listed: Collection[str]) -> str:
+def why_fragile(
+    members: MemberList, asked_seconds: float, *, listed: Collection[str], decided_before: int = 0
+) -> str:
     """
     Say why the store can bear no failure, and what mends it; nothing if it can bear one.
 
-    The *members* were asked for *asked_seconds*. The configuration has the *listed* servers.
+    The *members* were asked for *asked_seconds*, and a link was *decided before* that. The
+    configuration has the *listed* servers.
     """
     charter = charter_of(members)
     absent = dict(absent_voters(members, asked_seconds))
+    for one in members.members or ():
+        if one.votes and one.link is not None and one.link <= decided_before:
+            why = "is heard, but does not keep up: a firewall may block its peer port"
+            absent.setdefault(one.uid, f"{one.uid} {why}")
     needed = max(charter.quorums.promise_size, charter.quorums.accept_size)
     spare = len(charter.voters) - len(absent) - needed
     if spare > 0:
