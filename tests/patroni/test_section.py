@@ -77,6 +77,7 @@ def test_patronis_validator_checks_the_section(tmp_path: Path) -> None:
     settings["name"] = "pg4"
     (complaint,) = complaints()
     assert "no server 'pg4', only pg1, pg2, pg3. List it" in complaint
+    assert settings["multipaxos"]["password"] not in complaint
 
 
 @pytest.mark.parametrize(

@@ -55,7 +55,10 @@ def _validate(schema: Any, section: object) -> None:
     from multipaxos.patroni.section import check_host, read_section  # noqa: PLC0415 - if in use
 
     if isinstance(section, dict):
-        section = section | {"name": schema.data.get("name", "")}
+        printed, section = section, section | {"name": schema.data.get("name", "")}
+        # Patroni prints a section that fails. A URL among the hosts may have a password too.
+        secret = [key for key, value in printed.items() if key == "password" or "@" in str(value)]
+        printed.update(dict.fromkeys(secret, "(hidden)"))
     postgresql = schema.data.get("postgresql")
     check_host(read_section(section), postgresql and postgresql.get("data_dir"))
 
