@@ -14,6 +14,9 @@ from importlib.machinery import PathFinder
 from importlib.util import module_from_spec
 from os.path import dirname, join
 
+if __name__ == "__main__":
+    sys.exit("This part of multipaxos has no commands: install the distribution multipaxos")
+
 if (folder := join(dirname(__file__), f"{__name__}-standalone")) not in sys.path:
     sys.path.append(folder)
 

@@ -179,6 +179,17 @@ def test_the_whole_is_used_while_it_is_installed(client: Path, whole: Path, tmp_
     assert Path(run(*command, cwd=tmp_path)) == tmp_path / "multipaxos-standalone" / "multipaxos"
 
 
+def test_the_client_says_that_it_has_no_commands(client: Path, tmp_path: Path) -> None:
+    """Python runs the file that loads the client."""
+    zipfile.ZipFile(client).extractall(tmp_path)
+
+    command = (sys.executable, "-E", "-S", "-m", "multipaxos")
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 1
+    assert done.stderr.endswith("install the distribution multipaxos\n")
+
+
 @pytest.mark.parametrize("before", ["pass", "import multipaxos, composable_paxos"])
 def test_pytest_leaves_the_installed_package_alone(
     whole: Path, tmp_path: Path, before: str
