@@ -1,11 +1,13 @@
 """A store for your own tests: a real server in this process, which leaves nothing behind."""
 
+import os
+import shutil
 import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import ExitStack, contextmanager, suppress
-from tempfile import TemporaryDirectory
+from tempfile import mkdtemp
 from typing import Any
 
 from multipaxos import BlockingReplicatedValue, NotStartedError, Value, connect
@@ -32,15 +34,26 @@ def temporary_store(**options: Any) -> Iterator[Value]:
     NotStartedError if the server does not answer within a few seconds.
     """
     with ExitStack() as stack:
-        directory = stack.enter_context(TemporaryDirectory(prefix="multipaxos-"))
+        directory = stack.enter_context(_directory())
         try:
             address = _start(stack, {"directory": directory, **options})
         except TimeoutError:
             raise NotStartedError(
                 f"the temporary server did not answer within {START_SECONDS_MAX:g} seconds. Has "
-                "this test replaced threads, sockets or time.clock_gettime?"
+                "this test replaced threads, sockets, files or time.clock_gettime?"
             ) from None
         yield stack.enter_context(connect(address))
+
+
+@contextmanager
+def _directory() -> Iterator[str]:
+    """Yield a temporary directory. Unlike the standard one, it outlasts a forked child's exit."""
+    directory, owner = mkdtemp(prefix="multipaxos-"), os.getpid()
+    try:
+        yield directory
+    finally:
+        if os.getpid() == owner:
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def _start(stack: ExitStack, options: dict[str, Any]) -> str:

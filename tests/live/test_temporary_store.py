@@ -1,6 +1,8 @@
 """The store for users' own tests."""
 
 import socket
+import subprocess
+import sys
 import tempfile
 import threading
 from pathlib import Path
@@ -47,6 +49,26 @@ def test_stores_are_apart_and_leave_nothing(
     assert list(tmp_path.iterdir()) == []
     with pytest.raises(NotReachableError):
         connect(first.addresses, timeout_seconds=0.05)
+
+
+FORKING = """
+import os, sys, tempfile
+from multipaxos.testing import temporary_store
+
+tempfile.tempdir = sys.argv[1]
+with temporary_store() as store:
+    if os.fork() == 0:
+        sys.exit()
+    os.wait()
+    assert os.listdir(sys.argv[1]) and store.set("a", 1, timeout_seconds=60)
+"""
+
+
+def test_a_forked_child_that_exits_leaves_the_store_to_its_parent(tmp_path: Path) -> None:
+    """The code under test may be a daemon, or a server with workers."""
+    subprocess.run([sys.executable, "-c", FORKING, tmp_path], check=True)
+
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_a_port_that_is_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
