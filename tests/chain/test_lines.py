@@ -169,3 +169,31 @@ def test_only_a_waiter_for_a_held_lock_can_wait(
 ) -> None:
     """Any other client would be kept from its work."""
     assert MACHINE.can_wait(Map(state), command) is can_wait
+
+
+@pytest.mark.parametrize("first", ["", "x:1 "], ids=["all gone", "gone behind one that waits"])
+def test_a_command_searches_only_a_part_of_an_overlong_line(first: str) -> None:
+    """It drops the names that it has looked at. Version 4 looked at all, however long that took."""
+    key = "k" * 4000
+    listing = first + "a " * (2**14 - bool(first))
+    state = Map({"k": (ANN, LATER), key: listing, f"{key}/x:1": (f"waiting{BOB}", END)})
+    acquire = ("ACQUIRE", "k", key, f"{key}/b:1", BOB, "10")
+
+    after, _ = MACHINE.apply(state, acquire)
+
+    assert set(after[key][0].split()) == {*first.split(), "a", "b:1"}
+    assert len(after[key][0]) < len(listing) / 2
+    assert MACHINE.of_version(4).at(NOW).apply(state, acquire)[0][key][0] == f"{first}b:1 "
+
+
+def test_a_release_hands_nothing_to_a_name_at_which_its_search_has_stopped() -> None:
+    """The lock is free instead, and the next command goes on with the search."""
+    key = "k" * 4000
+    state = Map({"k": (ANN, LATER), key: "a: " * 2**14 + "b:1 "})
+    state = state.set(f"{key}/b:1", (f"waiting{BOB}", END))
+    release = ("RELEASE", "k", key, f"{key}/a:1", ANN)
+
+    after, result = MACHINE.apply(state, release)
+
+    assert (result, "k" in after) == (True, False)
+    assert MACHINE.apply(after.set("k", (ANN, LATER)), release)[0]["k"] == (BOB, END)

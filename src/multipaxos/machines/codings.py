@@ -9,7 +9,7 @@ from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT, bytes_in_message, siz
 
 
 class Coding(NamedTuple):
-    """The functions on texts and sizes that a version uses, and its usual limit on values."""
+    """The functions on texts and sizes that a version uses, and the limits of its commands."""
 
     bytes_of: Callable[[str], bytes] = texts.bytes_of
     value_of: Callable[[bytes], str] = texts.value_of
@@ -21,6 +21,8 @@ class Coding(NamedTuple):
     length_of: Callable[[str], int] = texts.length_of
     size_of: Callable[[str], int] = size_of_value
     size_max: float = VALUE_BYTES_DEFAULT
+    search_work_max: float = 64_000_000
+    """What a search of a lock's line may spend: enough for a full line of the recipes' names."""
 
     @property
     def is_bytewise(self) -> bool:
@@ -34,7 +36,9 @@ class Coding(NamedTuple):
 
 TODAY = Coding()
 
-BY_CHARACTER = TODAY._replace(as_escaped=str, from_escaped=str, spelled=str, size_max=inf)
+BY_CHARACTER = TODAY._replace(
+    as_escaped=str, from_escaped=str, spelled=str, size_max=inf, search_work_max=inf
+)
 """Version 4 matched and joined keys as texts, and only some commands kept the limit on values."""
 
 

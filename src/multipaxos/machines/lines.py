@@ -124,7 +124,7 @@ def _enter(
         keys.put(key, text, end)
         return True
     if listing.count(" ").bit_count() == 1:  # Whenever the line has doubled.
-        listing = "".join(f"{name} " for name in listing.split() if _ticket(keys, line, name))
+        listing = _without_gone(keys, line, listing, only_leading=False)
     ahead = listing.count(" ")
     escaped = keys.coding.as_escaped
     keys.put(line, f"{listing}{escaped(ticket).removeprefix(f'{escaped(line)}/')} ")
@@ -152,10 +152,19 @@ def _from_first(keys: Keyspace, line: str) -> str:
     """Return the listing of *line* from the first waiter on that is still there."""
     listing = _text(keys, line)
     keys.spend(work_to_copy(listing))
+    return _without_gone(keys, line, listing, only_leading=True)
+
+
+def _without_gone(keys: Keyspace, line: str, listing: str, *, only_leading: bool) -> str:
+    """Drop the waiters that are gone from *listing*. A long search leaves the rest to the next."""
+    kept, spent_max = list[str](), keys.spent + keys.coding.search_work_max
     for name in _NAME.finditer(listing):
-        if _ticket(keys, line, name[0]):
-            return listing[name.start() :]
-    return ""
+        is_there = _ticket(keys, line, name[0])
+        if (is_there and only_leading) or keys.spent > spent_max:
+            return "".join(kept) + listing[name.start() :]
+        if is_there:
+            kept.append(f"{name[0]} ")
+    return "".join(kept)
 
 
 def _has_counter(keys: Keyspace, key: str) -> bool:
