@@ -1,5 +1,6 @@
 """What clients ask and what it means: requests in, actions out, in Redis' words."""
 
+import codecs
 from dataclasses import replace
 from typing import ClassVar
 
@@ -41,7 +42,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Say,
     Welcome,
 )
-from multipaxos.runtime.redis.commands.command_table import NOT_THERE, values
+from multipaxos.runtime.redis.commands.command_table import NOT_THERE, shown, values
 from multipaxos.runtime.redis.commands.interpreter import interpret
 from multipaxos.runtime.redis.port.context import Info
 from multipaxos.runtime.redis.port.replies import info_text, role_reply, welcome
@@ -494,3 +495,36 @@ def test_the_total_size_of_a_command_is_bounded(monkeypatch: pytest.MonkeyPatch)
         values([b"x" * 78, b"y" * 78], 100)
 
     assert fits == ("x" * 70, "y" * 70)
+
+
+@given(
+    st.lists(st.sampled_from([b"\\", b"u", b"dc", b"\\udc", b"\xff", b"\xc3", b"\xa9", b"\xed"]))
+)
+def test_an_argument_is_shown_with_its_invalid_bytes_escaped(parts: list[bytes]) -> None:
+    """Text that only looks like an escape stays as it is."""
+    argument = b"".join(parts[:30])
+
+    assert shown(argument) == argument.decode(errors="backslashreplace")
+
+
+@pytest.mark.parametrize("name", ["COMMAND INFO", "COMMAND DOCS", "CONFIG GET", "SCRIPT EXISTS"])
+def test_binary_arguments_cost_no_call_for_each_byte(name: str) -> None:
+    """Python calls its error handler for each invalid byte, which takes 0.5 s for a request."""
+    calls: list[UnicodeError] = []
+
+    def count(error: UnicodeError) -> tuple[str | bytes, int]:
+        calls.append(error)
+        return codecs.backslashreplace_errors(error)
+
+    codecs.register_error("backslashreplace", count)
+    try:
+        ask(*name.split(), *[b"\xff" * 100] * 10)
+    finally:
+        codecs.register_error("backslashreplace", codecs.backslashreplace_errors)
+
+    assert not calls
+
+
+def test_the_last_of_many_names_in_hello_counts() -> None:
+    """As in Redis, an option may be repeated."""
+    assert become("HELLO", "3", *["SETNAME", "ann"] * 8000, "SETNAME", "bob").name == "bob"

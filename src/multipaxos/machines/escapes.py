@@ -48,6 +48,14 @@ def bytes_of(text: str) -> bytes:
     return twice.decode().encode("latin-1")
 
 
+def readable(data: bytes) -> str:
+    """Decode *data* as with ``errors="backslashreplace"``, which is slow for each invalid byte."""
+    # Encoding is quick, and writes such a byte as \udcff. The doubled u protects text like that.
+    text = data.replace(rb"\u", rb"\uu").decode(errors="surrogateescape")
+    escaped = text.encode(errors="backslashreplace")
+    return escaped.replace(rb"\udc", rb"\x").replace(rb"\uu", rb"\u").decode()
+
+
 def has_escapes(text: str) -> bool:
     """Tell whether *text* may have any."""
     return BEGINNING in text.encode(errors="surrogatepass")

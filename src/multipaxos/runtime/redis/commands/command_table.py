@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
+from multipaxos.machines.escapes import readable
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
@@ -30,7 +31,7 @@ _ALTERNATIVE = re.compile(r"\| \S+")
 
 def shown(argument: bytes) -> str:
     """Return the start of *argument* as text, escaping invalid bytes."""
-    return argument[:SHOWN_CHARACTERS_MAX].decode(errors="backslashreplace")
+    return readable(argument[:SHOWN_CHARACTERS_MAX])
 
 
 def values(arguments: Sequence[bytes], value_bytes_max: int) -> tuple[str, ...]:

@@ -72,22 +72,23 @@ def _select(request: Request) -> Action:
 
 @COMMANDS.serves("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", needs=LOGIN, is_open=True)
 def _hello(request: Request) -> Action:
-    session, offered = request.session, None
+    session, name, offered = request.session, request.session.name, None
     version, *options = request.arguments or (b"%d" % session.encoding.version,)
     if not _INTEGER.fullmatch(version):
         raise RefusedError("ERR Protocol version is not an integer or out of range")
     if int(version) not in resp.VERSIONS:
         raise RefusedError("NOPROTO unsupported protocol version")
     while options:
-        match options[0].upper(), options[1:]:
-            case b"AUTH", [user, password, *rest]:
+        match options[0].upper(), options[1:3]:
+            case b"AUTH", [user, password]:
                 offered = shown(user), password
-            case b"SETNAME", [name, *rest]:
-                session = replace(session, name=_client_name(name, "Client names"))
+                del options[:3]
+            case b"SETNAME", [given, *_]:
+                name = _client_name(given, "Client names")
+                del options[:2]
             case _:
                 raise RefusedError(f"ERR Syntax error in HELLO option '{shown(options[0])}'")
-        options = rest
-    welcome = Welcome(session=replace(session, encoding=resp.Encoding(int(version))))
+    welcome = Welcome(session=replace(session, name=name, encoding=resp.Encoding(int(version))))
     if offered is not None:
         return LogIn(user=offered[0], password=offered[1], then=welcome)
     if not session.is_trusted:
