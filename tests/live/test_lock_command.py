@@ -164,7 +164,8 @@ def test_a_command_that_cannot_start_gives_its_period_back(start: Start, tmp_pat
 
     code, _, said = end_of(start("broken", broken, *once))
 
-    assert (code, said.startswith("The command was not run: it cannot be executed")) == (127, True)
+    assert code == 127
+    assert f"{str(broken)!r} names an interpreter that is not found" in said
     assert end_of(start("broken", "echo ran", *once)) == (0, "ran\n", "")
 
 
@@ -204,6 +205,41 @@ def test_signals_are_passed_on(start: Start, store: BlockingReplicatedValue) -> 
 
     assert end_of(wrapper) == (-signal.SIGTERM, "", "")
     assert store.keys("signals*") == []
+
+
+@pytest.mark.parametrize(
+    "number, trap, code",
+    [
+        (signal.SIGTERM, "trap 'exit 5' TERM", 5),
+        (signal.SIGQUIT, "trap 'exit 5' QUIT", 5),
+        (signal.SIGINT, ":", -signal.SIGINT),
+    ],
+)
+def test_a_script_that_waits_for_a_child_ends_at_once(
+    start: Start, number: int, trap: str, code: int
+) -> None:
+    """A shell acts on these signals only after its foreground child, so that gets them too."""
+    script = f"ulimit -c 0; {trap}; sh -c 'echo ready; read line'; echo next"
+    heeding = partial(signal.signal, number, signal.SIG_DFL)  # A run in the background ignores two.
+    wrapper = start(f"waiting {number}", script, "--lease", "600", preexec_fn=heeding)
+    assert line_of(wrapper) == "ready"
+
+    wrapper.send_signal(number)
+
+    assert wrapper.wait(WAIT_SECONDS_MAX) == code
+    assert end_of(wrapper)[1] == ""
+
+
+def test_a_signal_spares_children_that_have_left_the_group(start: Start) -> None:
+    """The script can still stop its daemon in its own way."""
+    daemon = "setsid sh -c 'echo ready; exec sleep 600'"
+    script = f"trap 'kill -USR1 $!; wait $!; exit $?' TERM; {daemon} & while :; do wait; done"
+    wrapper = start("spared", script, "--lease", "600")
+    assert line_of(wrapper) == "ready"
+
+    wrapper.terminate()
+
+    assert end_of(wrapper)[0] == 128 + signal.SIGUSR1
 
 
 @pytest.mark.parametrize("fault", ["killed", "job killed", "paused", "revoked", "watchdog killed"])

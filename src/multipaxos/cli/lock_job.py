@@ -68,6 +68,7 @@ class Job:
     def __init__(self, path: str, command: tuple[str, ...], *, leaves_running: bool) -> None:
         """Start nothing yet."""
         self.code: int | None = None
+        self._path = path
         self._received: set[int] = set()
         self._signals: list[int] | None = None
         self._first = {
@@ -157,7 +158,10 @@ class Job:
             raise FailedError("The command was killed, because its watchdog process has died.")
         if "errno" in said:
             error = OSError(said["errno"], os.strerror(said["errno"]))
-            raise NotBegunError(f"it cannot be executed: {error.strerror}") from error
+            why = f"cannot be executed: {error.strerror}"
+            if isinstance(error, FileNotFoundError) and Path(self._path).exists():
+                why = "names an interpreter that is not found; check its #! line and line endings"
+            raise NotBegunError(f"{self._path!r} {why}") from error
         if "pid" not in said:
             raise NotBegunError("the lock was lost before it could start")
         self.code = said["code"]

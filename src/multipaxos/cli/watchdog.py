@@ -36,7 +36,9 @@ FLUSHING_SECONDS = 0.5
 """What the command leaves behind gets this long to end by itself, as a tee of its output does."""
 LOOKING_SHARE, LOOK_SECONDS_MAX = 0.01, 2.0
 """Looking for new descendants takes this share of the time, but is done at least this often."""
-ENDING = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+TO_CHILDREN = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+"""The command's descendants get these too: a shell acts on them only once its child has ended."""
+ENDING = (signal.SIGHUP, *TO_CHILDREN)
 """A stopped command is continued after these signals, so that it can act on them."""
 NAMES_MAX = 10
 PR_SET_CHILD_SUBREAPER = 36
@@ -89,6 +91,13 @@ class Family:
         self.names = self.head | dict(family)
         return self.names
 
+    def within(self, group: int) -> Iterator[int]:
+        """Yield those last seen that are in this process *group*, parents before their children."""
+        for pid in self.names:
+            with suppress(OSError):
+                if os.getpgid(pid) == group:
+                    yield pid
+
     def send(self, *numbers: int) -> dict[int, str]:
         """Send these signals to all; return the names of those that we may signal."""
         reached = {}
@@ -115,6 +124,11 @@ class Family:
                         fcntl.fcntl(end, fcntl.F_SETOWN, pid)
                         fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
                         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+
+
+def _send(pid: int, number: int) -> None:
+    with suppress(OSError):  # It has just ended, or is another user's.
+        os.kill(pid, number)
 
 
 def _is_job_of_a_shell(wrapper: int, caller: int) -> bool:
@@ -225,12 +239,16 @@ class Watchdog:
         self._reap()
         if self.process.returncode is not None:
             return
+        group = os.getpgid(pid)
         if not is_for_group:
-            os.kill(pid, number)
-        elif os.getpgid(pid) != self.group:  # It has left the group, as timeout does.
-            os.killpg(os.getpgid(pid), number)
+            # The caller may be in this group too. Parents come first, or a script would go on.
+            for each in self.family.within(group) if number in TO_CHILDREN else [pid]:
+                _send(each, number)
+        elif group != self.group:  # It has left the group, as timeout does.
+            os.killpg(group, number)
         if self.is_stopped and number in ENDING:
-            os.kill(pid, signal.SIGCONT)
+            for each in self.family.within(group):
+                _send(each, signal.SIGCONT)
 
     def _reap(self) -> bool:
         """Note what has become of the children; return whether any is left."""
