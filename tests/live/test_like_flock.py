@@ -39,6 +39,18 @@ TOP = """sh -c 'export TOP=$$; exec "$@"' top "$@" """
 """As ``"$@"``, and the command finds in TOP the id of the process that its caller has started."""
 ASK = """sh -c 'echo "sure?"; read answer < /dev/tty; echo "got $answer"'"""
 IDLE = "while :; do sleep 0.02; done"
+SU = "su -c" if os.geteuid() == 0 else "sh -c"
+FG = "{ fg || fg; } > /dev/null"
+"""On a busy machine, the watchdog may report a stop only after a quick ``fg``."""
+PROGRAM = """
+import gc
+gc.disable()
+from multipaxos.cli import main
+gc.freeze()
+gc.enable()
+main()
+"""
+"""``multipaxos``, without the garbage collection that takes a quarter of its time."""
 
 
 @dataclass(frozen=True)
@@ -88,6 +100,7 @@ SITUATIONS = {
         """echo in | { "$@" sh -c 'cat; exec yes'; echo "writer $?" >&2; } | head -n 1 > got
         cat got""",
         "writer 141\nin\n",
+        places=(CRON,),  # At a terminal, the pager does this.
     ),
     "the command alone is killed": Situation(
         """ "$@" sh -c 'kill -KILL $$' """, "status 137", like=("flock",)
@@ -95,38 +108,28 @@ SITUATIONS = {
     "the whole job is interrupted": Situation(
         """setsid -w bash -c '"$@" sh -c "kill -INT 0"; echo NEXT' - "$@" 2>&1 | grep -c NEXT""",
         "0\n",
+        places=(CRON,),  # At a terminal, Ctrl+C does this.
     ),
     "the caller's child is terminated": Situation(
         f"""{TOP} sh -c 'kill -TERM $TOP; exec sleep 600'""", "Terminated"
     ),
-    "a signal to the caller's child reaches the command alone": Situation(
-        f"""{TOP} sh -c '
-            sleep 600 & trap "kill -KILL $!; wait $! 2> /dev/null; exit \\$?" TERM
-            kill -TERM $TOP; {IDLE}'
-        """,
-        "status 137",
-        like=("bare",),
-    ),
-    "a signal to the group arrives once": Situation(
+    "a signal to the group arrives once, and SIGALRM reaches the command alone": Situation(
         f"""setsid -w {TOP} sh -c '
-            trap "echo USR1" USR1; trap "exit 7" ALRM; kill -USR1 0; kill -ALRM $TOP; {IDLE}'
+            trap "echo USR1" USR1; kill -USR1 0
+            sleep 600 & trap "kill -KILL $!; wait $! 2> /dev/null; exit \\$?" ALRM
+            kill -ALRM $TOP; {IDLE}'
         """,
-        "USR1\nstatus 7",
+        "USR1\nstatus 137",
         like=("bare",),
     ),
     "Ctrl+C ends the script": at_terminal(
-        """bash -c '"$@" sh -c "echo begun; exec cat"; echo NEXT' script "$@" """,
+        """bash -c '"$@" cat; echo NEXT' script "$@" """,
         "begun\n",
+        ("", "begun\n"),
         ("begun", CTRL_C),
-    ),
-    "Ctrl+C is handled": at_terminal(
-        """ "$@" sh -c 'trap "echo saved; exit 5" INT; echo begun; while :; do :; done' """,
-        "saved\nstatus 5",
-        ("begun", CTRL_C),
-        like=("bare",),
     ),
     "Ctrl+Z and fg": at_terminal(
-        f""" "$@" {ASK}; echo "stopped $?"; fg > /dev/null""",
+        f"""exec 2> /dev/null; "$@" {ASK} 2>&1; echo "stopped $?"; {FG}""",
         "stopped 148\ngot yes\nstatus 0",
         ("sure?", CTRL_Z),
         ("stopped 148", "yes\n"),
@@ -139,19 +142,26 @@ SITUATIONS = {
         "$@" cat & wait $!; echo "stopped $?"; kill %1; while kill -0 $!; do sleep 0.02; done""",
         "stopped 149",
     ),
-    "the command stops itself": at_terminal(
+    "the command stops itself, and then handles Ctrl+C": at_terminal(
         """ # Under flock the shell would wait for ever.
         case $1 in flock) WAKE='while kill -CONT $$; do sleep 0.02; done 2> /dev/null &';; esac
-        "$@" sh -c "$WAKE"' kill -STOP $$; echo on'; echo "stopped $?"; fg > /dev/null""",
-        "stopped 147\non\nstatus 0",
+        JOB='kill -STOP $$; trap "echo saved; exit 5" INT; echo begun; while :; do sleep 0.02; done'
+        "$@" sh -c "$WAKE $JOB"; echo "stopped $?"; fg > /dev/null""",
+        "stopped 147\nbegun\nsaved\nstatus 5",
+        ("begun", CTRL_C),
         like=("bare",),
     ),
-    "a prompt behind timeout and a second lock": at_terminal(
-        f""" "$@" timeout --foreground 600 $SECOND {ASK}""", "got yes", ("sure?", "yes\n")
+    "a prompt behind timeout, a second lock and su": at_terminal(
+        f""" "$@" timeout --foreground 600 $SECOND sh -c '"$@"; {SU} "echo really?; head -n 1"' \\
+            script {ASK}""",
+        "got yes\nreally?\nindeed\n",
+        ("sure?", "yes\n"),
+        ("really?", "indeed\n"),
     ),
     "a pager reads the terminal, and so does the command": at_terminal(
-        f""" "$@" sh -c 'read first; echo "$first"; exec yes' | {{ head -n 1; {ASK}; }}""",
-        "one\nsure?\ngot two",
+        f""" "$@" sh -c 'read first; echo "$first"; exec yes' | {{ head -n 1; {ASK}; }}
+        echo "writer $PIPESTATUS" """,
+        "one\nsure?\ngot two\nwriter 141",
         ("", "one\n"),
         ("sure?", "two\n"),
     ),
@@ -162,12 +172,6 @@ SITUATIONS = {
         like=("bare",),
     ),
 }
-if os.geteuid() == 0:
-    SITUATIONS["a prompt behind su"] = at_terminal(
-        """ "$@" su -c 'echo "sure?"; read answer; echo "got $answer"' """,
-        "got yes",
-        ("sure?", "yes\n"),
-    )
 
 
 def open_terminal() -> tuple[int, int]:
@@ -243,8 +247,10 @@ def test_command_and_caller_observe_the_same(
 ) -> None:
     """Status, signals, job control, the terminal, descriptors, environment, directory, limits."""
     situation, lock = SITUATIONS[name], str(tmp_path / "first.lock")
-    ours = [sys.executable, "-m", "multipaxos", "lock", lock, f"--config={config_path}"]
-    ways = {"bare": [], "flock": ["flock", "--close", lock], "us": [*ours, "--lease=600", "--"]}
+    program, patience = tmp_path / "program.py", ["--lease=600", "--timeout=600"]
+    program.write_text(PROGRAM)
+    ours = [sys.executable, str(program), "lock", lock, f"--config={config_path}", *patience, "--"]
+    ways = {"bare": [], "flock": ["flock", "--close", lock], "us": ours}
 
     seen = {way: transcript(situation, place, words, tmp_path) for way, words in ways.items()}
 
