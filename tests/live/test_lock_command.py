@@ -242,6 +242,25 @@ def test_a_signal_spares_children_that_have_left_the_group(start: Start) -> None
     assert end_of(wrapper)[0] == 128 + signal.SIGUSR1
 
 
+def test_ctrl_c_between_fork_and_exec_ends_the_command(start: Start, tmp_path: Path) -> None:
+    """It is no error of the watchdog, whose fork still runs Python at that moment."""
+    hasty = tmp_path / "hasty.py"
+    hasty.write_text(
+        "import os, runpy\n"
+        "os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), 2))\n"
+        f"runpy.run_path({watchdog.__file__!r}, run_name='__main__')\n"
+    )
+    (tmp_path / "sitecustomize.py").write_text(
+        f"from multipaxos.cli import watchdog; watchdog.__file__ = {str(hasty)!r}"
+    )
+    heeding = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
+
+    wrapper = start("hasty", "echo ran", env=environment, preexec_fn=heeding)
+
+    assert end_of(wrapper) == (128 + signal.SIGINT, "", "")
+
+
 @pytest.mark.parametrize("fault", ["killed", "job killed", "paused", "revoked", "watchdog killed"])
 def test_the_command_and_its_children_end_when_the_lock_cannot_be_trusted(
     start: Start, store: BlockingReplicatedValue, fault: str

@@ -202,6 +202,8 @@ class Watchdog:
     def _spawn(self, path: str, command: list[str]) -> subprocess.Popen[Any]:
         for name, value in self.first["environment"].items():
             os.unsetenv(name) if value is None else os.putenv(name, value)
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl+C may come between fork and exec.
         masking = partial(signal.pthread_sigmask, signal.SIG_SETMASK, self.first["mask"])
         start = partial(subprocess.Popen, close_fds=False, preexec_fn=masking)
         try:
