@@ -58,8 +58,8 @@ class FakeServer:
 
     State: *is_down*, true if it refuses connections; *is_hung*, true if it accepts them but never
     replies; *is_silent*, true if it sends no heartbeat or change; *cut_off_at*, the first link that
-    it does not see; the link below which it lacks changes; what to do with the next proposals; what
-    was asked of it.
+    it does not see; the link below which it lacks changes; the *readable* prefixes for a watch;
+    what to do with the next proposals; what was asked of it.
     """
 
     def __init__(self, cluster: "FakeCluster", endpoint: Endpoint) -> None:
@@ -70,6 +70,7 @@ class FakeServer:
         self.is_silent = False
         self.cut_off_at: int | None = None
         self.lacks_below = 0
+        self.readable: tuple[str, ...] = ("",)
         self.password: str | None = None
         self.greeting: bytes | None = None
         self.is_old = False
@@ -184,6 +185,8 @@ class FakeConnection:
         return command
 
     def _watch(self, position: Position, *keys: str) -> bytes:
+        if not "".join(keys[-1:]).startswith(self.server.readable):
+            return resp.error("NOPERM user ann lacks the right")
         if position[0] < self.server.lacks_below - 1:
             return resp.error("GAP this server skipped links")
         self.watched = (position, keys)

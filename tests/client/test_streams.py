@@ -12,7 +12,7 @@ from tests.client.cluster import A, SocketCluster
 from tests.client.test_async_value import run
 
 from multipaxos import AsyncValue, Change, connect
-from multipaxos.client import AsyncWatch, ClosedError, streams
+from multipaxos.client import AsyncWatch, ClosedError, RefusedError, streams
 from multipaxos.client.streams import NARROW_MAX
 from multipaxos.machines.dictionary import Dictionary
 
@@ -84,6 +84,32 @@ def test_each_watch_gets_its_changes_whatever_the_others_do(
                 for _ in range(rng.randrange(20)):
                     await asyncio.sleep(0)
         assert not value._pool.streams  # noqa: SLF001 - to see what it keeps
+
+    run(main, Dictionary())
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_only_the_watches_without_the_right_are_refused(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They begin in any order, and share connections with watches that have the right."""
+    monkeypatch.setattr(streams, "NARROW_MAX", seed % 2)
+    readable, keys = ("a/1", "a/22", "b"), ["a/1", "a/11", "a/2", "a/22", "a/3", "b", "b/1", "c"]
+    targets = [{"key": key} for key in keys] + [{"prefix": each} for each in ("", "a/", *keys)]
+    Random(seed).shuffle(targets)
+
+    async def main(cluster: SocketCluster, value: AsyncValue) -> None:
+        for server in cluster.servers.values():
+            server.readable = readable
+        watches = [value.watch(**target, from_link=len(cluster.links)) for target in targets]
+        changes = asyncio.gather(*map(first_of, watches), return_exceptions=True)
+        await value.set_many(dict.fromkeys(keys, "1"))
+
+        for target, change in zip(targets, await changes, strict=True):
+            [text] = target.values()
+            assert type(change) is (Change if text.startswith(readable) else RefusedError), target
+        assert len(value._pool.streams) <= len(readable) + 1  # noqa: SLF001 - to see what it keeps
+        await value.close()
 
     run(main, Dictionary())
 

@@ -2,9 +2,13 @@
 
 import asyncio
 import json
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from math import inf
 from pathlib import Path
+from subprocess import PIPE, Popen
 from typing import Any
 
 import pytest
@@ -16,9 +20,10 @@ from tests.users.server import user
 from multipaxos import connect, connect_async
 from multipaxos.cli import main
 from multipaxos.client import AuthenticationError, RefusedError, Value
+from multipaxos.client.streams import NARROW_MAX
 from multipaxos.configuration.users import Users, digest_of, written
 from multipaxos.instruments.cli.processes import wait_until
-from multipaxos.recipes import Lock, Session
+from multipaxos.recipes import Configuration, Lock, Session
 
 pytestmark = pytest.mark.live
 
@@ -62,6 +67,24 @@ def run(cluster: LiveCluster, name: str, command: str, *words: str) -> Any:
     return CliRunner().invoke(main, [command, *options, *login, *words])
 
 
+@contextmanager
+def changed(cluster: LiveCluster, users: Users) -> Iterator[None]:
+    """Let all servers have these *users* for a while."""
+
+    def load(users: Users) -> None:
+        save(cluster.directory / "users.toml", written(users))
+        assert wait_until(
+            lambda: run(cluster, "admin", "status", "--json").stdout.count(digest_of(users)) == 3,
+            seconds=WAIT_SECONDS_MAX,
+        )
+
+    try:
+        load(users)
+        yield
+    finally:
+        load(USERS)
+
+
 def test_each_way_to_name_a_user_logs_in(cluster: LiveCluster) -> None:
     """Those are arguments, a URL, and a client's configuration."""
     own = cluster.directory / "ann.toml"
@@ -103,7 +126,7 @@ def test_a_refusal_reaches_only_its_caller(cluster: LiveCluster) -> None:
 
 
 def test_a_lock_under_the_prefix_needs_no_other_right(cluster: LiveCluster) -> None:
-    """Neither does waiting for it, nor a session with enough holds to tie them."""
+    """Neither does waiting for it, nor a session that ties its many holds to one key."""
     with log_in(cluster, "ann") as store, ThreadPoolExecutor(3) as threads:
 
         def count(_: int) -> None:
@@ -115,20 +138,31 @@ def test_a_lock_under_the_prefix_needs_no_other_right(cluster: LiveCluster) -> N
             assert all(session.hold(f"ann/held/{number}") for number in range(12))
             session.renew()
             listed = run(cluster, "ann", "locks", "ann/")
+            assert store.seconds_left("ann/held/0") == inf
+            assert len(store.keys("#session/ann/*")) == 1
 
         assert store.get("ann/turns") == "9"
     assert listed.stdout.count("worker") == 12
 
 
-def test_many_watches_share_a_stream_across_prefixes(cluster: LiveCluster) -> None:
-    """Their common prefix is wider than the user's rights."""
-    keys = [f"{prefix}watched/{number}" for number in range(5) for prefix in ("ann/", "also/")]
+def test_a_watch_ends_with_its_right_though_it_shares_a_connection(cluster: LiveCluster) -> None:
+    """The others go on, and need only a connection for each of the user's prefixes."""
+    keys = [f"{prefix}watched/{number}/" for number in range(15) for prefix in ("ann/", "also/")]
     with log_in(cluster, "ann") as store:
-        watches = [store.watch(prefix=key) for key in keys]
+        watches = {key: store.watch(prefix=key) for key in keys}
+        store.set_many(dict.fromkeys(keys, "1"))
+        assert [next(iter(watch)).key for watch in watches.values()] == keys
+        assert len(store._pool.streams) <= NARROW_MAX + 2  # noqa: SLF001 - to see what it keeps
+        with pytest.raises(RefusedError, match="read the key 'bob/1'"):
+            store.watch("bob/1", from_link=1).next(WAIT_SECONDS_MAX)
 
-        store.set_many(dict.fromkeys(keys, "new"))
+        with changed(cluster, USERS | {"ann": user(write=("ann/",))}):
+            store.set_many(dict.fromkeys(keys[::2], "2"))
 
-        assert [next(iter(watch)).key for watch in watches] == keys
+            for key in keys[1::2]:
+                with pytest.raises(RefusedError, match=f"begin with '{key}'"):
+                    watches[key].next(WAIT_SECONDS_MAX)
+            assert {next(iter(watches[key])).value for key in keys[::2]} == {"2"}
 
 
 @pytest.mark.parametrize(
@@ -170,22 +204,27 @@ def test_redis_py_logs_in_and_is_audited(cluster: LiveCluster) -> None:
     assert (counts[-1], written_by_bob) == (40, ["SET", *["INCRBY"] * 40, "DEL"])
 
 
-def test_a_removed_users_watch_ends(cluster: LiveCluster) -> None:
-    """Every server reports the new file's digest."""
+def test_what_a_removed_user_follows_ends(
+    cluster: LiveCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A watch raises, a view says so even if nobody reads it, and the list of locks exits."""
     rest = {name: USERS[name] for name in ("ann", "admin")}
+    words = ["locks", "bob/", "--follow", "--via", f"redis://bob:pw@{cluster.addresses}"]
 
-    def have_loaded(users: Users) -> bool:
-        return wait_until(
-            lambda: run(cluster, "ann", "status", "--json").stdout.count(digest_of(users)) == 3,
-            seconds=WAIT_SECONDS_MAX,
-        )
+    with (
+        log_in(cluster, "bob") as store,
+        store.watch("bob/1") as changes,
+        Configuration(store, prefix="bob/"),
+        Popen([sys.executable, "-m", "multipaxos", *words], stdout=PIPE, stderr=PIPE) as locks,
+        ExitStack() as ending,
+    ):
+        ending.callback(locks.kill)
+        assert locks.stdout is not None
+        locks.stdout.readline()
+        with changed(cluster, rest):
+            with pytest.raises(AuthenticationError):
+                next(iter(changes))
+            assert wait_until(lambda: "no longer follows" in caplog.text, seconds=WAIT_SECONDS_MAX)
+            _, said = locks.communicate(timeout=WAIT_SECONDS_MAX)
 
-    with log_in(cluster, "bob") as store, store.watch("bob/1") as changes:
-        save(cluster.directory / "users.toml", written(rest))
-
-        with pytest.raises(AuthenticationError):
-            next(iter(changes))
-
-    assert have_loaded(rest)
-    save(cluster.directory / "users.toml", written(USERS))
-    assert have_loaded(USERS)
+    assert (locks.returncode, b"refuses the password" in said) == (1, True)

@@ -97,26 +97,38 @@ def test_scripts_of_two_users_in_one_batch_keep_their_rights(site: Site) -> None
     assert ann.ask("EVAL", "return 1", "1", "bob/n") == f"{LACKS} read the key 'bob/n'"
 
 
-@pytest.mark.parametrize("words", [(), ("PREFIX", ""), ("PREFIX", "a"), ("PREFIX", "ann/")])
-def test_a_watch_reports_only_readable_keys(site: Site, words: tuple[str, ...]) -> None:
-    """Not even a watch of the user's own prefix gets the value without a key."""
-    ann, owner = site.log_in("ann"), site.log_in("owner")
-    owner.ask("SET", "anna", "earlier")
+@pytest.mark.parametrize("name, keyless", [("ann", []), ("reader", [[None, '"the only value"']])])
+def test_the_value_without_a_key_reaches_only_watchers_who_read_all(
+    site: Site, name: str, keyless: list[Any]
+) -> None:
+    """A watch of any prefix would report it."""
+    watcher, owner = site.log_in(name), site.log_in("owner")
 
-    assert ann.ask("MULTIPAXOS", "WATCH", "0", "0", *words) == "OK"
-    owner.ask_all(("SET", "the only value"), ("MSET", "anna", "1", "ann/1", "2"), ("FLUSHALL",))
+    assert watcher.ask("MULTIPAXOS", "WATCH", "0", "0", "PREFIX", "ann/") == "OK"
+    owner.ask_all(("SET", "the only value"), ("MSET", "anna", "1", "ann/1", "2"), ("DEL", "ann/1"))
     site.run(2)
 
-    changes = [push[3:] for push in ann.read() if push[0] == "change"]
-    assert changes == [["ann/1", '"2"'], ["ann/1", "null"]]
+    changes = [push[3:] for push in watcher.read() if push[0] == "change"]
+    assert changes == [*keyless, ["ann/1", '"2"'], ["ann/1", "null"]]
 
 
-def test_a_watch_without_any_readable_key_is_refused(site: Site) -> None:
-    """So is the WATCH of a transaction."""
+def test_a_watch_needs_the_right_to_all_that_it_covers(site: Site) -> None:
+    """Otherwise it would be silent about some keys. The WATCH of a transaction needs it, too."""
     ann, watch = site.log_in("ann"), ("MULTIPAXOS", "WATCH", "0", "0")
 
     assert ann.ask(*watch, "a") == ann.ask("WATCH", "ann/1", "a") == f"{LACKS} read the key 'a'"
-    assert ann.ask(*watch, "PREFIX", "b") == f"{LACKS} read all keys that begin with 'b'"
+    assert ann.ask(*watch, "PREFIX", "a") == f"{LACKS} read all keys that begin with 'a'"
+    assert ann.ask(*watch) == ann.ask(*watch, "PREFIX", "") == f"{LACKS} read all keys"
+
+
+def test_a_user_who_writes_has_a_place_of_its_own_for_anchors(site: Site) -> None:
+    """Whoever could delete another's anchor could free its locks."""
+    ann = site.log_in("ann")
+
+    assert ann.ask("SET", "#session/ann/1", "anchor") == "OK"
+    for key in ("#session/bob/1", "#session/anna/1", "#session/1"):
+        assert ann.ask("DEL", key) == f"{LACKS} write the key '{key}'"
+    assert site.log_in("reader").ask("SET", "#session/reader/1", "1").startswith("-NOPERM")
 
 
 def test_a_remembered_result_goes_only_to_its_user(site: Site) -> None:

@@ -56,7 +56,8 @@ def _lists(value: Value, prefix: str) -> Iterator[list[Claim]]:
             if claims != shown:
                 yield (shown := claims)
             time.sleep(REDRAW_SECONDS)
-            has_changed.wait()
+            while not has_changed.wait(1):
+                len(view)  # Raises once the view cannot follow, as when the user's right is gone.
 
 
 def lines_of(claims: Sequence[Claim]) -> list[str]:

@@ -40,9 +40,9 @@ class Pool:
     of each name.
 
     State: the *sessions* for requests, and the *idle* ones, the last used at the end; a heap of
-    *waiters* for one; the *shells* in use; the *streams* of the watches; whether the client is
-    closed. The sets are weak, so that an abandoned watch disappears, and so does a session that an
-    exception from a signal handler has dropped.
+    *waiters* for one; the *shells* in use; the *streams* of the watches, and the prefixes that
+    are *too wide* for the user's rights; whether the client is closed. Sets are weak, so that an
+    abandoned watch disappears, and so does a session that a signal handler's exception has dropped.
     """
 
     name: str
@@ -58,6 +58,7 @@ class Pool:
     idle: list[ClientSession] = field(default_factory=list)
     shells: WeakSet[Shell] = field(default_factory=WeakSet)
     streams: WeakSet[Any] = field(default_factory=WeakSet)
+    too_wide: set[str] = field(default_factory=set)
     is_closed: bool = False
     lock: threading.RLock = field(default_factory=threading.RLock)
 

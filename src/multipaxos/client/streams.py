@@ -2,13 +2,15 @@
 The watches of one client share a few connections.
 
 A *stream* is one connection that watches something. Watches of the same thing share one. Once there
-are several streams, all further watches share a *wide* one, which watches their common prefix.
+are several streams, all further watches share a *wide* one, which watches their common prefix. If
+the user may not read all of that, its watches part into *branches*, by the character that follows.
 
 No thread or task reads in the background. A caller that waits for a change reads the stream for all
 its members, and the others wait until it wakes them.
 """
 
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import takewhile
 from math import inf
@@ -17,7 +19,7 @@ from typing import Any
 from weakref import WeakSet, WeakValueDictionary
 
 from multipaxos.client.calls import Text, as_texts
-from multipaxos.client.errors import ClosedError
+from multipaxos.client.errors import ClosedError, RefusedError
 from multipaxos.client.pool import Pool
 from multipaxos.client.watching import Change, Position, Target, Watching
 from multipaxos.configuration.limits import END_OF_LINK
@@ -35,14 +37,16 @@ class Stream:
     """
     One connection of *pool* that watches *target*, for several subscriptions.
 
+    A wide stream is for the watches that begin with *branch*; a narrow one has None.
+
     State: the *position* up to which its *members*, by key, have all changes; the *recent* changes,
     which are complete after *begin*; the *reader*, and the members *waiting* for it; whether it
     must start again, for example for *newcomers* that want more than it has.
     """
 
-    def __init__(self, pool: Pool, target: Target, position: Position, *, is_wide: bool) -> None:
+    def __init__(self, pool: Pool, target: Target, position: Position, branch: str | None) -> None:
         """Begin after *position*, without members or a connection."""
-        self.pool, self.is_wide = pool, is_wide
+        self.pool, self.branch, self.is_wide = pool, branch, branch is not None
         # Only its members keep a key's set alive, so a watch that is dropped leaves nothing here.
         self.members = WeakValueDictionary[str | None, WeakSet[Subscription]]()
         self.newcomers: WeakSet[Subscription] = WeakSet()
@@ -151,6 +155,11 @@ class Stream:
                 one.position = position
                 one.changes.append(gap)
 
+    def dissolve(self) -> None:
+        """Let all members and newcomers go on elsewhere."""
+        for one in [*self._everybody(), *self.newcomers]:
+            self.remove(one)
+
     def _everybody(self) -> list["Subscription"]:
         return [one for members in self.members.values() for one in members]
 
@@ -227,6 +236,12 @@ class Subscription:
         try:
             with suppress(ClosedError):  # It was interrupted, and the next look tells why.
                 change = await stream.watching.next_change(until)
+        except RefusedError:
+            with self._pool.lock:
+                stream.dissolve()
+                if stream.target.begins_with == self.target.begins_with:
+                    raise
+                self._pool.too_wide.add(stream.target.begins_with)
         finally:
             with self._pool.lock:
                 stream.reader = None
@@ -252,15 +267,19 @@ class Subscription:
         streams: list[Stream] = [*self._pool.streams]
         is_wide = sum(not each.is_wide for each in streams) >= NARROW_MAX and not self.is_alone
         found = [each for each in streams if each.serves(self) and not self.is_alone]
+        branch = _branch_of(self.target.begins_with, self._pool.too_wide) if is_wide else None
         if is_wide:
-            kind = self.target.is_in_bytes
-            found += [each for each in streams if each.is_wide and each.target.is_in_bytes == kind]
-        stream = (
-            found[0] if found else Stream(self._pool, self.target, self.position, is_wide=is_wide)
-        )
+            kind = branch, self.target.is_in_bytes
+            found += [each for each in streams if (each.branch, each.target.is_in_bytes) == kind]
+        stream = found[0] if found else Stream(self._pool, self.target, self.position, branch)
         self._pool.streams.add(stream)
         stream.add(self)
         return stream
+
+
+def _branch_of(text: str, too_wide: Iterable[str]) -> str:
+    """Return the beginning of *text* that is just longer than any of its *too_wide* prefixes."""
+    return text[: max((len(each) + 1 for each in too_wide if text.startswith(each)), default=0)]
 
 
 def _find_reader(stream: Stream) -> None:

@@ -14,6 +14,8 @@ from multipaxos.machines.quota import notable_in
 
 READERS = "#readers/"
 """A reader holds a key that consists of the lock's key, this, and a name that the lock lists."""
+ANCHORS = "#session/"
+"""A session ties its holds to a key under this. A user's sessions add the user's name and "/"."""
 
 _HELD = re.compile(r'\{"holder": ".*", "(hold|lost)": "[0-9a-f]+"\}')
 

@@ -148,6 +148,8 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
                 self._replace(texts, sorted(self._texts.keys() | texts.keys()))
         except MultipaxosError as error:
             self._failure = f"no longer follows changes: {error}"
+            if not isinstance(error, ClosedError):
+                log.warning("the view of %r %s", self._prefix, self._failure)
             self._stop()
 
     def _apply(self, change: Change) -> None:

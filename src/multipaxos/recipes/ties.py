@@ -6,6 +6,7 @@ hold is trusted for as long as the anchor is. A tie is for life: otherwise a req
 late could move a key to a lease that ends sooner than its holder believes.
 """
 
+import re
 from collections import OrderedDict
 from collections.abc import Sequence
 from itertools import islice
@@ -13,6 +14,8 @@ from math import inf
 
 from typing_extensions import override
 
+from multipaxos.client.errors import RefusedError
+from multipaxos.machines.holds import ANCHORS
 from multipaxos.recipes.leases import ANCHOR, Hold, Leases, batches
 from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, offer, transact
 
@@ -59,11 +62,13 @@ class SessionLeases(Leases):
 
     def _tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
         if self._anchor is None:
-            key = f"#session/{self.runner.new_id()}"
-            new = Hold(key, ANCHOR, (("DEL", key),))
-            # This ties nothing, but fails the transaction if the chain lacks the command.
-            if (yield from self.take(new, {}, ("TIE", key, key, ""), deadline=deadline)):
-                self._adopt(new)
+            try:
+                yield from self._take_anchor(ANCHORS, deadline)
+            except RefusedError as error:
+                # The refusal names the user, which a client with a certificate does not know.
+                if not (refused := re.match(r"NOPERM user (\S+)", str(error))):
+                    raise
+                yield from self._take_anchor(f"{ANCHORS}{refused[1]}/", deadline)
         for some in batches(holds):
             with self._lock:
                 anchor = self._anchor
@@ -82,7 +87,11 @@ class SessionLeases(Leases):
                 for hold in filter(self._loose.__contains__, batch):
                     self._tied[hold], hold.until = self._loose.pop(hold), inf
 
-    def _adopt(self, anchor: Hold) -> None:
+    def _take_anchor(self, prefix: str, deadline: Deadline) -> Steps[None]:
+        key = f"{prefix}{self.runner.new_id()}"
+        anchor = Hold(key, ANCHOR, (("DEL", key),))
+        # This ties nothing, but fails the transaction if the chain lacks the command.
+        yield from self.take(anchor, {}, ("TIE", key, key, ""), deadline=deadline)
         with self._lock:
             if self._anchor is None and anchor in self._loose:
                 self._anchor = anchor

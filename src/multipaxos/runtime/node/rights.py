@@ -18,6 +18,7 @@ from multipaxos.configuration.users import DEFAULT_USER, User
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.declarations import Declaration
+from multipaxos.machines.holds import ANCHORS
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.syntax import FailedError
@@ -64,6 +65,7 @@ class Rights:
     def of(cls, name: str, user: User) -> Self:
         """Return the rights of *user*. Many writes reveal a value, so writing includes reading."""
         write = tuple(map(text_from, user.write))
+        write += (f"{ANCHORS}{name}/",) if write else ()
         return cls(name, (*write, *map(text_from, user.read)), write, user.admin)
 
     def refusal(self, command: Command, machine: StateMachine) -> str | None:

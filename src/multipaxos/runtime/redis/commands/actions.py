@@ -13,7 +13,7 @@ from multipaxos.machines.syntax import VALUES
 from multipaxos.machines.units import is_bounded
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.node.logins import ANYBODY, Login
-from multipaxos.runtime.node.rights import EVERY_KEY, NO_RIGHTS
+from multipaxos.runtime.node.rights import NO_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.script_messages import Call, Compile
@@ -186,14 +186,14 @@ class Watch:
     """
     Dedicate the connection to streaming the changes after *position*.
 
-    The watch covers *key*, all keys that start with *prefix*, or everything; but only keys
-    with one of the *readable* prefixes. *is_packed* is that of the connection.
+    The watch covers *key*, all keys that start with *prefix*, or everything. A prefix includes the
+    changes without a key, unless the watch *hides* them. *is_packed* is that of the connection.
     """
 
     position: Position
     key: str | None
     prefix: str = ""
-    readable: tuple[str, ...] = (EVERY_KEY,)
+    hides_keyless: bool = False
     is_packed: bool = False
 
 

@@ -15,7 +15,7 @@ from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.machines.texts import text_of
-from multipaxos.runtime.node.rights import ALL_RIGHTS, Rights
+from multipaxos.runtime.node.rights import ALL_RIGHTS, EVERY_KEY, Rights
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Ask,
@@ -50,8 +50,11 @@ def permitted(action: Action, rights: Rights, machine: StateMachine) -> Action:
             require(rights.refusal(command, machine))
         case WatchKeys(keys=keys):
             require(rights.refusal_of_keys(keys, reads=True))
-        case Watch():
-            return _watch(action, rights)
+        case Watch(key=str(key)):
+            require(rights.refusal_of_keys([key], reads=True))
+        case Watch(prefix=prefix):
+            require(rights.refusal_of_prefix(prefix, reads=True))
+            return replace(action, hides_keyless=EVERY_KEY not in rights.read)
         case Evaluate(step=step):
             # The worker checks each command that the script calls.
             declared = step.arguments[: step.key_count] if isinstance(step, Call) else ()
@@ -93,12 +96,3 @@ def _client_of(user: str, client: str) -> str:
     if client.startswith(OF_A_USER):
         raise RefusedError(f"NOPERM user {user} lacks the right to a name that begins {OF_A_USER}")
     return client
-
-
-def _watch(watch: Watch, rights: Rights) -> Watch:
-    """Filter a watch that is wider than *rights*: a client's watches may share a common prefix."""
-    if watch.key is not None:
-        require(rights.refusal_of_keys([watch.key], reads=True))
-    elif not any(prefix.startswith(watch.prefix) for prefix in rights.read):
-        require(rights.refusal_of_prefix(watch.prefix, reads=True))
-    return replace(watch, readable=rights.read)

@@ -118,7 +118,7 @@ class WatchFeed:
             self._on_gap()
 
     def _write_changes(self) -> None:
-        key, prefix, readable = self._watch.key, self._watch.prefix, self._watch.readable
+        key, prefix = self._watch.key, self._watch.prefix
         form = self._encoding.version, self._watch.is_packed
         pushes = bytearray()
         for change in self._log.since(self._number):
@@ -127,7 +127,7 @@ class WatchFeed:
             if (
                 is_watched(change.key, key, prefix)
                 and change.position > self._position
-                and (change.key or "").startswith(readable)
+                and not (change.key is None and self._watch.hides_keyless)
             ):
                 pushes += change.pushes.get(form) or self._push(change)
             if len(pushes) >= BYTES_TOGETHER:
