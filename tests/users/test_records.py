@@ -2,6 +2,7 @@
 
 import json
 import logging
+import resource
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,9 @@ from tests.commands.ways import script_of
 from tests.users.server import Site, running, user
 from tests.users.ways import WAYS
 
+from multipaxos.chain.links import Chosen
 from multipaxos.configuration.address import ConfigError
+from multipaxos.runtime.redis.commands.actions import ConnectionState
 
 USERS = {"ann": user(write=("",), admin=True), "bob": user(write=("bob/",))}
 AUDITING = 'audit_file = "audit.jsonl"'
@@ -26,7 +29,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 def audited(site: Site, *fields: str, name: str = "audit.jsonl") -> list[tuple[Any, ...]]:
     """Return these *fields* of each line."""
-    lines = filter(None, (site.directory / name).read_text().splitlines())
+    lines = (site.directory / name).read_text().splitlines()
     return [tuple(json.loads(line)[field] for field in fields) for line in lines]
 
 
@@ -116,8 +119,28 @@ def test_an_audit_log_that_fails_stops_no_write(
     assert (replies, audited(site, "command")) == ([1, 2, 3], [("DEL",)])
     assert [line for line in caplog.messages if "audit.jsonl" in line] == [
         f"server A: cannot write {path}: Is a directory",
-        f"server A: writes {path} again; 3 lines were lost",
+        f"server A: writes {path} again; lines lost: 3",
     ]
+
+
+def test_a_full_disk_leaves_only_whole_lines(site: Site) -> None:
+    """A program that reads the file would stop at a line that is cut off."""
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+
+    def record(key: str) -> None:
+        outcome = Chosen(link=1, result=None)
+        site.server.port.recorder.script_wrote(ConnectionState(), [("DEL", key)], outcome)
+
+    record("before")
+    size = (site.directory / "audit.jsonl").stat().st_size
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size + 10, limits[1]))
+    try:
+        record("cut off")
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    record("after")
+
+    assert audited(site, "keys") == [(["before"],), (["after"],)]
 
 
 def test_a_server_does_not_start_without_its_audit_log(tmp_path: Path) -> None:

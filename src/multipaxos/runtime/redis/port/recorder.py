@@ -4,6 +4,7 @@ import json
 import os
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
+from errno import ENOSPC
 from operator import itemgetter
 from pathlib import Path
 
@@ -96,22 +97,24 @@ class Recorder:
             for session, (name, *keys) in writes
         ]
         try:
-            # A full disk may have cut off the last line.
-            self._append("\n" * bool(self._lost) + "".join(f"{json.dumps(one)}\n" for one in lines))
+            self._append("".join(f"{json.dumps(one)}\n" for one in lines))
         except OSError as error:
             if not self._lost:
                 self._log.alert("audit", f"cannot write {self._path}: {error.strerror}")
             self._lost += len(lines)
         else:
             if self._lost:
-                text = f"writes {self._path} again; {self._lost} lines were lost"
+                text = f"writes {self._path} again; lines lost: {self._lost}"
                 self._log.alert("audit", text, lost=self._lost)
             self._lost = 0
 
     def _append(self, text: str) -> None:
+        """Append all of *text*, or nothing: a full disk must not leave half a line."""
         if self._path is not None:
-            with open(self._path, "ab", opener=_open_private) as file:
-                file.write(text.encode())
+            with open(self._path, "ab", buffering=0, opener=_open_private) as file:
+                if (written := file.write(text.encode()) or 0) < len(text):  # It is ASCII.
+                    file.truncate(file.tell() - written)
+                    raise OSError(ENOSPC, os.strerror(ENOSPC))
 
 
 def _open_private(path: str, flags: int) -> int:
