@@ -154,9 +154,7 @@ class Logins:
                 return NO_RIGHTS
 
     def _hashes_of(self, attempt: Attempt) -> tuple[str, ...]:
-        user = (self.users or {}).get(attempt.user)
-        is_ignored = attempt.user == DEFAULT_USER and self._old_passwords
-        return () if user is None or is_ignored else user.passwords[::-1]
+        return (self.users or {}).get(attempt.user, User()).passwords[::-1]
 
     def _quick_digest(self, attempt: Attempt) -> bytes:
         # Like scrypt, ignore zeros at the end: only one digest is remembered for a hash.
