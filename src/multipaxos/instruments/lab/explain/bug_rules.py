@@ -67,6 +67,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "early-renewal-late": ("propose-early", "lease-began"),
     "grant-not-kept": ("foreign-lease-ended",),
     "grant-despite-promise": ("foreign-lease",),
+    "renewal-granted-again": ("foreign-lease",),
     "master-helps-rival": ("promise",),
     "old-quorum-renews": ("lease-began",),
     "no-retransmission": ("retransmission", "network"),
