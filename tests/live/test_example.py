@@ -152,7 +152,7 @@ def test_the_console_shows_the_lines_of_the_guide(copy: Copy) -> None:
     copy.expect("B", "link 1 = 'hello'")
     copy.expect("A", "B -> A  link 2  Sync 2")
 
-    (shown,) = blocks("text")
+    shown, _ = blocks("text")  # The other is a run that the check has drawn.
     assert set(shown.splitlines()) <= set(copy.console("B").splitlines())
     assert "Sync" not in copy.console("B")
 

@@ -59,7 +59,7 @@ SEEN_BEFORE = {
     ("early-vote-skipped", None): 14,
     ("void-vote-kept", None): 15,
     ("early-vote-of-any-tag", None): 640_421_053,
-    ("late-accept-unchecked", None): 187,
+    ("late-accept-unchecked", None): 284,
     ("late-request-wins", None): 24,
     ("grant-despite-promise", None): 74,
     ("old-quorum-renews", None): 7,

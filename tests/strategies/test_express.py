@@ -212,10 +212,12 @@ def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:
     """The lane leaves it to the strategies, which must not wait for another event."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
+    replica = cluster.servers[master].replica
+    change = ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "7")
 
-    cluster.submit(master, ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "7"))
+    replica.propose_updates([(RequestID("client", 1), change, None)])
 
-    assert cluster.servers[master].replica.links_in_flight()
+    assert replica.links_in_flight()
 
 
 @pytest.mark.parametrize("is_counted", [False, True])
