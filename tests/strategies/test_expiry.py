@@ -235,3 +235,13 @@ def test_time_passes_between_restarts(
         cluster.start("A")
 
     assert result_of(ask(cluster, "A", "GET lease")) is None
+
+
+def test_no_time_passes_for_a_server_that_has_not_started() -> None:
+    """It serves scripts while it asks whether its disk is old. Its uptime is not the chain's."""
+    state = stored(snapshot=Snapshot(charter=CHARTER, time=5))
+    hand = Hand(compose(("expiry",)), state=state, machine=find_machine("dictionary"))
+
+    hand.value.now = 100_000.0
+
+    assert hand.value.time_to_read_at() == 5

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from heapq import heapify, heappop, heappush
+from math import inf
 from typing import Any
 
 from immutables import Map
@@ -62,7 +63,8 @@ class Expiring(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._started_at = self._last_at = self._accepted_at = self._proposed_at = 0.0
+        self._started_at = self._accepted_at = self._proposed_at = 0.0
+        self._last_at = inf  # Scripts may read the time before the start; none has passed then.
         self._ends: dict[str, int] = {}
         self._heap: list[tuple[int, str]] = []
         self._tied: dict[str, str] = {}
@@ -83,7 +85,7 @@ class Expiring(BaseReplicatedValue):
         seconds = (self.now - (self._last_at if since is None else since)) / (
             1 + self.settings.clock_rate_error
         )
-        return max(0, int(seconds * SECOND))
+        return int(max(0.0, seconds) * SECOND)
 
     @override
     def next_link(self) -> Link | None:
