@@ -243,17 +243,17 @@ class Line(Generic[A]):
 
     def _find(self, names: list[str], *, least: int = 1) -> Steps[tuple[int, list[str]]]:
         """Return a link, and the *names* that may still wait; the last *least* ones surely do."""
-        earlier, last = names[:-CHECKED_TOGETHER], names[-CHECKED_TOGETHER:]
-        keys = [ticket_key(self._key, name) for name in last] or [self._line_key]
-        link, texts = yield from execute("MGET", *keys, deadline=self._deadline)
-        present = list(compress(last, texts))
-        if earlier and len(present) < least:
+        while True:
+            earlier, last = names[:-CHECKED_TOGETHER], names[-CHECKED_TOGETHER:]
+            keys = [ticket_key(self._key, name) for name in last] or [self._line_key]
+            link, texts = yield from execute("MGET", *keys, deadline=self._deadline)
+            present = list(compress(last, texts))
+            if not earlier or len(present) >= least:
+                return link, earlier + present
             # The listing has dropped most of those that are gone.
             _, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
             listed = set((listing or "").split())
-            earlier = [name for name in earlier if name in listed]
-            return (yield from self._find(earlier + present, least=least))
-        return link, earlier + present
+            names = [name for name in earlier if name in listed] + present
 
     def _behind(self, link: int) -> Blocked:
         return Blocked(link, {ticket_key(self._key, self._ahead[-1]): WAITING})

@@ -11,6 +11,7 @@ from pathlib import Path
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.configuration.address import ConfigError
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.escapes import readable
 from multipaxos.machines.keyed import CLEARING
 from multipaxos.machines.pipelines import NAMES, TRANSACTION, commands_of
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
@@ -91,7 +92,7 @@ class Recorder:
                 "user": session.login.user,
                 "address": session.peer,
                 "command": name,
-                "keys": [bytes_of(key).decode(errors="backslashreplace") for key in keys],
+                "keys": [readable(bytes_of(key)) for key in keys],
                 "link": outcome.link if isinstance(outcome, Chosen) else None,
             }
             for session, (name, *keys) in writes
