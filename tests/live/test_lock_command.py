@@ -103,6 +103,7 @@ def test_callers_wait_or_try_once_and_are_listed(start: Start, config_path: Path
     assert wait_until(lambda: "waits" in listed(), seconds=WAIT_SECONDS_MAX)
 
     assert end_of(start("a/job", "echo no", "--no-wait")) == (3, "", "")
+    assert end_of(start("a/job", "echo no", "--wait", "0")) == (3, "", "")
     leaving = start("a/job", "echo no", "--lease", "600")
     assert wait_until(lambda: listed().count("waits") == 2, seconds=WAIT_SECONDS_MAX)
     leaving.terminate()
@@ -322,9 +323,14 @@ def test_a_key_that_holds_something_else_is_refused(
     "words, code, said",
     [
         ("job ls -l", 2, "Put -- before the command"),
+        ("job df -h", 2, "Put -- before the command"),
+        ("job du -h -- folder", 2, "Put one KEY before --"),
+        ("--name -h -- ls ls", 2, "Put one KEY before --"),
         ("job extra -- ls", 2, "Put one KEY before --"),
         ("-- ls -l", 2, "Put one KEY before --"),
         ("job --period daily -- ls", 2, "--period must be a time above 0"),
+        ("job --period 0 -- ls", 2, "--period must be a time above 0"),
+        ("job --wait soon -- ls", 2, "--wait must be a time, such as"),
         ("job --zone UTC -- ls", 2, "--zone needs --period"),
         ("job --period 1d --zone Europe -- ls", 2, "No time zone is named 'Europe'"),
         ("job --period 999999999d --zone Japan -- ls", 2, "out of range"),
@@ -341,6 +347,14 @@ def test_a_wrong_line_is_refused_before_a_server_is_asked(
     result = CliRunner().invoke(main, ["lock", f"--config={config_path}", *words.split()])
 
     assert (result.exit_code, said in result.output) == (code, True)
+
+
+@pytest.mark.parametrize("words", ["-h", "job --period 1d --help", "job -h -- ls"])
+def test_half_a_line_can_ask_for_help(words: str) -> None:
+    """An option that follows no word of the command is ours."""
+    result = CliRunner().invoke(main, ["lock", *words.split()])
+
+    assert (result.exit_code, "--busy-code" in result.output) == (0, True)
 
 
 def test_no_period_runs_twice_under_faults(tmp_path: Path) -> None:

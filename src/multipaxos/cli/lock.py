@@ -35,33 +35,55 @@ USAGE = "multipaxos lock KEY -- COMMAND"
 UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
-@Parsed
-def duration(text: str, name: str) -> float:
+def _seconds(text: str) -> float | None:
     """Parse a number of seconds, minutes, hours or days."""
     found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]+)?)([smhd]?)", text)
-    if found is None or not float(found[1]):
+    return float(found[1]) * UNITS[found[2]] if found else None
+
+
+@Parsed
+def duration(text: str, name: str) -> float:
+    """Parse a time above 0."""
+    if not (seconds := _seconds(text)):
         raise must_be(name, "a time above 0, such as 90s, 15m, 1h or 7d", text)
-    return float(found[1]) * UNITS[found[2]]
+    return seconds
+
+
+@Parsed
+def patience(text: str, name: str) -> float:
+    """Parse a time that may be 0."""
+    if (seconds := _seconds(text)) is None:
+        raise must_be(name, "a time, such as 90s, 15m, 1h or 7d", text)
+    return seconds
 
 
 class _LockCommand(click.Command):
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # Otherwise an option that is meant for the command could be taken for one of ours.
-        if "--" not in args and not set(args) & set(ctx.help_option_names):
+        end = [*args, "--"].index("--")
+        ours, command = args[:end], tuple(args[end + 1 :])
+        has_help = bool(set(ours) & set(ctx.help_option_names))
+        is_commands_help = has_help and self._names_a_command(ctx, ours)  # As in: KEY df -h
+        if "--" not in args and (is_commands_help or not has_help):
             raise BadInputError(f"Put -- before the command: {USAGE}")
-        command = tuple(args[[*args, "--"].index("--") + 1 :])
-        rest = super().parse_args(ctx, args)
-        if ctx.params["command"] != command:
-            raise BadInputError(f"Put one KEY before --: {USAGE}")
-        return rest
+        if not is_commands_help:
+            rest = super().parse_args(ctx, args)
+            if ctx.params["command"] == command:
+                return rest
+        raise BadInputError(f"Put one KEY before --: {USAGE}")
+
+    def _names_a_command(self, ctx: click.Context, words: list[str]) -> bool:
+        trial = click.Context(self, ctx.parent, resilient_parsing=True)
+        super().parse_args(trial, list(words))
+        return bool(trial.params["command"])
 
 
 @click.command(cls=_LockCommand, short_help="Run a command while holding a lock.")
 @click.argument("key")
 @click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
 @click.option("--no-wait", is_flag=True, help="Try once: do nothing if somebody holds the lock.")
-@option("--wait", metavar="TIME", type=duration, help="Give up after this long, such as 90s or 1h.")
+@option("--wait", metavar="TIME", type=patience, help="Give up after this long, such as 90s or 1h.")
 @option(
     "--period",
     metavar="TIME",
@@ -120,7 +142,7 @@ def lock(
     # Before a server is asked: a start that is held up must not use up the next period.
     with refusing(ValueError):
         times = bounds(time.time(), period, zone) if period else None
-    timeout_seconds = wait or (0 if no_wait or period else None)
+    timeout_seconds = 0 if wait is None and (no_wait or period) else wait
     with Job(_find_program(command[0]), command, leaves_running=leave_running) as job:
         with (
             _explained(job, key),
