@@ -213,6 +213,7 @@ def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:
     cluster, master = running_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica
+    vars(replica).update(has_open_window=False)  # As when its peers are near.
     change = ("MULTIPAXOS", "RULES", "SET", "0", "sessions_max", "7")
 
     replica.propose_updates([(RequestID("client", 1), change, None)])
