@@ -89,3 +89,19 @@ def test_an_incident_is_logged_and_the_survivor_is_backed_up(tmp_path: Path) -> 
     assert json.loads(saved.output)["possibly_behind"]
     assert "a secret" in Path(backup).read_text()
     assert not any("a secret" in line for each in cluster.started for line in each.lines)
+
+
+def test_a_server_that_sends_but_receives_nothing_does_not_count(tmp_path: Path) -> None:
+    """Its peers keep hearing its questions. Without B, they could decide nothing."""
+    with running_cluster(tmp_path, master=True, options=["--faults-from-stdin"]) as cluster:
+        for uid in "AB":
+            cluster.processes[uid].tell(json.dumps({"blocked": [[uid, "C"]]}))
+            cluster.wait(uid, lambda status: bool(status["fault_layer"]["blocked"]))
+        cluster.wait("C", lambda status: "MultipaxosServerMissing" in status["alarms"])
+
+        removal = run(cluster, "members", "remove", "B", "--via", "A")
+        with cluster.client("A") as client:
+            heard = client.voters_heard(timeout_seconds=WAIT_SECONDS_MAX)
+
+    assert "C does not answer" in removal.output
+    assert "C" not in heard

@@ -72,8 +72,9 @@ class Node:
     """
     Wires the protocol to its disk, clock and peers, and answers questions about them.
 
-    State: *last_heard*, the time of each peer's last message; and *first_heard_at*, each peer's
-    position at its first one. A server that was stopped cannot be started again.
+    State: *last_heard*, the time of each peer's last message; *first_heard_at*, each peer's
+    position at its first one; and when each *last answered* a probe. A server that was stopped
+    cannot be started again.
     """
 
     def __init__(  # noqa: PLR0913 - its parts and callbacks
@@ -105,6 +106,7 @@ class Node:
         self.reactor = reactor
         self.last_heard: dict[str, float] = {}
         self.first_heard_at: dict[str, Position] = {}
+        self._last_answered: dict[str, float] = {}
         self.tell = tell
         self.is_plain = SHORTCUTS in options.without
         self._saves: Counter[bool] = Counter()
@@ -346,12 +348,16 @@ class Node:
         )
 
     def members(self, *, asks_around: bool) -> str:
-        """Return the members as JSON; *asks_around* also probes them, for later calls."""
+        """
+        Return the members as JSON; *asks_around* also probes them, for later calls.
+
+        In that case only an answer ends a member's silence: one that receives nothing still sends.
+        """
         if asks_around:
             self._ask_around()
         return status.members(
             self.replica,
-            silence_seconds=self.silence_seconds(),
+            silence_seconds=self._ages(self._last_answered if asks_around else self.last_heard),
             addresses=self.addresses(),
         )
 
@@ -421,11 +427,7 @@ class Node:
 
     def silence_seconds(self) -> dict[str, float | None]:
         """Return the seconds since each peer was last heard from, or None if it never was."""
-        now = self.clock.seconds()
-        return {
-            uid: round(now - self.last_heard[uid], 3) if uid in self.last_heard else None
-            for uid in self.replica.peers
-        }
+        return self._ages(self.last_heard)
 
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
@@ -438,6 +440,12 @@ class Node:
         self.faulty.faults = parse_faults(line, self.replica.membership.servers)
 
     # -- internals ---------------------------------------------------------------------------------
+
+    def _ages(self, times: dict[str, float]) -> dict[str, float | None]:
+        now = self.clock.seconds()
+        return {
+            uid: round(now - times[uid], 3) if uid in times else None for uid in self.replica.peers
+        }
 
     def _make_faulty(self) -> FaultyMessenger:
         return FaultyMessenger(
@@ -497,6 +505,7 @@ class Node:
                 self.first_heard_at[envelope.sender] = (envelope.chain_id, envelope.instance)
             self.last_heard[envelope.sender] = now
             if isinstance(envelope.message, IAmAt):
+                self._last_answered[envelope.sender] = now
                 self.health.heard(envelope, envelope.message)
         self.driver.receive(*envelopes)
 
