@@ -94,6 +94,12 @@ def test_a_certificate_is_good_for_its_own_host_alone() -> None:
         shake_hands("B", "10.0.0.1")
 
 
+def test_servers_on_one_host_get_a_warning() -> None:
+    """It is right for a trial, and more often a typo."""
+    assert "share a host" not in run(f"setup main {THREE}").stderr
+    assert "share a host" in run("setup main D=10.0.0.1").stderr
+
+
 def test_hosts_are_added_without_a_change_to_any_file() -> None:
     """A new host gets today's key, users and settings, and knows those added before it."""
     run(f"setup main {THREE}")

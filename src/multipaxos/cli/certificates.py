@@ -60,13 +60,14 @@ def issue(ca: Pair, uid: str, hosts: Sequence[str]) -> Pair:
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
     # Commands on the host show it too, if the servers ask for client certificates.
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    names = dict.fromkeys(map(_host_name, hosts))
     draft = (
         _draft(_name(f"multipaxos server {uid}"), key, days=SERVER_DAYS)
         .issuer_name(ca_certificate.subject)
         .add_extension(issuer, critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
-        .add_extension(x509.SubjectAlternativeName(map(_host_name, hosts)), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
     )
     return _pair(draft.sign(ca_key, hashes.SHA256()), key)
 

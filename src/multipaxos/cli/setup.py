@@ -88,6 +88,8 @@ def setup(folder: Path, typed: tuple[str, ...], wheel: Path | None, **options: A
         files = files | {f"{uid}/{name}": contents for name, contents in own.items()}
     _write_all(folder, files)
     click.echo(_instructions(folder, [servers[uid] for uid in hosts], known))
+    if len({server.peer.host for server in servers.values()}) < len(servers):
+        click.echo("Warning: some of the servers share a host, and fail together.", err=True)
 
 
 def _hosts_in(typed: Sequence[str]) -> dict[str, list[str]]:
