@@ -9,6 +9,7 @@ from tests.chain.support import CHARTER, Hand, stored
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Snapshot
+from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.charter import Member
 from multipaxos.runtime.node.absences import Absences
 from multipaxos.runtime.node.operator_log import SLOW_SAVES_SECONDS, OperatorLog
@@ -150,4 +151,15 @@ def test_a_slow_disk_does_not_flood_the_log(server: Logged) -> None:
     assert server.news() == [
         "!has a slow disk: a save took 0.7 s",
         "!has a slow disk: a save took 2.0 s, and 2 more were slow since the last such line",
+    ]
+
+
+def test_a_peer_that_goes_back_to_an_older_release_is_logged(server: Logged) -> None:
+    """That release writes no log, so only its peers can tell."""
+    for protocol in (RELEASE, 4, 4, RELEASE):
+        server.log.look_at_peer("B", protocol)
+
+    assert server.news() == [
+        "B runs an older release, with protocol 4",
+        f"B runs this release, with protocol {RELEASE}",
     ]

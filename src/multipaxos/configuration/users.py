@@ -14,7 +14,7 @@ import re
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
@@ -85,6 +85,24 @@ def prefix_of(text: str, key: str) -> str:
 def digest_of(users: Users) -> str:
     """Return a fingerprint of *users* that ignores their order and the file's layout."""
     return sha256(written(dict(sorted(users.items()))).encode()).hexdigest()[:DIGEST_CHARACTERS]
+
+
+def changes_between(old: Users, new: Users) -> list[str]:
+    """
+    Say which users have changed, and in what, without a hash or a prefix.
+
+    >>> changes_between({"ann": User(), "bob": User()}, {"bob": User(admin=True), "cy": User()})
+    ['ann was removed', 'bob has changed: admin', 'cy was added']
+    """
+    changes = [f"{name} was removed" for name in old if name not in new]
+    for name, user in new.items():
+        if name not in old:
+            changes.append(f"{name} was added")
+        elif user != old[name]:
+            before = asdict(old[name])
+            keys = [key for key, value in asdict(user).items() if value != before[key]]
+            changes.append(f"{name} has changed: {', '.join(keys)}")
+    return changes
 
 
 # ------------------------------------------------------------------------------------------ reading

@@ -14,7 +14,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import Config
 from multipaxos.configuration.password import spellings
 from multipaxos.configuration.password_hash import matches
-from multipaxos.configuration.users import DEFAULT_USER, User, Users, digest_of
+from multipaxos.configuration.users import DEFAULT_USER, User, Users, changes_between, digest_of
 from multipaxos.runtime.loop.reactor import Reactor, Timeout
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.rights import ALL_RIGHTS, NO_RIGHTS, Rights
@@ -94,8 +94,10 @@ class Logins:
 
     def take(self, users: Users) -> None:
         """Switch to *users*, and revoke the logins that lose anything by that."""
+        changes = [] if self.users is None else changes_between(self.users, users)
         self.users, self.digest = users, digest_of(users)
-        self._log.note("users", f"loaded the users' file {self.digest}", digest=self.digest)
+        text = "; ".join([f"loaded the users' file {self.digest}", *changes])
+        self._log.note("users", text, digest=self.digest)
         if self._old_passwords and DEFAULT_USER in users:
             ignored = f"ignores the user {DEFAULT_USER} while it has a client_password_file"
             self._log.alert("users", ignored, digest=self.digest)

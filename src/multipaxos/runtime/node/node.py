@@ -507,6 +507,7 @@ class Node:
             if isinstance(envelope.message, IAmAt):
                 self._last_answered[envelope.sender] = now
                 self.health.heard(envelope, envelope.message)
+                self.log.look_at_peer(envelope.sender, envelope.message.release)
         self.driver.receive(*envelopes)
 
     def _ask_around(self) -> None:

@@ -13,6 +13,7 @@ from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from math import inf
 
+from multipaxos.chain.messages import RELEASE
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Charter
 from multipaxos.trace import printable
@@ -37,8 +38,8 @@ class OperatorLog:
 
     It reads no trace events, because creating those would slow every write.
 
-    State: the *chain*, *charter*, *master*, *readiness* and *alarms* as last logged; when a slow
-    save was last logged, and the number of slow saves since.
+    State: the *chain*, *charter*, *master*, *readiness*, *alarms* and peers' *releases* as last
+    logged; when a slow save was last logged, and the number of slow saves since.
     """
 
     def __init__(self, replica: BaseReplicatedValue, seconds: Callable[[], float]) -> None:
@@ -50,6 +51,7 @@ class OperatorLog:
         self._master: str | None = None
         self._readiness: str | None = None
         self._alarms: set[str] = set()
+        self._releases: dict[str, int] = {}
         self._slow_logged_at = -inf
         self._slow_saves = 0
 
@@ -109,6 +111,16 @@ class OperatorLog:
         for name in sorted(self._alarms - names):
             self.note("alarm ended", f"the alarm {name} has ended", alarm=name)
         self._alarms = names
+
+    def look_at_peer(self, uid: str, protocol: int) -> None:
+        """Log the *protocol* release of a peer, if that is news: an older one logs no start."""
+        if protocol != self._releases.get(uid, RELEASE):
+            self._releases[uid] = protocol
+            which = (
+                "an older" if protocol < RELEASE else "a newer" if protocol > RELEASE else "this"
+            )
+            text = f"{uid} runs {which} release, with protocol {protocol}"
+            self.note("peer release", text, peer=uid, protocol=protocol)
 
     def saved_slowly(self, seconds: float) -> None:
         """Log a save that took so many *seconds*, unless another was logged just now."""
