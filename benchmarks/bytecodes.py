@@ -1,0 +1,349 @@
+"""
+What a write costs, in bytecodes: ``python benchmarks/bytecodes.py [LOAD] [--by file]``.
+
+Three real servers count what they execute. They take turns and their clocks stand still, so no
+timer fires and messages arrive in the same order in each run, however busy the machine is.
+"""
+
+import argparse
+import os
+import runpy
+import select
+import shlex
+import socket
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from multiprocessing.connection import Client, Connection, Listener
+from pathlib import Path
+from types import FrameType
+from typing import Any, NamedTuple
+
+import click
+
+WARM_UP_ROUNDS = 40
+"""Enough for the server to find that the connections are busy."""
+PATIENCE_SECONDS = 60
+OK = b"+OK\r\n"
+
+
+class Load(NamedTuple):
+    """So many *clients* write at once, in each of so many *rounds*."""
+
+    title: str
+    clients: int
+    rounds: int
+    is_at_follower: bool = False
+
+
+LOADS = {
+    "one": Load("a write", clients=1, rounds=20),
+    "follower": Load("a write at a follower", clients=1, rounds=20, is_at_follower=True),
+    "many": Load("one of 256 writes together", clients=256, rounds=2),
+}
+
+
+class Call(NamedTuple):
+    """A function's own *bytecodes* in one call, and how many came *before* the turn's last send."""
+
+    depth: int
+    file: str
+    function: str
+    bytecodes: int
+    before: int
+
+
+class Turn(NamedTuple):
+    """What a server did until it had to wait. It *is_awaited* if a client had no answer yet."""
+
+    role: str
+    calls: list[Call]
+    is_awaited: bool
+
+
+# -- in a server -----------------------------------------------------------------------------------
+
+
+class Tally:
+    """Counts the bytecodes of this thread from now on, until :meth:`end`."""
+
+    def __init__(self) -> None:
+        """Begin."""
+        self._calls: list[tuple[int, str, str]] = []
+        self._steps: list[int] = []
+        self._depth = self._sent_at = 0
+        sys.setprofile(self._note_send)
+        sys.settrace(self._enter)
+
+    def end(self) -> list[Call]:
+        """Return the calls in the order in which they began."""
+        sys.settrace(None)
+        sys.setprofile(None)
+        steps, before = Counter(self._steps), Counter(self._steps[: self._sent_at])
+        return [Call(*call, steps[place], before[place]) for place, call in enumerate(self._calls)]
+
+    def _enter(self, frame: FrameType, *_: object) -> Any:
+        file, function, place = frame.f_code.co_filename, frame.f_code.co_qualname, len(self._calls)
+        if file == __file__:
+            return None
+        if file == "<string>" and "self" in frame.f_locals:
+            function = f"{type(frame.f_locals['self']).__name__}.{frame.f_code.co_name}"
+        self._calls.append((self._depth, "/".join(Path(file).parts[-2:]), function))
+        self._depth += 1
+
+        def step(_frame: FrameType, event: str, _argument: object) -> Any:
+            if event == "opcode":
+                self._steps.append(place)
+            elif event == "return":
+                self._depth -= 1
+            return step
+
+        frame.f_trace_lines, frame.f_trace_opcodes = False, True
+        return step
+
+    def _note_send(self, _: FrameType, event: str, function: Any) -> None:
+        if event == "c_call" and function.__qualname__ in ("socket.send", "socket.sendto"):
+            self._sent_at = len(self._steps)
+
+
+class StoppableClock:
+    """Stands in for ``time.clock_gettime``."""
+
+    def __init__(self) -> None:
+        """Run for now."""
+        self._real = time.clock_gettime
+        self.stopped_at: float | None = None
+
+    def read(self, clock: int) -> float:
+        """Return the time of *clock*, or that at which it was stopped."""
+        return self.stopped_at or self._real(clock)
+
+
+class TakingTurns:
+    """Stands in for the reactor's ``epoll``. Once it is *told* to, it waits for its turn."""
+
+    def __init__(self, poller: select.epoll, told: Connection, clock: StoppableClock) -> None:
+        """Poll freely for now."""
+        self._poller, self._told, self._clock = poller, told, clock
+        self._tally: Tally | None = None
+        self._has_worked = False
+
+    def __getattr__(self, name: str) -> Any:
+        """Lend the methods of the real one."""
+        return getattr(self._poller, name)
+
+    def poll(self, timeout: float | None, events_max: int) -> list[tuple[int, int]]:
+        """Return the sockets that are ready. Instead of waiting for one, end the turn."""
+        if self._clock.stopped_at is None:
+            return self._poll_freely(timeout, events_max)
+        while not (events := self._poller.poll(0, events_max)) and timeout != 0:
+            calls = [] if self._tally is None else self._tally.end()
+            self._told.send([tuple(call) for call in calls] if self._has_worked else None)
+            self._has_worked = False
+            self._tally = Tally() if self._told.recv() else None
+        self._has_worked = True
+        return events
+
+    def _poll_freely(self, timeout: float | None, events_max: int) -> list[tuple[int, int]]:
+        if self._told.poll():
+            self._told.recv()
+            self._clock.stopped_at = self._clock.read(time.CLOCK_BOOTTIME)
+            return []
+        return self._poller.poll(min(0.1, 0.1 if timeout is None else timeout), events_max)
+
+
+def serve(directory: Path) -> None:
+    """Run a server that takes its turns from the socket in *directory*."""
+    clock = StoppableClock()
+    # Before anything of multipaxos is imported, which takes its clock from here.
+    time.clock_gettime = clock.read
+    from multipaxos.runtime.loop.lean_reactor import import_reactor  # noqa: PLC0415
+
+    reactor, told = import_reactor(), Client(str(directory / "turns"))
+    told.send(sys.argv[2])
+    reactor._poller = TakingTurns(reactor._poller, told, clock)  # noqa: SLF001 - it has no hook
+    runpy.run_module("multipaxos", run_name="__main__")
+
+
+# -- in the program that drives them ---------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Server:
+    """One of the three: its *role*, the *port* for clients, and where it is *told* to go on."""
+
+    role: str
+    port: int
+    told: Connection
+
+    def take_turn(self, *, counts: bool) -> list[Call] | None:
+        """Let it work until it has to wait; return None if it had nothing to do."""
+        self.told.send(counts)
+        if not self.told.poll(PATIENCE_SECONDS):
+            raise click.ClickException(f"The {self.role} does not end its turn.")
+        calls = self.told.recv()
+        return None if calls is None else [Call(*call) for call in calls]
+
+
+@contextmanager
+def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Server]]:
+    """Run three servers with *options*, and yield them when they take turns; the master first."""
+    from multipaxos.configuration.config import Config  # noqa: PLC0415 - see serve
+    from multipaxos.instruments.bench.admin_client import find_holder  # noqa: PLC0415
+    from multipaxos.instruments.cli import processes  # noqa: PLC0415
+
+    with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
+        config = Config(cluster="count", servers=processes.loopback_servers("ABC"))
+        # Neither timer may be due when the clocks stop.
+        settings = {"lease_seconds": 120, "tell_seconds": 1}
+        processes.write_config(Path(name, "cluster.toml"), config, settings)
+        listener = stack.enter_context(Listener(f"{name}/turns"))
+        words = ["--config", f"{name}/cluster.toml", "--state-dir", name, "--elect-master"]
+        program = (sys.executable, __file__, name)
+        running, ports, told = [], {}, {}
+        for uid, server in config.servers.items():
+            metrics = f"--metrics=127.0.0.1:{processes.free_ports(1, socket.SOCK_STREAM)[0]}"
+            own = [*words, "--quiet", *options, *[metrics] * has_metrics]
+            running.append(processes.ServerProcess(uid, own, program=program))
+            stack.callback(running[-1].kill)
+            ports[uid] = server.client.port
+        for _ in ports:
+            connection = listener.accept()
+            told[connection.recv()] = connection
+        endpoints = [("127.0.0.1", port) for port in ports.values()]
+        if not processes.wait_until(lambda: bool(find_holder(endpoints)), seconds=PATIENCE_SECONDS):
+            raise click.ClickException(
+                " ".join(["No server became the master.", *running[0].lines])
+            )
+        for endpoint in endpoints:
+            with socket.create_connection(endpoint, PATIENCE_SECONDS) as client:
+                client.sendall(_request(0))
+                client.recv(len(OK))
+        master = find_holder(endpoints)
+        uids = sorted(ports, key=lambda uid: ("127.0.0.1", ports[uid]) != master)
+        roles = ("master", "follower", "other follower")
+        yield [Server(role, ports[uid], told[uid]) for role, uid in zip(roles, uids, strict=True)]
+
+
+def _request(number: int) -> bytes:
+    from multipaxos.client.wire import pack  # noqa: PLC0415 - see serve
+
+    # Like most random bytes, these are no UTF-8. Each write changes its key's value.
+    return pack(b"SET", b"key:%d" % number, b"\xff" + os.urandom(63))
+
+
+def write(
+    servers: Sequence[Server], clients: Sequence[socket.socket], *, counts: bool = False
+) -> list[Turn]:
+    """Have each of the *clients* write, and return the turns until no server has work left."""
+    for number, client in enumerate(clients):
+        client.sendall(_request(number))
+    turns, waiting = [], list(clients)
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while time.monotonic() < deadline:
+        # The first server that has work goes on, so the other follower's vote comes too late.
+        for server in servers:
+            calls = server.take_turn(counts=counts)
+            if calls is not None:
+                turns.append(Turn(server.role, calls, is_awaited=bool(waiting)))
+                break
+        else:
+            if not waiting:
+                return turns
+        for client in select.select(waiting, [], [], 0)[0]:
+            if (reply := client.recv(1024)) != OK:
+                raise click.ClickException(f"A wrong reply: {reply!r:.60}")
+            waiting.remove(client)
+    raise click.ClickException("A write got no answer without a timer.")
+
+
+def measure(servers: Sequence[Server], load: Load) -> list[list[Turn]]:
+    """Return the turns of each round of *load*."""
+    with ExitStack() as stack:
+        address = "127.0.0.1", servers[load.is_at_follower].port
+        clients = []
+        for _ in range(load.clients):
+            clients.append(stack.enter_context(socket.create_connection(address)))
+            write(servers, [])
+        for _ in range(WARM_UP_ROUNDS):
+            write(servers, clients)
+        rounds = [write(servers, clients, counts=True) for _ in range(load.rounds)]
+    write(servers, [])
+    return rounds
+
+
+# -- the tables ------------------------------------------------------------------------------------
+
+COLUMNS = ("master", "follower", "other follower", "all", "before the answer")
+
+
+def totals(rounds: Sequence[list[Turn]], row_of: Callable[[Call], str]) -> dict[str, Counter[str]]:
+    """Return the bytecodes in each of the COLUMNS, for the row of each call."""
+    rows: dict[str, Counter[str]] = {}
+    for turn in (turn for turns in rounds for turn in turns):
+        for call in turn.calls:
+            before = call.before * turn.is_awaited
+            cells = {turn.role: call.bytecodes, "all": call.bytecodes, COLUMNS[-1]: before}
+            rows.setdefault(row_of(call), Counter()).update(cells)
+    return rows
+
+
+def files_at_master(rounds: Sequence[list[Turn]]) -> int:
+    """Return how many files the master runs in most rounds, including Python's and Twisted's."""
+    seen: Counter[str] = Counter()
+    for turns in rounds:
+        seen.update({call.file for turn in turns if turn.role == "master" for call in turn.calls})
+    return sum(count > len(rounds) / 2 for count in seen.values())
+
+
+def show(load: Load, rounds: Sequence[list[Turn]], by: str | None) -> None:
+    """Print the row of *load*, and below it one for each file or function."""
+    title = f"**{load.title}**: {files_at_master(rounds)} files at the master"
+    rows = totals(rounds, lambda _: title)
+    if by is not None:
+        rows |= totals(rounds, lambda call: call.file + f" {call.function}" * (by == "function"))
+    for name, cells in sorted(rows.items(), key=lambda row: -row[1]["all"]):
+        counts = (f"{cells[column] / (load.clients * load.rounds):,.0f}" for column in COLUMNS)
+        click.echo(f"| {name} | {' | '.join(counts)} |")
+
+
+def show_calls(turns: Sequence[Turn]) -> None:
+    """Print the calls of one round in their order, each with its own bytecodes."""
+    for turn in turns:
+        click.echo(f"{turn.role}: {sum(call.bytecodes for call in turn.calls):,}")
+        for call in turn.calls:
+            click.echo(f"{call.bytecodes:5} {'  ' * call.depth}{call.function}  {call.file}")
+
+
+def main() -> None:
+    """Count the loads of the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("load", nargs="?", choices=LOADS, help="default: all")
+    parser.add_argument("--by", choices=("file", "function"), help="break the count down")
+    parser.add_argument("--calls", action="store_true", help="list the calls of one round instead")
+    parser.add_argument("--server-options", default="", metavar="WORDS")
+    parser.add_argument("--metrics", action="store_true", help="the servers keep metrics")
+    options = parser.parse_args()
+    with cluster(shlex.split(options.server_options), has_metrics=options.metrics) as servers:
+        if not options.calls:
+            click.echo(f"| bytecodes | {' | '.join(COLUMNS)} |\n|{'---|' * (1 + len(COLUMNS))}")
+        for load in [LOADS[options.load]] if options.load else LOADS.values():
+            rounds = measure(servers, load)
+            if options.calls:
+                show_calls(rounds[-1])
+            else:
+                show(load, rounds, options.by)
+
+
+if __name__ == "__main__":
+    if sys.argv[2:3] == ["server"]:
+        serve(Path(sys.argv.pop(1)))
+    else:
+        try:
+            main()
+        except click.ClickException as error:
+            sys.exit(str(error))
