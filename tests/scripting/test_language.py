@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from tests.scripting.servers import Client
 
+from multipaxos.machines.shapes import PLAIN
 from multipaxos.runtime.redis.commands import script_sources as sources
 from multipaxos.runtime.redis.commands.script_sources import SourceCache
 from multipaxos.runtime.redis.scripting.sandbox import Sandbox
@@ -13,7 +14,7 @@ from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 
 def encoded(script: str, version: int) -> bytes:
     """Return the reply of a *script* that calls no command, in that *version* of RESP."""
-    sandbox = Sandbox(lambda _: None, print)
+    sandbox = Sandbox(lambda _: (None, PLAIN), print)
     assert sandbox.compile("digest", script.encode()) is None
     return sandbox.run("digest", [], [], version)
 
@@ -143,7 +144,7 @@ def test_bytecode_is_not_loaded(client: Client) -> None:
 
 def test_an_error_in_python_reaches_a_script_as_text() -> None:
     """The exception itself would be a Python object."""
-    sandbox = Sandbox(lambda words: 1 // (len(words) - 1), print)
+    sandbox = Sandbox(lambda words: (1 // (len(words) - 1), PLAIN), print)
     script = b"return {xpcall(function() redis.call('x') end, type)}"
     sandbox.compile("digest", script)
 

@@ -11,6 +11,7 @@ from tests.runtime.clients import Transport
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
 
+from multipaxos.machines.shapes import PLAIN, Shape
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.redis.commands.script_messages import Stop
 from multipaxos.runtime.redis.scripting.process import SILENCE_SECONDS_MAX, WorkerProcess
@@ -65,7 +66,7 @@ def test_memory_that_runs_out_in_a_reply_stops_the_script() -> None:
 def test_no_script_catches_a_lack_of_memory(catch: str) -> None:
     """Its writes would stay, although it has exceeded a limit."""
     reasons: list[Stop] = []
-    sandbox = Sandbox(lambda _: None, reasons.append)
+    sandbox = Sandbox(lambda _: (None, PLAIN), reasons.append)
     greedy = "local s = ('x'):rep(2^10):rep(2^13) local function f() return s" + "..s" * 16 + " end"
     sandbox.compile("", f"local print, resume = type, coroutine.resume {greedy} {catch}".encode())
 
@@ -77,7 +78,7 @@ def test_no_script_catches_a_lack_of_memory(catch: str) -> None:
 def test_a_fault_of_ours_is_not_blamed_on_memory(capsys: pytest.CaptureFixture[str]) -> None:
     """The operator gets its traceback."""
 
-    def perform(_: list[bytes]) -> Result:
+    def perform(_: list[bytes]) -> tuple[Result, Shape]:
         raise KeyError("a bug")
 
     reasons: list[Stop] = []
@@ -93,7 +94,7 @@ def test_a_fault_of_ours_is_not_blamed_on_memory(capsys: pytest.CaptureFixture[s
 def test_a_stack_that_overflows_in_a_call_is_not_blamed_on_memory() -> None:
     """It is an ordinary error of the script."""
     reasons: list[Stop] = []
-    sandbox = Sandbox(lambda _: None, reasons.append)
+    sandbox = Sandbox(lambda _: (None, PLAIN), reasons.append)
     sandbox.compile("", b"local function f() redis.call('ping') string.gsub('x', 'x', f) end f()")
 
     assert sandbox.run("", [], [], 2).startswith(b"-ERR C stack overflow")

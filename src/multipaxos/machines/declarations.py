@@ -16,8 +16,9 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.machines.codings import Coding
 from multipaxos.machines.expiry import Entries
 from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.shapes import PLAIN, Shape
 from multipaxos.machines.state_machine import Change, Command, CommandForm, Result
-from multipaxos.machines.syntax import KINDS, FailedError, Kind, Syntax
+from multipaxos.machines.syntax import KINDS, FailedError, Kind, Syntax, without_limit
 from multipaxos.machines.walks import Steps
 
 F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
@@ -36,7 +37,7 @@ class Declaration:
       nor tell it of a limit on values that is not the default. It fails only before it writes.
     - *returns_old*: it returns a value that it replaces. A retry cannot ask for a long one again.
     - *tells_time*: its result depends on the time.
-    - *is_status*: its result is a word like ``OK``, which Redis sends as a simple string.
+    - *shape*: its reply is more than plain, or has another *shape_with* an optional word.
     - *is_exempt*: it ends or passes on a hold, so the quota never refuses it.
     - *waits*: tells whether its client has to wait for another's write anyway.
     - *announces*: returns what watchers are told beside its changes.
@@ -50,7 +51,8 @@ class Declaration:
     is_light: bool = False
     returns_old: bool = False
     tells_time: bool = False
-    is_status: bool = False
+    shape: Shape = PLAIN
+    shape_with: Mapping[str, Shape] = field(default_factory=dict)
     is_exempt: bool = False
     waits: Callable[[Entries, Command], bool] | None = None
     announces: Callable[[Entries, Entries, Command, Coding], tuple[Change, ...]] | None = None
@@ -73,6 +75,11 @@ class Declaration:
         self.builds = not (self.reads or self.is_light)
         self.plain_words = 0 if self.is_exempt or self.builds else self.syntax.plain_words
         self.clears = not self.reads and self.form.first_key is None
+
+    def shape_of(self, command: Command) -> Shape:
+        """Return the shape of the reply to the valid *command*."""
+        given = self.syntax.given(without_limit(command)[0]) if self.shape_with else ()
+        return next((self.shape_with[one] for one in given if one in self.shape_with), self.shape)
 
     def run(self, keys: Keyspace, command: Command, size_max: int | None = None) -> Result:
         """Run *command* on *keys* at once, with this limit on values if any. Raises FailedError."""

@@ -46,6 +46,13 @@ HEAVY = frozenset(name for name, declared in COMMANDS.items() if not declared.is
 CLEARING = frozenset(name for name, declared in COMMANDS.items() if declared.clears)
 """Those that change keys without naming them."""
 ANNOUNCING = frozenset(name for name, declared in COMMANDS.items() if declared.announces)
+DRAWN = frozenset(name for name, declared in COMMANDS.items() if declared.syntax.draws)
+"""Those that need a random number, which must be the same on all servers."""
+
+
+def declared_in(machine: StateMachine) -> Commands:
+    """Return today's commands that *machine* has. A user's machine may have their names too."""
+    return {name: one for name, one in COMMANDS.items() if machine.forms.get(name) == one.form}
 
 
 class KeyedMachine(StateMachine):

@@ -6,6 +6,7 @@ from decimal import ROUND_HALF_EVEN, Context, Decimal
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import INTEGER_MAX, Span
 from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.shapes import STATUS
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.syntax import FailedError, integer, whole
@@ -104,7 +105,7 @@ def _exists(keys: Keyspace, *names: str) -> Result:
     return sum(keys.get(key) is not None for key in names)
 
 
-@reads("TYPE key", is_light=True, is_status=True)
+@reads("TYPE key", is_light=True, shape=STATUS)
 def _type(keys: Keyspace, key: str) -> Result:
     return "none" if keys.get(key) is None else "string"
 

@@ -3,18 +3,23 @@ A command's usage line is its grammar: it gives the number of arguments, the key
 
 A word in capitals stands for itself. Any other word is an argument, whose name gives its *kind*:
 one that ends with ``key`` is a key, those in :data:`KINDS` are checked and converted, and the rest
-are passed as they are. Brackets hold options, which may come in any order, or a repetition.
+are passed as they are. Brackets hold options, which may come in any order, an optional argument, or
+a repetition. ``LEFT|RIGHT`` is one of these words, and ``numkeys`` counts the keys that follow it.
 """
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import chain, cycle
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain, cycle, islice, takewhile
 from typing import Any, NamedTuple, TypeAlias
+
+from typing_extensions import override
 
 from multipaxos.machines.expiry import INTEGER_MAX, MILLISECOND, SECOND, TIME_MAX, Span
 from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm, Failure
-from multipaxos.machines.texts import PACKED, as_escaped
+from multipaxos.machines.texts import PACKED, as_escaped, as_value
 
 KEY_CHARACTERS_MAX = 4096
 KEY_AND_VALUE = 3
@@ -28,6 +33,11 @@ The chain has no time of day. So the server that is asked adds its own, and the 
 difference.
 """
 
+DRAW = "DRAW"
+"""Precedes the random number that the server that is asked adds, so that all draw the same."""
+NUMKEYS = "numkeys key [key ...]"
+"""Counts as one argument, whose kind converts the number."""
+
 LIMIT = f"{PACKED}<"
 """
 Begins a last word with the limit on values, which a server adds if its own is not the default.
@@ -40,6 +50,7 @@ NO_TIME_OF_DAY = "ERR the time of day is missing, which only a server that is as
 SYNTAX = "ERR syntax error"
 
 _BRACKETS = re.compile(r"\[([^\]]+)\]")
+_ELEMENTS = ("element", "pivot", "member", "field")
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{,18}")
 
 
@@ -59,6 +70,18 @@ def whole(text: str) -> int:
     if number is None:
         raise FailedError(NO_INTEGER.text)
     return number
+
+
+def at_least(least: int, error: str) -> Callable[[str], int]:
+    """Return the kind of an integer from *least* on; anything else gets this *error*."""
+
+    def checked(word: str) -> int:
+        number = integer(word)
+        if number is None or number < least:
+            raise FailedError(error)
+        return number
+
+    return checked
 
 
 def without_limit(command: Command) -> tuple[Command, int | None]:
@@ -95,6 +118,8 @@ class Time(NamedTuple):
 
 Kind: TypeAlias = Callable[[str], Any] | Time
 """Converts an argument, or raises FailedError."""
+_Word: TypeAlias = tuple[Kind, Any]
+"""A kind and what it converts: a word, several words, or None."""
 
 
 def short(what: str, characters_max: int, unpacked: Callable[[str], str] = str) -> Kind:
@@ -115,11 +140,28 @@ KINDS: Mapping[str, Kind] = {
     "milliseconds": Time(MILLISECOND),
     "unix-seconds": Time(SECOND, is_absolute=True),
     "unix-milliseconds": Time(MILLISECOND, is_absolute=True),
-    **dict.fromkeys(("increment", "start", "end", "draw"), whole),
+    **dict.fromkeys(("increment", "start", "end", "stop", "draw"), whole),
+    NUMKEYS: at_least(1, "ERR numkeys should be greater than 0"),
+    **dict.fromkeys(_ELEMENTS, as_value),
 }
 """The kinds that many commands share, by the argument's name."""
-VALUES = ("value", "expected", "new")
+VALUES = ("value", "expected", "new", *_ELEMENTS)
 """The names of the arguments that may be packed: see :mod:`multipaxos.machines.texts`."""
+SUPPLIED = ("now", "draw", "bytes_max")
+"""The names of the last arguments that servers fill in."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CountingForm(CommandForm):
+    """The form of a command that has the number of its further keys at the place *numkeys*."""
+
+    numkeys: int
+
+    @override
+    def keys(self, command: Command) -> tuple[str, ...]:
+        before, rest = command[1 : 1 + self.numkeys], command[1 + self.numkeys :]
+        count = max(0, integer(rest[0]) or 0) if rest else 0
+        return tuple(dict.fromkeys((*before, *rest[1 : 1 + count])))
 
 
 class Syntax:
@@ -127,11 +169,14 @@ class Syntax:
     Parses the command that *usage* shows.
 
     *needed* and *repeated* are the names of its arguments. Each of the *options* has the place of
-    its brackets, and the name of its argument, if any. *supplied* names a last, optional argument,
-    which servers fill in. A command with *plain_words* words has one key, and needs no other check.
+    its brackets, and the names of its arguments. They follow the first *lead* needed arguments.
+    *optional* names an argument that may be left out; it is *supplied* if servers fill it in. A
+    command with *plain_words* words has one key, and needs no other check.
 
     >>> Syntax("SET key value [NX | XX] [EX seconds]").parse(("SET", "k", "v", "ex", "1"))
     ['k', 'v', None, Span(microseconds=1000000, moment=None)]
+    >>> Syntax("POP numkeys key [key ...] LEFT|RIGHT").parse(("POP", "2", "a", "b", "left"))
+    [('a', 'b'), 'LEFT']
     """
 
     def __init__(
@@ -142,20 +187,28 @@ class Syntax:
     ) -> None:
         """With a *check*, which raises FailedError, the optional words are passed as they are."""
         self.usage, self.kinds, self.check = usage, kinds, check
-        self.name, *self.needed = _BRACKETS.sub("", usage).split()
-        groups = [[one.split() for one in each.split("|")] for each in _BRACKETS.findall(usage)]
-        last = groups[-1][0] if groups else [""]
-        self.repeated = last[:-1] if last[-1] == "..." else []
-        self.supplied = last[0] if last[0].islower() and not self.repeated else None
+        usage = usage.replace(NUMKEYS, "#")
+        self.name, *self.needed = (
+            one.replace("#", NUMKEYS) for one in _BRACKETS.sub("", usage).split()
+        )
+        self.lead = len(usage.partition("[")[0].split()) - 1
+        groups = [[one.split() for one in each.split(" | ")] for each in _BRACKETS.findall(usage)]
+        first, last = (groups[0][0], groups[-1][0]) if groups else ([""], [""])
+        self.repeated = last[:-1] if last[-1] == "..." and last[0].islower() else []
+        self.optional = first[0] if first[0].islower() and not self.repeated else None
+        self.supplied = self.optional if self.optional in SUPPLIED else None
         self.options = {
-            word: (place, "".join(argument))
+            word: (place, " ".join(arguments))
             for place, group in enumerate(groups)
-            for word, *argument in group
+            for word, *arguments in group
             if word.isupper()
         }
-        self._groups = len(groups)
+        self.draws = self.supplied == "draw" or DRAW in self.options
+        self._brackets = [group[0][0] for group in groups[: -1 if self.repeated else None]]
         self._optional_max = sum(max(map(len, group)) for group in groups)
+        self._numkeys = self.needed.index(NUMKEYS) if NUMKEYS in self.needed else None
         self._positional = [self._kind(name) for name in self.needed]
+        self._further = [self._kind(name) for name in self.repeated or [self.optional or ""]]
         used = [*self._positional, *(self._kind(name) for _, name in self.options.values())]
         self.takes_moment = any(isinstance(kind, Time) and kind.is_absolute for kind in used)
         is_plain = self._positional in ([kinds["key"]], [kinds["key"], str])
@@ -166,19 +219,30 @@ class Syntax:
         """Return what clients and tools know of this syntax."""
         keys = [place for place, name in enumerate(self.needed) if name.endswith("key")]
         step = len(self.repeated) if "key" in self.repeated else None
+        common = {"usage": self.usage, "reads": reads, "tells_time": tells_time}
+        if self._numkeys is not None:
+            first = min([*keys, self._numkeys + 1])
+            return CountingForm(
+                arguments_min=len(self.needed) + 1,
+                arguments_max=None,
+                first_key=first,
+                last_key=first,
+                numkeys=self._numkeys,
+                **common,  # type: ignore[arg-type]
+            )
         return CommandForm(
-            usage=self.usage,
             arguments_min=len(self.needed),
             arguments_max=None if self.repeated else len(self.needed) + self._optional_max,
-            reads=reads,
             first_key=keys[0] if keys else None,
             last_key=-step if step else max(keys, default=0),
             key_step=step or 1,
-            tells_time=tells_time,
+            **common,  # type: ignore[arg-type]
         )
 
     def is_value(self, place: int) -> bool:
         """Tell whether the argument at *place*, counted from 0, is a value."""
+        if self.lead < len(self.needed):
+            return place >= self.lead  # Options and numbers look the same either way.
         further = place - len(self.needed)
         if further < 0:
             return self.needed[place] in VALUES
@@ -190,11 +254,28 @@ class Syntax:
         now = integer(command[-1]) if is_dated else None
         return (command, None) if now is None else (command[:-2], now)
 
+    def with_draw(self, command: Command, draw: int) -> Command:
+        """Return *command*, which draws at random, with this *draw* unless it has one."""
+        rest = command[1 + len(self.needed) :]
+        if self.supplied:
+            return command if rest else (*command, str(draw))
+        is_whole = len(command) <= len(self.needed) or DRAW in map(str.upper, rest)
+        return command if is_whole else (*command, DRAW, str(draw))
+
+    def given(self, command: Command) -> list[str]:
+        """Return the first words of those brackets that the valid *command* makes use of."""
+        is_bare = len(command) == 1 + len(self.needed)
+        found = zip(
+            self._brackets, () if is_bare else self.parse(command)[self.lead :], strict=False
+        )
+        return [name for name, argument in found if argument is not None]
+
     def parse(self, command: Command) -> Sequence[Any]:
         """
         Return the arguments of *command*, converted; raise FailedError if it is invalid.
 
-        Each pair of brackets gives one: None if it was left out, else its argument or its word.
+        Each pair of brackets gives one: None if it was left out, else its word, its argument, or a
+        tuple of its arguments. The keys that ``numkeys`` counts are one tuple too.
         """
         if len(command) == self.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
             return command[1:]
@@ -215,32 +296,77 @@ class Syntax:
             self.check(command)
         return arguments
 
-    def _words_in(self, command: Command) -> Iterable[tuple[Kind, str | None]]:
+    def _words_in(self, command: Command) -> Iterable[_Word]:
         """Return the arguments of *command* in the order of the usage, each with its kind."""
+        if len(command) <= len(self.needed) + (self._numkeys is not None):
+            raise self._wrong_number()
+        if self._numkeys is not None:
+            return self._counted_words_in(command, 1 + self._numkeys)
+        needed = zip(self._positional[: self.lead], command[1:], strict=False)
+        if self.lead < len(self.needed):
+            return chain(needed, self._options_before_repetition(command[1 + self.lead :]))
         rest = command[1 + len(self.needed) :]
-        is_odd = len(rest) % len(self.repeated) if self.repeated else len(rest) > self._optional_max
-        if len(command) <= len(self.needed) or is_odd:
-            raise FailedError(f"ERR wrong number of arguments for '{self.name.lower()}' command")
+        if len(rest) % len(self.repeated) if self.repeated else len(rest) > self._optional_max:
+            raise self._wrong_number()
         if self.supplied == "now" and not rest:
             raise FailedError(NO_TIME_OF_DAY)
-        needed = zip(self._positional, command[1:], strict=False)
         if not rest:
             return needed
         if self.options and self.check is None:
             return chain(needed, self._options_in(rest))
-        kinds = map(self._kind, self.repeated or [self.supplied or ""])
-        return chain(needed, zip(cycle(kinds), rest))
+        return chain(needed, zip(cycle(self._further), rest))
 
-    def _options_in(self, words: Command) -> list[tuple[Kind, str | None]]:
-        chosen: list[tuple[Kind, str | None]] = [(str, None)] * self._groups
+    def _counted_words_in(self, command: Command, place: int) -> Iterable[_Word]:
+        count = self._kind(NUMKEYS)(command[place])
+        end, after = place + 1 + count, len(self.needed) - place
+        if len(command) < end + after:
+            raise FailedError(SYNTAX)
+        return [
+            *zip(self._positional, command[1:place], strict=False),
+            (partial(_each, [self._kind("key")]), command[place + 1 : end]),
+            *zip(self._positional[place:], command[end:], strict=False),
+            *self._options_in(command[end + after :], count),
+        ]
+
+    def _options_before_repetition(self, words: Command) -> Iterable[_Word]:
+        options = tuple(takewhile(self.options.__contains__, map(str.upper, words)))
+        rest = words[len(options) :]
+        if not rest or len(rest) % len(self.repeated):
+            raise FailedError(SYNTAX)
+        return chain(self._options_in(options), zip(cycle(self._further), rest))
+
+    def _options_in(self, words: Command, numkeys: int = 0) -> list[_Word]:
+        """Return a word for each pair of brackets. One that ends in dots takes *numkeys*."""
+        chosen: list[_Word] = [(str, None)] * len(self._brackets)
         left = iter(words)
+        if self.optional and words[0].upper() != DRAW:
+            chosen[0] = self._further[0], next(left)
         for word in map(str.upper, left):
-            place, name = self.options.get(word, (None, ""))
-            argument = next(left, None) if name else word
-            if place is None or argument is None or chosen[place][1] is not None:
+            place, text = self.options.get(word, (None, ""))
+            names = text.split()[:1] * numkeys if text.endswith("...") else text.split()
+            arguments = tuple(islice(left, len(names)))
+            if place is None or len(arguments) < len(names) or chosen[place][1] is not None:
                 raise FailedError(SYNTAX)
-            chosen[place] = self._kind(name), argument
+            if " " in text:
+                chosen[place] = partial(_each, [*map(self._kind, names)]), arguments
+            else:
+                chosen[place] = self._kind(text), arguments[0] if names else word
         return chosen
 
-    def _kind(self, name: str) -> Kind:
+    def _kind(self, name: str) -> Any:
+        if "|" in name:
+            return partial(_one_of, name.split("|"))
         return self.kinds.get("key" if name.endswith("key") else name, str)
+
+    def _wrong_number(self) -> FailedError:
+        return FailedError(f"ERR wrong number of arguments for '{self.name.lower()}' command")
+
+
+def _each(kinds: Sequence[Callable[[str], Any]], words: Command) -> tuple[Any, ...]:
+    return tuple([kind(word) for kind, word in zip(cycle(kinds), words)])
+
+
+def _one_of(choices: Sequence[str], word: str) -> str:
+    if word.upper() not in choices:
+        raise FailedError(SYNTAX)
+    return word.upper()

@@ -200,21 +200,23 @@ class IoWorker:
     ) -> None:
         """Send the clients of *commands* their *results*, or the *failure*; some may be gone."""
         served, waiting, began = [], self.waiting, 0.0
+        encoding_of = self._port.rules.encoding_of
         for (client, command), result in zip(commands.items(), results, strict=False):
             if client not in waiting:
                 continue
             since = waiting.pop(client)
             began = began or since
             served.append(command)
+            encoding = encoding_of(command, client.encoding)
             if result is True:
                 self._send(client, resp.OK)
             elif failure is not None:
                 self._send(client, not_done(failure))
             elif _is_short(result):
-                self._send(client, client.encoding.result(result))
+                self._send(client, encoding.result(result))
             else:
                 # Its connection sends it as fast as the client reads.
-                self._give_back(client, long_result=result)
+                self._give_back(client, long_result=result, pieces=encoding.pieces(result))
         if served:
             kind = Chosen if failure is None else type(failure)
             self._on_served(served, kind, self._server.clock.seconds() - began)
@@ -251,10 +253,13 @@ class IoWorker:
         unread: bytes = b"",
         unsent: bytes = b"",
         long_result: Result = None,
+        pieces: resp.Pieces | None = None,
     ) -> None:
         self._stop_reading(client)
         del self._clients[client.connection]
-        client.connection.take_back(unread=unread, unsent=unsent, long_result=long_result)
+        client.connection.take_back(
+            unread=unread, unsent=unsent, long_result=long_result, pieces=pieces
+        )
 
 
 def _is_short(result: Result) -> bool:

@@ -7,7 +7,9 @@ from typing import NamedTuple, TypeAlias
 from immutables import Map
 
 from multipaxos.chain.links import RequestID
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.declarations import Commands
+from multipaxos.machines.keyed import COMMANDS, declared_in
+from multipaxos.machines.shapes import PLAIN, Shape
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.syntax import VALUES
 from multipaxos.machines.units import is_bounded
@@ -17,12 +19,6 @@ from multipaxos.runtime.node.rights import NO_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.script_messages import Call, Compile
-
-TELLING_STATUS = frozenset(name for name, declared in COMMANDS.items() if declared.is_status)
-"""Commands that reply with a simple string, like ``OK``, instead of a bulk string."""
-
-DRAWN = frozenset(name for name, one in COMMANDS.items() if one.syntax.supplied == "draw")
-"""Commands that need a random number, which must be the same on all servers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,12 +85,14 @@ class Rules:
     Each argument may take up to *value_bytes_max* bytes as JSON. *names* maps the common spellings
     of the machine's commands to their canonical names; to the number of words with which one that
     has a short key needs no check; to whether a value follows that key; and to whether it reads.
+    The replies to its *shaped* commands are not all plain.
     """
 
     machine: StateMachine
     value_bytes_max: int
     connections_max: int = 0
     names: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
+    shaped: Commands = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Index the machine's commands by their upper-case and lower-case names."""
@@ -104,12 +102,25 @@ class Rules:
             for name, one in declared.items()
             if one.plain_words and not one.syntax.supplied
         }
+        ours = declared_in(self.machine)
+        drawn = {name for name, one in ours.items() if one.syntax.draws}
         cases = {
             written.encode(): (name, *plain.get(name, (0, False)), self.machine.is_read((name,)))
-            for name in self.machine.forms.keys() - TELLING_STATUS - DRAWN
+            for name in self.machine.forms.keys() - drawn
             for written in (name, name.lower())
         }
         object.__setattr__(self, "names", cases)
+        shaped = {name: one for name, one in ours.items() if one.shape_with or one.shape != PLAIN}
+        object.__setattr__(self, "shaped", shaped)
+
+    def shape_of(self, command: Command) -> Shape:
+        """Return the shape of the reply to the valid *command*."""
+        declared = self.shaped.get(command[0])
+        return PLAIN if declared is None else declared.shape_of(command)
+
+    def encoding_of(self, command: Command, usual: Encoding) -> Encoding:
+        """Return the encoding of the reply to the valid *command*, for a client's *usual* one."""
+        return usual.shaped(self.shape_of(command)) if command[0] in self.shaped else usual
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

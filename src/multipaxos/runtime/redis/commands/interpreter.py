@@ -26,7 +26,6 @@ from multipaxos.runtime.redis.commands import (
     transactions,
 )
 from multipaxos.runtime.redis.commands.actions import (
-    TELLING_STATUS,
     Action,
     ConnectionState,
     Evaluate,
@@ -155,7 +154,7 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
     rights = session.login.rights
     command = None if session.is_only_listening else plain_command(request, rules, rights)
     if command is not None:
-        propose = Propose(None, command, session.encoding)
+        propose = Propose(None, command, rules.encoding_of(command, session.encoding))
         return propose if session.queued is None else queue(propose, session)
     name, *arguments = request
     try:
@@ -206,10 +205,8 @@ def _interpret(
     is_of_state = known in YIELDING and known in machine.forms and not machine.is_built_in
     if known in TABLE and not is_of_state:
         return TABLE.interpret(Request(known, arguments, session, rules))
-    encoding = session.encoding
-    if known in TELLING_STATUS:
-        encoding = resp.StatusEncoding(encoding.version)
-    return Propose(None, own_commands.machine_command(name, arguments, rules), encoding)
+    command = own_commands.machine_command(name, arguments, rules)
+    return Propose(None, command, rules.encoding_of(command, session.encoding))
 
 
 # ----------------------------------------------------------------------------------------- COMMAND

@@ -12,6 +12,8 @@ from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import ConfigError, parse_address
 from multipaxos.machines import escapes, pipelines
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.keyed import COMMANDS as DECLARED
+from multipaxos.machines.keyed import DRAWN
 from multipaxos.machines.pipelines import (
     ALONE,
     LEFT_OUT,
@@ -30,7 +32,6 @@ from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.node.rights import ADMIN, LOGIN, READING_ALL
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
-    DRAWN,
     Action,
     Become,
     Propose,
@@ -82,8 +83,10 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
 
 def completed(command: Command, machine: StateMachine) -> Command:
     """Return *command* with what the server that is asked adds: the time, or a random number."""
-    if command[0] in DRAWN and len(command) == 1:
-        return (*command, str(secrets.randbits(32)))
+    if command[0] in DRAWN and machine.forms.get(command[0]) == DECLARED[command[0]].form:
+        return DECLARED[command[0]].syntax.with_draw(command, secrets.randbits(32))
+    if command[0] == TRANSACTION and not DRAWN.isdisjoint(command):
+        return pipelines.each_in(command, lambda one: completed(one, inner(machine)))
     return machine.dated(command, wall_milliseconds())
 
 

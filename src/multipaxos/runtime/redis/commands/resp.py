@@ -7,11 +7,13 @@ Requests are parsed by :mod:`multipaxos.runtime.redis.commands.request_reader`.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain, cycle
 from typing import TypeAlias, assert_never
 
 import msgspec
 from typing_extensions import override
 
+from multipaxos.machines.shapes import PLAIN, Shape, Type
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, each_text
@@ -30,6 +32,13 @@ VERSIONS = (2, 3)
 NEWER_VERSION = 3
 
 _PACKED_IN_JSON = msgspec.json.encode(PACKED)[:-1]
+_AGGREGATES = {
+    Type.ARRAY: (b"*", 1),
+    Type.SET: (b"~", 1),
+    Type.MAP: (b"%", 2),
+    Type.PAIRS: (b"*", 2),
+}
+"""The sign of each in RESP3, and how many items it counts as one."""
 
 
 def simple(text: str) -> Reply:
@@ -82,6 +91,10 @@ class Encoding:
     def null(self) -> Reply:
         """The null reply."""
         return NOTHING if self.version >= NEWER_VERSION else b"$-1\r\n"
+
+    def shaped(self, shape: Shape) -> "Encoding":
+        """Return the encoding for replies of that *shape*."""
+        return Encoding(self.version) if shape is PLAIN else ShapedEncoding(self.version, shape)
 
     def bulk(self, text: str | None) -> Reply:
         """Encode text of any content; None is the null reply."""
@@ -140,13 +153,44 @@ class Encoding:
 
 
 @dataclass(frozen=True, slots=True)
-class StatusEncoding(Encoding):
-    """The encoding for a command whose result is a status."""
+class ShapedEncoding(Encoding):
+    """The encoding for a command whose reply has a *shape* that is not plain."""
+
+    shape: Shape = PLAIN
 
     @override
     def result(self, told: Result) -> Reply:
-        """Encode text as a simple string."""
-        return simple(told) if isinstance(told, str) else super().result(told)
+        kind, is_newer = self.shape.type, self.version >= NEWER_VERSION
+        if isinstance(told, tuple):
+            return b"".join(self.pieces(told))
+        if isinstance(told, str) and kind is Type.STATUS:
+            return simple(told)
+        if isinstance(told, str) and kind is Type.DOUBLE and is_newer:
+            return b",%b\r\n" % told.encode()
+        if told is None and kind is Type.ARRAY and not is_newer:
+            return NO_ARRAY
+        return Encoding.result(self, told)
+
+    @override
+    def pieces(self, told: Result) -> Pieces:
+        if not isinstance(told, tuple):
+            yield self.result(told)
+        elif self.version < NEWER_VERSION:
+            yield from Encoding(self.version).pieces(told)
+        else:
+            sign, together = _AGGREGATES[self.shape.type]
+            yield b"%b%d\r\n" % (sign, len(told) // together)
+            yield from self._typed_items(told)
+
+    def _typed_items(self, told: tuple[Result, ...]) -> Pieces:
+        encodings = cycle([self.shaped(shape) for shape in self.shape.items or (PLAIN,)])
+        headers = cycle((array_header(2) if self.shape.type is Type.PAIRS else b"", b""))
+        for place, run in enumerate(_runs_of(told)):
+            yield from (b"",) if place else ()
+            if len(run) == 1:
+                yield from chain(filter(None, [next(headers)]), next(encodings).pieces(run[0]))
+            else:
+                yield b"".join([next(headers) + next(encodings).result(item) for item in run])
 
 
 def as_json(plain: object, *, is_packed: bool) -> bytes:

@@ -315,14 +315,16 @@ class ClientConnection(Protocol):
 
     # -- handing the socket to the I/O worker ------------------------------------------------------
 
-    def take_back(self, *, unread: bytes, unsent: bytes, long_result: Result) -> None:
-        """Serve the client again, where the worker left off, perhaps before a *long_result*."""
+    def take_back(
+        self, *, unread: bytes, unsent: bytes, long_result: Result, pieces: resp.Pieces | None
+    ) -> None:
+        """Serve the client again, where the worker left off. A *long_result* has *pieces*."""
         self._end_hand_off()
         self._begin_silence()
         self.tcp.resumeProducing()
         self.output.send(unsent)
-        if long_result is not None:
-            self._reply(self.intake.session.encoding.pieces(long_result), long_result)
+        if pieces is not None:
+            self._reply(pieces, long_result)
         self.intake.feed(unread)
         self.port.clock.callLater(0, self._serve)
 

@@ -6,12 +6,14 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from importlib.resources import files
+from itertools import cycle
 from struct import Struct
 from typing import Any, NoReturn, TypeAlias
 
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 from msgspec import msgpack
 
+from multipaxos.machines.shapes import DOUBLE, PLAIN, STATUS, Shape, Type
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.runtime.redis.commands import resp
@@ -29,15 +31,8 @@ _LUA = {
     for name in ("sandbox", "cjson", "cmsgpack", "replies")
 }
 
-
-class Status(str):
-    """The result of a command that replies with a simple string."""
-
-    __slots__ = ()
-
-
-Perform: TypeAlias = Callable[[list[bytes]], Result]
-"""Performs the command that a script calls, given as its words."""
+Perform: TypeAlias = Callable[[list[bytes]], tuple[Result, Shape]]
+"""Performs the command that a script calls, given as its words; returns its reply's shape too."""
 
 
 class Sandbox:
@@ -113,30 +108,45 @@ class Sandbox:
     def _call(self, version: int, *arguments: object) -> tuple[Any, bool]:
         """Return a command's result as a Lua value, and whether it is an error."""
         result: Result
+        shape = PLAIN
         words = [each if type(each) is bytes else _word_of(each) for each in arguments]
         if not words:
             result = Failure("ERR Please specify at least one argument for this redis lib call")
         elif None in words:
             result = Failure("ERR Lua redis lib command arguments must be strings or integers")
         else:
-            result = self._perform(words)  # type: ignore[arg-type]
-        null = None if version >= resp.NEWER_VERSION else False
-        return self._value_of(result, null), isinstance(result, Failure)
+            result, shape = self._perform(words)  # type: ignore[arg-type]
+        if version < resp.NEWER_VERSION:
+            value = self._value_of(result, shape if shape is STATUS else PLAIN, null=False)
+        else:
+            value = self._value_of(result, shape, null=None)
+        return value, isinstance(result, Failure)
 
-    def _value_of(self, result: Result, null: bool | None) -> Any:  # noqa: FBT001 - Lua's value
+    def _value_of(self, result: Result, shape: Shape, *, null: bool | None) -> Any:
         match result:
             case None | False:
                 return null
-            case True | Status():
-                return self._lua.table_from({b"ok": b"OK" if result is True else result.encode()})
+            case str() if shape is PLAIN:
+                return bytes_of(result)
+            case True | str() | Failure():
+                return self._lua.table_from(_field_of(result, shape))
             case int():
                 return float(result)
-            case str():
-                return bytes_of(result)
-            case Failure(text=text):
-                return self._lua.table_from({b"err": text.encode(errors="backslashreplace")})
             case _:
-                return self._lua.table(*[self._value_of(item, null) for item in result])
+                shaped = zip(result, cycle(shape.items or (PLAIN,)))
+                return self._table_of([self._value_of(*one, null=null) for one in shaped], shape)
+
+    def _table_of(self, items: list[Any], shape: Shape) -> Any:
+        table, pairs = self._lua.table_from, zip(items[::2], items[1::2], strict=False)
+        match shape.type:
+            case Type.MAP:
+                return table({b"map": table(dict(pairs))})
+            case Type.SET:
+                return table({b"set": table(dict.fromkeys(items, True))})
+            case Type.PAIRS:
+                return table([*map(table, pairs)])
+            case _:
+                return self._lua.table(*items)
 
     def _parse_json(self, text: bytes, depth_max: int) -> tuple[Any, bytes | None]:
         """Return the Lua value that *text* stands for, or else an error."""
@@ -169,6 +179,15 @@ def reason_for(fault: Exception | bytes) -> Stop:
         return Stop.MEMORY
     traceback.print_exception(fault)
     return Stop.FAULT
+
+
+def _field_of(result: bool | str | Failure, shape: Shape) -> dict[bytes, bytes | float]:  # noqa: FBT001
+    """Return the only field of the table that stands for an error, a status or a double."""
+    if isinstance(result, Failure):
+        return {b"err": result.text.encode(errors="backslashreplace")}
+    if shape is DOUBLE:
+        return {b"double": float(result)}
+    return {b"ok": result.encode() if isinstance(result, str) else b"OK"}
 
 
 def _word_of(argument: object) -> bytes | None:

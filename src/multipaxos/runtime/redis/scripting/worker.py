@@ -9,13 +9,14 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.earlier import with_durations
 from multipaxos.machines.keyed import CLEARING, KeyedMachine
 from multipaxos.machines.pipelines import knows_fingerprints
+from multipaxos.machines.shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import value_of
 from multipaxos.machines.units import holds
 from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import TELLING_STATUS, RefusedError, Rules
+from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
 from multipaxos.runtime.redis.commands.command_table import NOT_THERE, shown
 from multipaxos.runtime.redis.commands.interpreter import TABLE, plain_command
 from multipaxos.runtime.redis.commands.own_commands import machine_command
@@ -32,7 +33,7 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Task,
 )
 from multipaxos.runtime.redis.commands.script_sources import NO_WRITES, flags_of
-from multipaxos.runtime.redis.scripting.sandbox import Sandbox, Status
+from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 
 BATCH_BYTES = 2**20
 """Once a batch counts this much, its other tasks wait for the next."""
@@ -123,8 +124,7 @@ class Worker:
     def _run_step(self, step: ScriptStep, sources: Mapping[str, bytes], version: int) -> bytes:
         if isinstance(step, Apply):
             result = self._apply(self._dated(step.command))
-            is_status = step.command[0] in TELLING_STATUS
-            return (resp.StatusEncoding if is_status else resp.Encoding)(version).result(result)
+            return self._rules.encoding_of(step.command, resp.Encoding(version)).result(result)
         source = sources.get(step.digest)
         if source is None:
             return NO_SCRIPT
@@ -139,27 +139,30 @@ class Worker:
 
     # -- the commands that a script calls ----------------------------------------------------------
 
-    def _perform(self, words: list[bytes]) -> Result:
+    def _perform(self, words: list[bytes]) -> tuple[Result, Shape]:
         is_short = sum(map(len, words)) <= REMEMBERED_BYTES_MAX
         command = self._parse(tuple(words)) if is_short else None
         if command is None:
             name = shown(words[0]).upper()
             form = self._workspace.machine.forms.get(name)
             if name in TABLE or form is None:
-                return self._result_without_state(name, words[1:])
+                is_status = name == "PING" and len(words) == 1
+                return self._result_without_state(name, words[1:]), STATUS if is_status else PLAIN
             if not form.fits(len(words) - 1):
-                return WRONG_NUMBER
+                return WRONG_NUMBER, PLAIN
             try:
                 command = self._dated(machine_command(words[0], words[1:], self._rules))
             except RefusedError as error:
-                return self._unless_refused(Failure(str(error)))
+                return self._unless_refused(Failure(str(error))), PLAIN
+        return self._checked(command), self._rules.shape_of(command)
+
+    def _checked(self, command: Command) -> Result:
         if self._is_read_only and not self._rules.machine.is_read(command):
             return READ_ONLY
         rights = self._task.rights
         if rights is not None and (refusal := rights.refusal(command, self._rules.machine)):
             return Failure(refusal)
-        result = self._unless_refused(self._apply(command))
-        return Status(result) if command[0] in TELLING_STATUS else result
+        return self._unless_refused(self._apply(command))
 
     def _apply(self, command: Command) -> Result:
         machine = self._rules.machine
@@ -180,7 +183,7 @@ class Worker:
     def _result_without_state(self, name: str, arguments: list[bytes]) -> Result:
         match name, arguments:
             case "PING", []:
-                return Status("PONG")
+                return "PONG"
             case "PING" | "ECHO", [message]:
                 return value_of(message)
             case "SELECT", [number]:
