@@ -24,14 +24,14 @@ from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.instruments.simulation.stage import Stage
 from multipaxos.runtime.codec import envelopes, templates
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.old_copies import RUNS_KEPT, Stamp
+from multipaxos.runtime.old_copies import RUNS_KEPT, SaveCount
 
 STACKS = pytest.mark.parametrize(
     "strategies",
     [PLAIN, MASTER, strategy_names(master=True, without=[SHORTCUTS])],
     ids=["no master", "master", "plain"],
 )
-STAMP = Stamp("4f1c", "a3e0", 812)
+COUNT = SaveCount("4f1c", "a3e0", 812)
 
 
 def running(strategies: tuple[str, ...], seed: int = 0, **options: Any) -> SimulatedCluster:
@@ -64,7 +64,7 @@ def birth(cluster: SimulatedCluster, uid: str = "B") -> str:
 
 
 class Witness:
-    """Knows, without any stamp, the newest save of B before a message that has arrived."""
+    """Knows, without any count, the newest save of B before a message that has arrived."""
 
     cluster: SimulatedCluster
 
@@ -263,48 +263,48 @@ def test_a_peer_remembers_only_the_last_runs() -> None:
     assert max(len(m["stamps"]) for m in sent if m["type"] == "IAmAt") == RUNS_KEPT
 
 
-@pytest.mark.parametrize("stamp", [None, STAMP, STAMP._replace(saves=2**53 - 1)])
+@pytest.mark.parametrize("count", [None, COUNT, COUNT._replace(saves=2**53 - 1)])
 @pytest.mark.parametrize("decided_by", [None, ProposalID(1, "B_1")])
 @pytest.mark.parametrize(
     "message",
     [
         Accept(proposal_id=ProposalID(1, "B"), value=Nothing()),
         Accepted(acceptor="B", proposal_id=ProposalID(1, "A"), value=None),
-        replace(answer_to("07be"), stamps=(STAMP,)),
+        replace(answer_to("07be"), stamps=(COUNT,)),
     ],
     ids=type,
 )
-def test_stamps_survive_the_codec_and_its_templates(
-    message: Accept | Accepted | IAmAt, decided_by: ProposalID | None, stamp: Stamp | None
+def test_save_counts_survive_the_codec_and_its_templates(
+    message: Accept | Accepted | IAmAt, decided_by: ProposalID | None, count: SaveCount | None
 ) -> None:
     """Both write the same text."""
-    envelope = replace(to_a(message), stamp=stamp, decided_by=decided_by)
+    envelope = replace(to_a(message), save_count=count, decided_by=decided_by)
 
     text = templates.encode_envelope(envelope)
 
     assert text == envelopes.encode_envelope(envelope)
     for decoded in (templates.decode_envelope(text), envelopes.decode_envelope(text)):
-        assert (decoded, decoded.stamp) == (envelope, stamp)
+        assert (decoded, decoded.save_count) == (envelope, count)
 
 
-def test_stamps_go_only_to_a_peer_that_has_announced_them() -> None:
+def test_save_counts_go_only_to_a_peer_that_has_announced_them() -> None:
     """An older one would refuse the message. A question has none: the peer may be downgraded."""
     server = Server()
     messages = (
         Prepare(proposal_id=ProposalID(2, "A")),
-        replace(answer_to("07be"), stamps=(STAMP,)),
+        replace(answer_to("07be"), stamps=(COUNT,)),
         WhereAreYou(birth="4f1c", release=RELEASE),
     )
 
-    def stamped() -> list[bool]:
+    def counted() -> list[bool]:
         for message in messages:
-            server.messenger.send(replace(from_a(message), stamp=STAMP))
+            server.messenger.send(replace(from_a(message), save_count=COUNT))
         return [b"stamp" in text for text, _ in server.reactor.written[-3:]]
 
-    seen = [stamped()]
+    seen = [counted()]
     for release in (RELEASE, 3):
         server.arrive(to_a(WhereAreYou(birth="07be", release=release)))
-        seen.append(stamped())
+        seen.append(counted())
 
     assert seen == [[False] * 3, [True, True, False], [False] * 3]
 

@@ -15,7 +15,7 @@ from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.long_reads import LongReads
-from multipaxos.runtime.old_copies import OldCopyAlarm, Stamp
+from multipaxos.runtime.old_copies import OldCopyAlarm, SaveCount
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.parts import ChunkedSnapshots, SnapshotPart
 from multipaxos.speed.transfer import OutgoingSnapshot
@@ -50,16 +50,16 @@ def take_any_part(
     right(server, envelope, part)
 
 
-def take_own_echo(right: Method, alarm: OldCopyAlarm, stamp: Stamp) -> object:
-    """Count the stamps of this very run against its disk."""
-    return right(alarm, stamp._replace(run="another"))
+def take_own_echo(right: Method, alarm: OldCopyAlarm, count: SaveCount) -> object:
+    """Count the counts of this very run against its disk."""
+    return right(alarm, count._replace(run="another"))
 
 
 def count_ahead(right: Method, alarm: OldCopyAlarm, envelope: Envelope) -> Envelope:
-    """Stamp a message with the save that is still to come."""
-    stamp = alarm.stamp and alarm.stamp._replace(saves=alarm.stamp.saves + 1)
-    stamped: Envelope = right(alarm, envelope)
-    return replace(stamped, stamp=stamp)
+    """Mark a message with the save that is still to come."""
+    count = alarm.count and alarm.count._replace(saves=alarm.count.saves + 1)
+    marked: Envelope = right(alarm, envelope)
+    return replace(marked, save_count=count)
 
 
 def recover_in_place(right: Method, server: Recovering) -> None:
@@ -119,7 +119,7 @@ MISTAKES = {
     ),
     "recovery is not saved": Mistake(planted=instead(Recovering, "go_on_alone", recover_in_place)),
     "alarm hears its own echo": Mistake(planted=instead(OldCopyAlarm, "_exposes", take_own_echo)),
-    "save counted too soon": Mistake(planted=instead(OldCopyAlarm, "stamped", count_ahead)),
+    "save counted too soon": Mistake(planted=instead(OldCopyAlarm, "with_count", count_ahead)),
     "founding does not listen first": Mistake(
         planted=instead(MeetingStrangers, "may_found_yet", lambda *_: True)
     ),

@@ -13,6 +13,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.events import Event
 from multipaxos.chain.links import DecidedLink, DurableState, Link, Outcome, RequestID, Update
 from multipaxos.chain.messages import Envelope
+from multipaxos.chain.record import record
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Change, Command, State, StateMachine
 
@@ -69,7 +70,7 @@ def timer_method(timer: Timer) -> str:
     return f"timeout_{timer.replace(' ', '_').replace('-', '_')}"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class Save:
     """
     Make *state* durable, and with it append the links *decided* since the last save to the history.
@@ -81,7 +82,7 @@ class Save:
     decided: tuple[DecidedLink, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class Answer:
     """Tell this server's client of *request_id* the outcome."""
 
@@ -89,7 +90,7 @@ class Answer:
     outcome: Outcome
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class LocalRead:
     """
     A master's read without a round. It is good if *lease* still runs after the value was read.
@@ -106,7 +107,7 @@ class LocalRead:
     lease: Timer
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class Changes:
     """
     What *link* changed in the state, in order.
@@ -118,7 +119,7 @@ class Changes:
     changes: tuple[Change, ...] | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class Applied:
     """
     The *commands* that *link* applied to the state *before*, with *machine*.

@@ -15,6 +15,7 @@ from typing import Annotated, Any, ClassVar, Protocol, get_args
 from composable_paxos import Message, PeerID, ProposalID
 from multipaxos.chain.fields import Limits, Natural
 from multipaxos.chain.links import DecidedLink, Founders, Founding, RequestID, Snapshot, Update
+from multipaxos.chain.record import record
 from multipaxos.machines.earlier import NEWEST_VERSION
 from multipaxos.machines.state_machine import Result
 
@@ -31,7 +32,7 @@ CLOCK_RELEASE = 2
 BACKUP_RELEASE = 2
 QUOTA_RELEASE = 3
 VOTERS_RELEASE = 3
-STAMP_RELEASE = 4
+SAVE_COUNT_RELEASE = 4
 HEARTBEAT_RELEASE = 4
 
 DIGEST_MAX = 2**32 - 1
@@ -121,7 +122,7 @@ class IAmAt:
     - *birth*, *release*: its present life, and its protocol release.
     - *newborn*: true if it knows no chain. Otherwise *founding* is link 0.
     - *may_have_voted_on*: the last link on which it may have voted.
-    - *stamps*: those that its driver has heard from the asking server.
+    - *stamps*: the save counts that it has heard from the asking server, by their name on the wire.
     - *has_backup*: true if it will found the chain with a backup.
     - *clock*: its time in seconds; None if the asking server would not understand that.
     - *voters*: sent only to a server on another chain.
@@ -155,14 +156,14 @@ def snake_name(kind: type) -> str:
     return re.sub(r"(?<=.)(?=[A-Z])", "_", kind.__name__).lower()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class Envelope:
     """
     A message from *sender* to *receiver*, about link *instance* of one chain.
 
     *cluster* is the configured name; *chain_id* is empty until the sender knows link 0.
     *decided_by* is the proposal that decided the link before *instance*; None if the sender does
-    not say. Only drivers write and read the *stamp*: see :mod:`multipaxos.runtime.old_copies`.
+    not say. Only drivers use the *save_count*: see :mod:`multipaxos.runtime.old_copies`.
     """
 
     cluster: str
@@ -172,4 +173,4 @@ class Envelope:
     receiver: PeerID
     message: Message | ChainMessage
     decided_by: ProposalID | None = None
-    stamp: tuple[str, str, int] | None = field(default=None, compare=False)
+    save_count: tuple[str, str, int] | None = field(default=None, compare=False)

@@ -333,7 +333,7 @@ class Driver:
             self._halt(outbox.halt)
 
     def _send(self, envelopes: Iterable[Envelope]) -> None:
-        for envelope in envelopes if self.alarm is None else map(self.alarm.stamped, envelopes):
+        for envelope in envelopes if self.alarm is None else map(self.alarm.with_count, envelopes):
             if self.observer is not None:
                 self.observer.sent(envelope)
             self.messenger.send(envelope)

@@ -1,14 +1,15 @@
 """
 The alarm for an old copy of a disk. It compares counts of saves, and knows nothing of Paxos.
 
-1. What a server sends carries a *stamp*: its life, its run, and how many saves it has completed.
-2. Its peers remember the highest stamp of each run, and repeat these whenever it asks.
+1. What a server sends carries a *save count*: its life, its run, and its completed saves.
+2. Its peers remember the highest count of each run, and repeat these whenever it asks.
 3. If another run of this life got further than the disk, the disk is old: a new life begins.
 
-The alarm is never false, because a count is sent only once it is durable, and this run's own stamps
+The alarm is never false, because a count is sent only once it is durable, and this run's own counts
 are left out. It is no guarantee: those who know may be down, or have restarted since.
 """
 
+from collections import defaultdict
 from dataclasses import replace
 from math import inf
 from typing import NamedTuple
@@ -20,10 +21,10 @@ from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 RUNS_KEPT = 16
-"""For how many of each peer's last runs the highest stamp is remembered."""
+"""For how many of each peer's last runs the highest count is remembered."""
 
 
-class Stamp(NamedTuple):
+class SaveCount(NamedTuple):
     """In this *run* of its process, a server's *life* has completed so many *saves*."""
 
     life: str
@@ -38,8 +39,8 @@ class OldCopyAlarm:
     The driver starts the protocol once all peers have answered, or after *wait_seconds*. A state
     that *is_restored* is known to be old, so nobody is asked.
 
-    State: the *stamp* of the last save; the stamps that were *heard* from each peer; the *suspect*
-    stamp that this run began with, None if there is nothing to find out; when each peer was last
+    State: the *count* of the last save; the counts that were *heard* from each peer; the *suspect*
+    count that this run began with, None if there is nothing to find out; when each peer was last
     asked about it; and the *witness* that has exposed it, until the new life begins.
     """
 
@@ -57,12 +58,12 @@ class OldCopyAlarm:
         self._saves = saves
         self._link = replica.instance
         self.wait_seconds = wait_seconds
-        self.stamp = None if replica.memoryless else Stamp(replica.birth, run, saves)
-        # Even a blank state names a life, and any stamp of that life shows that it got further.
-        found = None if replica.saved is None else self.stamp or Stamp(replica.birth, run, 0)
+        self.count = None if replica.memoryless else SaveCount(replica.birth, run, saves)
+        # Even a blank state names a life, and any count of that life shows that it got further.
+        found = None if replica.saved is None else self.count or SaveCount(replica.birth, run, 0)
         self.suspect = None if is_restored else found
         self.witness = replica.uid if is_restored and found else None
-        self._heard: dict[PeerID, dict[tuple[str, str], int]] = {}
+        self._heard: dict[PeerID, dict[tuple[str, str], tuple[str, str, int]]] = defaultdict(dict)
         self._asked_at: dict[PeerID, float] = {}
 
     # -- for others --------------------------------------------------------------------------------
@@ -71,30 +72,27 @@ class OldCopyAlarm:
         """Count the save of *state*, which is durable now."""
         self._saves += 1
         # A blank state has nothing to forget, and its file may be begun anew.
-        self.stamp = None if state.is_blank else Stamp(state.birth, self._run, self._saves)
+        self.count = None if state.is_blank else SaveCount(state.birth, self._run, self._saves)
 
-    def stamped(self, envelope: Envelope) -> Envelope:
-        """Return the outgoing *envelope* with its stamp; an answer also repeats the peer's."""
-        message = envelope.message
-        if type(message) is IAmAt:
-            heard = self._heard.get(envelope.receiver, {})
-            stamps = tuple((*key, saves) for key, saves in heard.items())
-            envelope = replace(envelope, message=replace(message, stamps=stamps))
-        # The stamp is no part of the envelope's value, and a copy costs more than all the rest.
-        object.__setattr__(envelope, "stamp", self.stamp)
+    def with_count(self, envelope: Envelope) -> Envelope:
+        """Return the outgoing *envelope* with its save count; an answer also repeats the peer's."""
+        if type(envelope.message) is IAmAt:
+            heard = tuple(self._heard[envelope.receiver].values())
+            envelope = replace(envelope, message=replace(envelope.message, stamps=heard))
+        # The count is no part of the envelope's value, and a copy costs more than all the rest.
+        envelope.save_count = self.count  # type: ignore[misc]
         return envelope
 
     def hear(self, envelope: Envelope) -> None:
-        """Remember the stamp on the incoming *envelope*; if it is an answer, judge the disk."""
-        if envelope.stamp is not None:
-            life, run, saves = envelope.stamp
-            heard = self._heard.setdefault(envelope.sender, {})
-            heard[life, run] = max(saves, heard.pop((life, run), 0))
+        """Remember the count on the incoming *envelope*; if it is an answer, judge the disk."""
+        if count := envelope.save_count:
+            heard, run = self._heard[envelope.sender], count[:2]
+            heard[run] = max(count, heard.pop(run, count))
             if len(heard) > RUNS_KEPT:
                 del heard[next(iter(heard))]
         if type(envelope.message) is IAmAt:
             self._asked_at[envelope.sender] = inf
-            if any(self._exposes(Stamp(*stamp)) for stamp in envelope.message.stamps):
+            if any(self._exposes(SaveCount(*count)) for count in envelope.message.stamps):
                 self.suspect, self.witness = None, envelope.sender
 
     # -- for this server ---------------------------------------------------------------------------
@@ -107,7 +105,7 @@ class OldCopyAlarm:
     def awaits(self, uid: PeerID) -> bool:
         """Tell whether the disk is still suspect, and *uid* has yet to answer."""
         # A server without memory asks all peers anyway, before it joins a chain.
-        return bool(self.suspect and self.stamp) and self._asked_at.get(uid) != inf
+        return bool(self.suspect and self.count) and self._asked_at.get(uid) != inf
 
     def is_due(self, uid: PeerID, now: float) -> bool:
         """Tell whether it is time to ask *uid* again."""
@@ -119,13 +117,13 @@ class OldCopyAlarm:
         question = WhereAreYou(birth=self._replica.birth, release=RELEASE)
         return self._replica.envelope_to(uid, question)
 
-    def _exposes(self, stamp: Stamp) -> bool:
+    def _exposes(self, count: SaveCount) -> bool:
         own = self.suspect
         return (
             own is not None
-            and stamp.life == own.life == self._replica.birth
-            and stamp.run != own.run
-            and stamp.saves > own.saves
+            and count.life == own.life == self._replica.birth
+            and count.run != own.run
+            and count.saves > own.saves
         )
 
     def report(self) -> None:

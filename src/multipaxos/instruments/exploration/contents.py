@@ -117,9 +117,9 @@ WHOLE = WholeContents()
 
 
 def is_frozen(kind: type) -> bool:
-    """Tell whether *kind* is a frozen dataclass."""
+    """Tell whether *kind* is a frozen dataclass, or a ``record``."""
     parameters = getattr(kind, "__dataclass_params__", None)
-    return parameters is not None and bool(parameters.frozen)
+    return parameters is not None and bool(parameters.frozen or parameters.unsafe_hash)
 
 
 class ByType(dict[type, T]):

@@ -211,7 +211,7 @@ _OLDEST: Mapping[type, Mapping[str, tuple[str, _Form]]] = {
         "heard": ("heard", _optional(_tuple_of([_INTEGER, _PROPOSAL]))),
         "clock": ("clock", _Form(wire.Seconds | None)),
         "voters": ("voters", _Form(wire.Voters)),
-        "stamps": ("stamps", _Form(tuple[wire.Stamp, ...])),
+        "stamps": ("stamps", _Form(tuple[wire.SaveCount, ...])),
     },
 }
 """The fields that are not derived from their types, each with its name and form on the wire."""

@@ -59,7 +59,7 @@ def encode_envelope(envelope: Envelope) -> bytes:
         "sender": envelope.sender,
         "receiver": envelope.receiver,
         "decided": envelope.decided_by,
-        "from_stamp": envelope.stamp,
+        "from_stamp": envelope.save_count,
     }
     message = _as_sent(envelope.message)
     kind: type = type(message)
@@ -88,7 +88,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         receiver=datagram.receiver,
         message=_as_meant(datagram.format.from_wire(datagram)),
         decided_by=None if datagram.decided is None else ProposalID(*datagram.decided),
-        stamp=datagram.from_stamp,
+        save_count=datagram.from_stamp,
     )
 
 

@@ -2,8 +2,8 @@
 Templates for the two messages that a master and its followers exchange for every link.
 
 From one link to the next, an Accept differs only in its value and two numbers: the link, and the
-saves in the stamp. The codec writes or checks the rest once, and it is reused from then on. So a
-value is not scanned again for each receiver. Texts and errors are the codec's own.
+count of saves. The codec writes or checks the rest once, and it is reused from then on. So a value
+is not scanned again for each receiver. Texts and errors are the codec's own.
 """
 
 import re
@@ -30,7 +30,7 @@ _FORM = re.compile(
 
 def encode_envelope(envelope: Envelope) -> bytes:
     """Return *envelope* as JSON; MalformedDatagramError if it cannot be encoded."""
-    message, stamp = envelope.message, envelope.stamp
+    message, count = envelope.message, envelope.save_count
     if not 0 <= envelope.instance <= INTEGER_MAX:
         return envelopes.encode_envelope(envelope)
     if isinstance(message, Accept):
@@ -40,7 +40,7 @@ def encode_envelope(envelope: Envelope) -> bytes:
     else:
         return envelopes.encode_envelope(envelope)
     route = envelope.cluster, envelope.chain_id, envelope.sender, envelope.receiver
-    run, saves = (None, b"") if stamp is None else (stamp[:2], b"%d" % stamp[2])
+    run, saves = (None, b"") if count is None else (count[:2], b"%d" % count[2])
     head, middle, tail = _written(route, run, envelope.decided_by, message.proposal_id, acceptor)
     return b"".join((head, b"%d" % envelope.instance, middle, saves, tail, value, b"}"))
 
@@ -54,7 +54,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
     try:
         known = _read(head, middle, tail, _NO_VALUE if null else _SOME_VALUE)
         message = known.message
-        if bool(known.stamp) != bool(saves):
+        if bool(known.save_count) != bool(saves):
             return envelopes.decode_envelope(text)
         if isinstance(message, Accept):
             value = decode_link(text[form.end() : -1])
@@ -71,7 +71,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         receiver=known.receiver,
         message=message,
         decided_by=known.decided_by,
-        stamp=known.stamp and (*known.stamp[:2], int(saves)),
+        save_count=known.save_count and (*known.save_count[:2], int(saves)),
     )
 
 
@@ -93,7 +93,7 @@ def _written(
         receiver=receiver,
         message=Accept(proposal_id=proposal_id, value=Nothing()),
         decided_by=decided_by,
-        stamp=run and (*run, 0),
+        save_count=run and (*run, 0),
     )
     if acceptor is not None:
         vote = Accepted(acceptor=acceptor, proposal_id=proposal_id, value=None)

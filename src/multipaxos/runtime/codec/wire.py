@@ -41,7 +41,7 @@ Founders: TypeAlias = Annotated[tuple[tuple[Uid, Name], ...], Meta(max_length=SE
 """``[["A","4f1c"],["B","a200"]]``: each founder with its birth."""
 Voters: TypeAlias = Annotated[tuple[Uid, ...], Meta(max_length=SERVERS_MAX)]
 
-Stamp: TypeAlias = tuple[Name, Name, Integer]
+SaveCount: TypeAlias = tuple[Name, Name, Integer]
 """``["4f1c","a3e0",812]``: a life, one of its runs, and a count of saves."""
 
 Result: TypeAlias = Any
@@ -194,7 +194,7 @@ class Datagram(
     sender: Uid
     receiver: Uid
     decided: Proposal | None = None
-    from_stamp: Stamp | None = None
+    from_stamp: SaveCount | None = None
 
     format: ClassVar[Any]
     """What converts the structure of a message: see ``derived``."""

@@ -14,12 +14,12 @@ import secrets
 from dataclasses import replace
 
 from composable_paxos import PeerID
-from multipaxos.chain.messages import STAMP_RELEASE, Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import SAVE_COUNT_RELEASE, Envelope, IAmAt, WhereAreYou
 
 
 class Questions:
     """
-    Marks questions and answers, and learns from them who understands stamps.
+    Marks questions and answers, and learns from them who understands save counts.
 
     State: our own mark, each peer's latest, and the release that each has announced last.
     """
@@ -31,13 +31,13 @@ class Questions:
         self._releases: dict[PeerID, int] = {}
 
     def understood(self, envelope: Envelope) -> Envelope:
-        """Return the outgoing *envelope* without stamps, unless its receiver knows them."""
+        """Return the outgoing *envelope* without save counts, unless its receiver knows them."""
         message = envelope.message
         # A question must also reach a peer that was downgraded, so that its answer tells of that.
-        if self._releases.get(envelope.receiver, 0) >= STAMP_RELEASE:
-            return replace(envelope, stamp=None) if type(message) is WhereAreYou else envelope
+        if self._releases.get(envelope.receiver, 0) >= SAVE_COUNT_RELEASE:
+            return replace(envelope, save_count=None) if type(message) is WhereAreYou else envelope
         bare = replace(message, stamps=()) if type(message) is IAmAt else message
-        return replace(envelope, message=bare, stamp=None)
+        return replace(envelope, message=bare, save_count=None)
 
     def marked(self, envelope: Envelope) -> Envelope:
         """Return the outgoing *envelope* with its mark."""

@@ -115,7 +115,7 @@ def _heard(message: Mapping[str, Any], whose: str) -> str:
     """Return what the sender of an ``IAmAt`` has heard of the one who asked, if anything."""
     if heard := message.get("heard"):
         return f", heard of {whose} vote {_number(heard[1])} on link {heard[0]}"
-    saves = [stamp[2] for stamp in message.get("stamps", ())]
+    saves = [count[2] for count in message.get("stamps", ())]
     return f", heard of {whose} save {max(saves)}" if saves else ""
 
 

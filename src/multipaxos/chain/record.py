@@ -1,0 +1,18 @@
+"""Internal values that every write builds, and that must therefore be quick to build."""
+
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from typing_extensions import dataclass_transform
+
+T = TypeVar("T")
+
+
+@dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
+def record(kind: type[T]) -> type[T]:
+    """
+    Make *kind* a dataclass that is frozen for the type checker only.
+
+    One that is also frozen at run time, as public ones are, takes three times as long to build.
+    """
+    return dataclass(slots=True, kw_only=True, unsafe_hash=True)(kind)
