@@ -96,7 +96,7 @@ def test_the_error_for_an_unknown_bug_lists_the_known_ones() -> None:
 
     assert result.exit_code == 2
     assert result.output.startswith("Error: There is no bug called 'own-valeu'; these can be")
-    assert result.output.endswith("renewal-granted-again.\n")
+    assert result.output.endswith(f"{[*BUGS][-1]}.\n")
 
 
 @pytest.mark.parametrize("command", ["simulate", "explore"])

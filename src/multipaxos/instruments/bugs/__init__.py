@@ -4,8 +4,8 @@ Wrong on purpose: the classic mistakes, each a few lines over the correct code.
 They teach, and they test the tests: each of them must be caught. A bug is switched on by its name.
 """
 
-from multipaxos.instruments.bugs.bug import Bug, Counterexample, Model, UnknownBugError
-from multipaxos.instruments.bugs.registry import BUGS, compose_with, find_bug
+from multipaxos.instruments.bugs.bug import BUGS, Bug, Counterexample, Model, UnknownBugError
+from multipaxos.instruments.bugs.registry import compose_with, find_bug
 
 Disaster = Counterexample
 """The public name of :class:`Counterexample`."""

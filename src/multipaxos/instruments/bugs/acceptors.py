@@ -14,8 +14,21 @@ from composable_paxos import (
     Prepare,
     Promise,
 )
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import (
+    ACCEPTED_WITHIN_PROMISE,
+    AGREEMENT,
+    PROMISE_KEPT,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
 
 
+@bug(
+    "silent-promise",
+    plan={"faults": "rough", "rate": 4.0},
+    shortest={VALUE_IS_SAFE: (6, 314), AGREEMENT: (8, 1_741)},
+)
 class PromisesWithoutReport(PaxosInstance):
     """
     Promises without saying what it accepted.
@@ -38,6 +51,10 @@ class PromisesWithoutReport(PaxosInstance):
         return reply
 
 
+@bug(
+    "forgetful-acceptor",
+    shortest={SAVED_BEFORE_SENT: (1, 2), VALUE_IS_SAFE: (3, 11), AGREEMENT: (8, 2_186)},
+)
 class PromisesWithoutRecord(PaxosInstance):
     """
     Answers with a promise it does not record.
@@ -59,6 +76,10 @@ class PromisesWithoutRecord(PaxosInstance):
         return reply
 
 
+@bug(
+    "gullible-acceptor",
+    shortest={PROMISE_KEPT: (5, 108), VALUE_IS_SAFE: (6, 403), AGREEMENT: (8, 2_682)},
+)
 class AcceptsAnything(PaxosInstance):
     """
     Accepts without checking its promise.
@@ -93,6 +114,7 @@ class _UncheckedState(AcceptorState):
         """Assert nothing."""
 
 
+@bug("promise-left-behind", shortest={ACCEPTED_WITHIN_PROMISE: (4, 37)})
 class AcceptsAboveItsPromise(PaxosInstance):
     """
     Accepts a number without promising it.

@@ -3,10 +3,12 @@
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, cast
+from typing import Any, TypeVar
 
 from composable_paxos import PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+
+C = TypeVar("C", bound=type)
 
 
 class UnknownBugError(ValueError):
@@ -105,28 +107,35 @@ class Bug:
         return text.removeprefix(heading)
 
 
+BUGS: dict[str, Bug] = {}
+"""Every bug there is, by name: those of single-decree Paxos first."""
+
+
 def bug(
-    name: str,
-    culprit: type,
-    *,
-    shortest: Mapping[str, tuple[int, int]] | None = None,
-    **fields: Any,
-) -> Bug:
+    name: str, *, shortest: Mapping[str, tuple[int, int]] | None = None, **fields: Any
+) -> Callable[[C], C]:
     """
-    Return a Bug that plugs in where the class of its *culprit* belongs.
+    Declare a class to be the culprit of the Bug *name*. Its base decides where it plugs in.
 
     *shortest* holds the steps and the states searched of each counterexample, by invariant. These
     invariants are what it *breaks*, unless that is given.
     """
-    if issubclass(culprit, BaseReplicatedValue):
-        fields["mixin"] = culprit
-    elif issubclass(culprit, PaxosInstance):
-        fields = {"roles": culprit, "model": Model.ROLES, **fields}
-    else:
-        fields = {"quorums": cast("Any", culprit).of, "model": Model.ROLES, **fields}
-    fields.setdefault("breaks", tuple(shortest or ()))
     examples = tuple(
         Counterexample(breaks=breaks, steps=steps, states=states)
         for breaks, (steps, states) in (shortest or {}).items()
     )
-    return Bug(name=name, culprit=culprit, shortest=examples, **fields)
+
+    def declare(culprit: C) -> C:
+        told = {"breaks": tuple(shortest or ()), **_plug(culprit), **fields}
+        BUGS[name] = Bug(name=name, culprit=culprit, shortest=examples, **told)
+        return culprit
+
+    return declare
+
+
+def _plug(culprit: Any) -> dict[str, Any]:
+    if issubclass(culprit, BaseReplicatedValue):
+        return {"mixin": culprit}
+    if issubclass(culprit, PaxosInstance):
+        return {"roles": culprit, "model": Model.ROLES}
+    return {"quorums": culprit.of, "model": Model.ROLES}

@@ -3,9 +3,26 @@
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.speed.parts import ChunkedSnapshots, FetchPart
 
 
+@bug(
+    "mixed-snapshots",
+    breaks=(APPLIED_ONCE,),
+    master=True,
+    # In this variety, a part has a single entry, and servers often fall behind.
+    plan={
+        "variety": 348,
+        "founded": True,
+        "state": "dictionary",
+        "servers": 5,
+        "rate": 15.0,
+        "seconds": 8.0,
+    },
+    not_explored="the explored state fits in one message; multipaxos simulate can make it larger.",
+)
 class SendsPartsOfAnotherSnapshot(ChunkedSnapshots):
     """
     Sends parts of whatever snapshot it has.

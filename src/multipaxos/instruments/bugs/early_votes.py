@@ -1,6 +1,7 @@
 """Pipelining that is wrong on purpose: each class drops one rule of conditional votes."""
 
 from dataclasses import replace
+from functools import partial
 
 from typing_extensions import override
 
@@ -8,9 +9,46 @@ from composable_paxos import LOWEST, Accept, AcceptorState, ProposalID
 from multipaxos.chain.events import Reason, Refusal
 from multipaxos.chain.links import EarlyVote, Link, Snapshot, tag_of
 from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    LINEARIZABLE,
+    NOTHING_ENDS_EARLY,
+    ONE_READER,
+    ONE_VALUE_PER_NUMBER,
+    PROMISE_KEPT,
+    RESOLVED_MEANS_CHOSEN,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
 from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Pipelining
 
+_WINDOWS = {
+    "extra": ("pipelining",),
+    "without": ("heartbeats",),  # So that renewals are links in the window.
+    "focus": "windows",
+    "founded": True,
+    "seconds": 1.5,
+    "rate": 80.0,
+    "clients": 6,
+}
+_WINDOW_OF_TWO = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
+_of_windows = partial(
+    bug, master=True, plan=_WINDOWS, bounds=_WINDOW_OF_TWO, unexplored=("group-commit",)
+)
+_of_rivals_in_windows = partial(
+    bug,
+    master=True,
+    plan=_WINDOWS,
+    not_explored="it takes three servers, a rival and a window, which is too many states. "
+    "multipaxos simulate finds it.",
+)
 
+
+@_of_rivals_in_windows(
+    "early-vote-counted",
+    breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, ONE_VALUE_PER_NUMBER, AGREEMENT),
+)
 class CountsVotesWithoutTheirCondition(Pipelining):
     """
     Counts early votes without their condition.
@@ -29,6 +67,11 @@ class CountsVotesWithoutTheirCondition(Pipelining):
         return True
 
 
+@_of_windows(
+    "early-vote-forgotten",
+    breaks=(VALUE_IS_SAFE, AGREEMENT, ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN),
+    shortest={RESOLVED_MEANS_CHOSEN: (7, 1_420)},
+)
 class ForgetsEarlyVotes(Pipelining):
     """
     Begins every link without a vote.
@@ -48,6 +91,11 @@ class ForgetsEarlyVotes(Pipelining):
         return AcceptorState()
 
 
+@_of_rivals_in_windows(
+    "early-vote-skipped",
+    breaks=(VALUE_IS_SAFE, AGREEMENT),
+    plan={**_WINDOWS, "without": ("heartbeats", "replay")},
+)
 class ForgetsEarlyVotesInCatchUp(Pipelining):
     """
     Drops its early vote in a catch-up.
@@ -67,6 +115,10 @@ class ForgetsEarlyVotesInCatchUp(Pipelining):
         return AcceptorState() if learned is None else acceptor
 
 
+@_of_rivals_in_windows(
+    "void-vote-kept",
+    breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY, RESOLVED_MEANS_CHOSEN),
+)
 class KeepsVoidVotes(Pipelining):
     """
     Keeps an early vote with a false condition.
@@ -87,6 +139,11 @@ class KeepsVoidVotes(Pipelining):
         return votes[0].acceptance if votes else acceptor
 
 
+@_of_rivals_in_windows(
+    "late-accept-unchecked",
+    breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY),
+    plan={**_WINDOWS, "rate": 30.0},
+)
 class AcceptsLateRequestsUnchecked(Pipelining):
     """
     Ignores the condition of a late request.
@@ -107,6 +164,11 @@ class AcceptsLateRequestsUnchecked(Pipelining):
         return self.vote_refusal(proposal_id) if is_about_condition else refusal
 
 
+@_of_windows(
+    "late-request-wins",
+    breaks=(PROMISE_KEPT, AGREEMENT),
+    shortest={PROMISE_KEPT: (8, 2_984)},
+)
 class AcceptsLateRequestsDespitePromise(Pipelining):
     """
     Accepts a late request despite a promise.
@@ -126,6 +188,9 @@ class AcceptsLateRequestsDespitePromise(Pipelining):
         super().receive_late(message)
 
 
+@_of_rivals_in_windows(
+    "early-vote-of-any-tag", breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, AGREEMENT)
+)
 class CountsEarlyVotesOfAnyTag(Pipelining):
     """
     Counts a survivor's early vote for any value.
@@ -146,6 +211,12 @@ class CountsEarlyVotesOfAnyTag(Pipelining):
         super().receive_accepted_early(envelope, message)
 
 
+@_of_windows(
+    "early-renewal-late",
+    breaks=(ONE_READER, LINEARIZABLE),
+    bounds={**_WINDOW_OF_TWO, "links": 4, "writes": 0, "firings": 1},
+    shortest={ONE_READER: (13, 85_027)},
+)
 class TimesEarlyRenewalsLate(Pipelining):
     """
     Starts the lease of an early renewal late.

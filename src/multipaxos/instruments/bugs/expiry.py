@@ -7,10 +7,17 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import NOTHING_ENDS_EARLY
 
 SECOND = 1_000_000
 
 
+@bug(
+    "seconds-counted-twice",
+    breaks=(NOTHING_ENDS_EARLY,),
+    not_explored="no time passes while states are explored; multipaxos simulate has clocks.",
+)
 class CountsSecondsTwice(BaseReplicatedValue):
     """
     Counts seconds that others have counted, too.

@@ -3,8 +3,16 @@
 from typing_extensions import override
 
 from composable_paxos import Accepted, PaxosInstance, ProposalID, Resolution, Value
+from multipaxos.instruments.bugs.bug import Model, bug
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    ONE_READER,
+    ONE_VALUE_PER_NUMBER,
+    RESOLVED_MEANS_CHOSEN,
+)
 
 
+@bug("resolved-at-once", shortest={RESOLVED_MEANS_CHOSEN: (3, 11), AGREEMENT: (6, 340)})
 class ResolvesAtOnce(PaxosInstance):
     """
     Treats one acceptance as a decision.
@@ -29,6 +37,26 @@ class ResolvesAtOnce(PaxosInstance):
         return self.resolution
 
 
+@bug(
+    "late-vote-misread",
+    model=Model.CHAIN,
+    breaks=(ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN, AGREEMENT, ONE_READER),
+    master=True,
+    # In this variety, votes arrive late and proposers do not wait for them.
+    plan={
+        "variety": 61,
+        "founded": True,
+        "faults": "calm",
+        "servers": 5,
+        "clients": 8,
+        "rate": 15.0,
+        "seconds": 4.0,
+    },
+    not_explored=(
+        "a proposer must start over with another value, then receive the votes of its previous "
+        "round. That is too deep for the explorer; multipaxos simulate gets there."
+    ),
+)
 class TakesAnyRoundForItsNewest(PaxosInstance):
     """
     Counts a late vote for its newest value.

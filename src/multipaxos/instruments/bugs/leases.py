@@ -8,8 +8,15 @@ from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, NewMaster
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.kinds import of_leases
+from multipaxos.instruments.invariants.names import ONE_READER
 
 
+@of_leases(
+    "lease-from-learning",
+    plan={"faults": "cruel", "servers": 5},
+    shortest={ONE_READER: (12, 1_028)},
+)
 class CountsFromLearning(BaseReplicatedValue):
     """
     Counts its lease from when it learns of it.
@@ -33,6 +40,12 @@ class CountsFromLearning(BaseReplicatedValue):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 
+@of_leases(
+    "lease-from-asking",
+    plan={"faults": "rough", "servers": 5},
+    bounds={"servers": 3, "proposers": 2, "firings": 2, "elected": 1},
+    shortest={ONE_READER: (8, 13_906)},
+)
 class CountsFromAsking(BaseReplicatedValue):
     """
     Extends its lease when it asks for the renewal.
@@ -54,6 +67,11 @@ class CountsFromAsking(BaseReplicatedValue):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 
+@of_leases(
+    "lease-from-catch-up",
+    plan={"faults": "cruel", "rate": 4.0},
+    shortest={ONE_READER: (12, 1_239)},
+)
 class CountsFromCatchUp(BaseReplicatedValue):
     """
     Begins its lease when a catch-up names it.
@@ -75,6 +93,13 @@ class CountsFromCatchUp(BaseReplicatedValue):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 
+@of_leases(
+    "lease-not-given-up",
+    # With brevity the old master is usually the first to learn the link.
+    plan={"operations": True, "without": ("brevity",)},
+    bounds={"servers": 3, "links": 3, "elected": 1, "handovers": 1, "firings": 0},
+    shortest={ONE_READER: (9, 17_357)},
+)
 class HandsOverWithItsLease(BaseReplicatedValue):
     """
     Keeps its lease during a hand-over.
@@ -98,6 +123,12 @@ class HandsOverWithItsLease(BaseReplicatedValue):
             del self.outbox.timers[lease]
 
 
+@of_leases(
+    "lease-not-waited-out",
+    plan={"faults": "rough", "rate": 4.0},
+    bounds={"writes": 0, "crashes": 1, "firings": 2},
+    shortest={ONE_READER: (12, 3_709)},
+)
 class ForgetsLeasesAtRestart(BaseReplicatedValue):
     """
     Respects no lease after a restart.
@@ -118,6 +149,7 @@ class ForgetsLeasesAtRestart(BaseReplicatedValue):
         self.timeout(Timer.FOREIGN_LEASE)
 
 
+@of_leases("lease-not-caught-up", shortest={ONE_READER: (11, 927)})
 class ForgetsLeasesInCatchUp(BaseReplicatedValue):
     """
     Ignores a lease that it learned in a catch-up.
@@ -139,6 +171,11 @@ class ForgetsLeasesInCatchUp(BaseReplicatedValue):
             self.timeout(Timer.FOREIGN_LEASE)
 
 
+@of_leases(
+    "lease-respected-early",
+    plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
+    shortest={ONE_READER: (12, 1_504)},
+)
 class RespectsFromPrepare(BaseReplicatedValue):
     """
     Counts a lease from the request for it.

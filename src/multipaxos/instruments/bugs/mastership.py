@@ -9,8 +9,18 @@ from multipaxos.chain.replicated_value import (
     MASTERS_NUMBER,
     BaseReplicatedValue,
 )
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import AGREEMENT, ONE_VALUE_PER_NUMBER, VALUE_IS_SAFE
 
 
+@bug(
+    "lease-guards-the-log",
+    master=True,
+    # An Accept that leaves before its proposer's vote breaks another rule first.
+    plan={"without": ("group-commit",)},
+    bounds={"writes": 0},
+    shortest={VALUE_IS_SAFE: (6, 40)},
+)
 class TrustsItsLeaseForTheLog(BaseReplicatedValue):
     """
     Skips phase 1 because it holds the lease.
@@ -38,6 +48,12 @@ class TrustsItsLeaseForTheLog(BaseReplicatedValue):
         self.send_accept(accept)
 
 
+@bug(
+    "number-one-twice",
+    master=True,
+    bounds={"proposers": 1, "crashes": 1, "firings": 2},
+    shortest={ONE_VALUE_PER_NUMBER: (8, 262)},
+)
 class UsesNumberOneTwice(BaseReplicatedValue):
     """
     Reuses the master's number after a crash.
@@ -62,6 +78,12 @@ class UsesNumberOneTwice(BaseReplicatedValue):
             super().start_round()
 
 
+@bug(
+    "number-one-for-all",
+    breaks=(ONE_VALUE_PER_NUMBER, VALUE_IS_SAFE, AGREEMENT),
+    bounds={"writes": 2},
+    shortest={ONE_VALUE_PER_NUMBER: (2, 6)},
+)
 class TakesNumberOne(BaseReplicatedValue):
     """
     Lets anybody use the master's number.

@@ -6,9 +6,25 @@ from composable_paxos import Accept
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Link
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    PROGRESS,
+    QUORUMS_INTERSECT,
+    RESOLVED_MEANS_CHOSEN,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
 from multipaxos.machines.charter import Charter
 
 
+@bug(
+    "change-counts-early",
+    breaks=(RESOLVED_MEANS_CHOSEN, VALUE_IS_SAFE, AGREEMENT, PROGRESS),
+    plan={"faults": "cruel", "spares": 2, "servers": 1},
+    bounds={"joins": 1, "leaves": 1, "links": 3, "writes": 0, "firings": 0},
+    shortest={RESOLVED_MEANS_CHOSEN: (4, 5)},
+)
 class ChangesAtOnce(BaseReplicatedValue):
     """
     Counts new members one link too early.
@@ -49,6 +65,13 @@ class ChangesAtOnce(BaseReplicatedValue):
             self.quorums = self.paxos.quorums = self.choose_quorums(self.voters, charter.rules)
 
 
+@bug(
+    "votes-before-named",
+    breaks=(QUORUMS_INTERSECT, RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT, AGREEMENT, PROGRESS),
+    plan={"faults": "cruel", "spares": 2},
+    bounds={"joins": 1, "leaves": 1, "writes": 1, "firings": 0},
+    shortest={RESOLVED_MEANS_CHOSEN: (3, 7)},
+)
 class VotesBeforeItIsNamed(BaseReplicatedValue):
     """
     Votes before the chain has named it.

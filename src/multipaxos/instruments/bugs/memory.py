@@ -6,8 +6,21 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST, AcceptorState, PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    PROMISE_KEPT,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
 
 
+@bug(
+    "forgotten-promise",
+    plan={"faults": "cruel", "rate": 4.0},
+    bounds={"crashes": 1},
+    shortest={PROMISE_KEPT: (2, 4), VALUE_IS_SAFE: (4, 57), AGREEMENT: (9, 12_670)},
+)
 class ForgetsItsPromise(PaxosInstance):
     """
     Forgets its promise when it restarts.
@@ -29,6 +42,12 @@ class ForgetsItsPromise(PaxosInstance):
         self.state = replace(state, promised_id=state.accepted_id)
 
 
+@bug(
+    "forgotten-acceptance",
+    plan={"faults": "cruel", "rate": 4.0},
+    bounds={"crashes": 1},
+    shortest={SAVED_BEFORE_SENT: (4, 49), VALUE_IS_SAFE: (7, 1_338), AGREEMENT: (9, 8_661)},
+)
 class ForgetsItsAcceptance(PaxosInstance):
     """
     Forgets its acceptance when it restarts.
@@ -51,6 +70,13 @@ class ForgetsItsAcceptance(PaxosInstance):
         self.state = replace(state, accepted_id=LOWEST, accepted_value=None)
 
 
+@bug(
+    "memory-not-waited-out",
+    breaks=(PROMISE_KEPT, VALUE_IS_SAFE, AGREEMENT),
+    plan={"faults": "cruel"},
+    bounds={"losses": 1, "writes": 1, "firings": 0},
+    shortest={PROMISE_KEPT: (4, 16)},
+)
 class VotesAtOnce(BaseReplicatedValue):
     """
     Votes at once after losing its state file.

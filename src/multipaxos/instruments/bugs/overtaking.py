@@ -6,9 +6,20 @@ from composable_paxos import LOWEST, Accept, Message, Prepare, ProposalID, Resol
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.bugs.kinds import of_saving
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    APPLIED_ONCE,
+    ONE_READER,
+    ONE_VALUE_PER_NUMBER,
+    RESOLVED_MEANS_CHOSEN,
+    SAVED_BEFORE_SENT,
+)
 from multipaxos.speed.hooks import SpeedHooks
 
 
+@of_saving("vote-saved-later")
 class SavesVotesWithTheirLink(SpeedHooks):
     """
     Saves a link once: when it is decided.
@@ -28,6 +39,7 @@ class SavesVotesWithTheirLink(SpeedHooks):
         return state.instance == saved.instance or super().save_may_wait(saved, state)
 
 
+@of_saving("prepare-before-save")
 class PreparesBeforeSaving(SpeedHooks):
     """
     Asks for promises before it saves its own.
@@ -47,6 +59,15 @@ class PreparesBeforeSaving(SpeedHooks):
         return isinstance(message, Prepare) or super().may_overtake_save(message)
 
 
+@bug(
+    "vote-left-behind",
+    breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
+    master=True,
+    plan={"variety": 18, "faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
+    bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
+    unexplored=("brevity",),
+    shortest={RESOLVED_MEANS_CHOSEN: (4, 452)},
+)
 class OvertakesTheDecidingVote(SpeedHooks):
     """
     Sends the results of a vote before saving it.
@@ -72,6 +93,13 @@ class OvertakesTheDecidingVote(SpeedHooks):
         return True
 
 
+@bug(
+    "number-one-inherited",
+    master=True,
+    plan={"faults": "cruel"},
+    bounds={"writes": 0, "crashes": 1, "firings": 2, "elected": 1},
+    shortest={ONE_VALUE_PER_NUMBER: (2, 15)},
+)
 class UsesNumberOneOfAnEarlierLife(BaseReplicatedValue):
     """
     Uses number 1 where its disk has no promise.
@@ -97,6 +125,14 @@ class UsesNumberOneOfAnEarlierLife(BaseReplicatedValue):
             super().start_round()
 
 
+@bug(
+    "guessed-value",
+    breaks=(AGREEMENT, RESOLVED_MEANS_CHOSEN, APPLIED_ONCE, ONE_VALUE_PER_NUMBER, ONE_READER),
+    master=True,
+    bounds={"servers": 3, "proposers": 1, "writes": 1, "firings": 1, "elected": 1},
+    unexplored=("group-commit", "forwarding"),
+    shortest={AGREEMENT: (9, 13_616)},
+)
 class TakesItsValueForDecided(BaseReplicatedValue):
     """
     Assumes that what it accepted was decided.

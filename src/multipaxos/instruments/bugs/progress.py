@@ -6,8 +6,10 @@ from composable_paxos import LOWEST, Prepare
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.kinds import of_progress
 
 
+@of_progress("no-retransmission", plan={"faults": "rough"})
 class NeverRepeats(BaseReplicatedValue):
     """
     Never repeats a message.
@@ -29,6 +31,7 @@ class NeverRepeats(BaseReplicatedValue):
             super().timeout(timer)
 
 
+@of_progress("backoff-in-step", plan={"faults": "none", "rate": 8.0, "seconds": 1.0})
 class BacksOffInStep(BaseReplicatedValue):
     """
     Backs off without randomness.
@@ -58,6 +61,7 @@ class BacksOffInStep(BaseReplicatedValue):
         self.set_timer(Timer.BACKOFF, self.settings.backoff_seconds_min / 10)
 
 
+@of_progress("batch-without-timer", master=True, plan={"faults": "none", "seconds": 1.0})
 class WaitsForCompany(BaseReplicatedValue):
     """
     Lets a lone update wait for ever for company.

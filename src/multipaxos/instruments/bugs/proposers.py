@@ -16,8 +16,16 @@ from composable_paxos import (
     Promise,
     Quorums,
 )
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    ONE_VALUE_PER_NUMBER,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
 
 
+@bug("no-phase-one", shortest={VALUE_IS_SAFE: (1, 2), AGREEMENT: (4, 33)})
 class SkipsPhaseOne(PaxosInstance):
     """
     Sends Accept without asking for promises.
@@ -40,6 +48,11 @@ class SkipsPhaseOne(PaxosInstance):
         return self.skip_prepare(proposal_id, self.wish)  # type: ignore[return-value]
 
 
+@bug(
+    "changed-mind",
+    plan={"faults": "rough", "rate": 4.0},
+    shortest={ONE_VALUE_PER_NUMBER: (8, 2_260), AGREEMENT: (9, 5_192)},
+)
 class ChangesItsMind(PaxosInstance):
     """
     Changes its value when a late promise comes.
@@ -60,6 +73,12 @@ class ChangesItsMind(PaxosInstance):
         return super().receive_promise(message)
 
 
+@bug(
+    "forgotten-numbers",
+    breaks=(ONE_VALUE_PER_NUMBER, SAVED_BEFORE_SENT, AGREEMENT),
+    bounds={"proposers": 1, "rounds": 2, "crashes": 1},
+    shortest={ONE_VALUE_PER_NUMBER: (9, 792), AGREEMENT: (11, 1_655)},
+)
 class ForgetsItsNumbers(PaxosInstance):
     """
     Restarts its numbering after a restart.
@@ -93,6 +112,11 @@ class ForgetsItsNumbers(PaxosInstance):
         return self.nack(message.proposal_id) if own else super().receive_accept(message)
 
 
+@bug(
+    "own-value",
+    plan={"faults": "rough", "rate": 4.0},
+    shortest={VALUE_IS_SAFE: (6, 328), AGREEMENT: (8, 2_007)},
+)
 class KeepsItsOwnValue(PaxosInstance):
     """
     Sends its own value, whatever was accepted.
@@ -113,6 +137,12 @@ class KeepsItsOwnValue(PaxosInstance):
         return super().receive_promise(unread)
 
 
+@bug(
+    "any-value",
+    plan={"faults": "cruel", "servers": 5, "rate": 4.0},
+    bounds={"rounds": 2},
+    shortest={VALUE_IS_SAFE: (9, 74_833)},
+)
 class AdoptsAnyValue(PaxosInstance):
     """
     Adopts any reported value, not the highest.
@@ -134,6 +164,7 @@ class AdoptsAnyValue(PaxosInstance):
         return super().receive_promise(message)
 
 
+@bug("doubled-promise", shortest={VALUE_IS_SAFE: (2, 4), AGREEMENT: (6, 839)})
 class CountsPromisesTwice(PaxosInstance):
     """
     Counts promises, not who gave them.

@@ -6,6 +6,8 @@ from typing import Self
 from typing_extensions import override
 
 from composable_paxos import PeerID, Quorums
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import AGREEMENT, PROGRESS, QUORUMS_INTERSECT
 
 
 class _UncheckedQuorums(Quorums):
@@ -16,6 +18,7 @@ class _UncheckedQuorums(Quorums):
         """Refuse nothing."""
 
 
+@bug("one-promise-of-three", shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (4, 141)})
 class PromisesOfTooFew(_UncheckedQuorums):
     """
     Settles for promises from a minority.
@@ -41,6 +44,12 @@ class PromisesOfTooFew(_UncheckedQuorums):
         )
 
 
+@bug(
+    "half-is-enough",
+    plan={"faults": "rough", "servers": 4},
+    bounds={"servers": 4},
+    shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (8, 8_385)},
+)
 class HalfIsEnough(_UncheckedQuorums):
     """
     Treats half of the servers as a majority.
@@ -62,6 +71,13 @@ class HalfIsEnough(_UncheckedQuorums):
         return cls(acceptors=frozenset(acceptors), promise_size=half, accept_size=half)
 
 
+@bug(
+    "either-membership",
+    breaks=(QUORUMS_INTERSECT, AGREEMENT, PROGRESS),
+    plan={"faults": "rough", "servers": 5},
+    bounds={"servers": 5},
+    shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (9, 59_704)},
+)
 class EitherMembership(_UncheckedQuorums):
     """
     Counts either the old or the new members.

@@ -6,9 +6,20 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead
 from multipaxos.chain.links import Chosen, Update
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.bugs.kinds import QUICK
+from multipaxos.instruments.invariants.names import LINEARIZABLE
 from multipaxos.machines.state_machine import apply_safely
 
 
+@bug(
+    "no-second-look",
+    master=True,
+    plan={"faults": "cruel", "seconds": 300.0, "rate": 2.0},
+    bounds={"servers": 3, "proposers": 1, "writes": 1, "reads": 1, "firings": 0, "elected": 1},
+    unexplored=(*QUICK, "forwarding"),
+    shortest={LINEARIZABLE: (8, 8_254)},
+)
 class ReadsWithoutSecondLook(BaseReplicatedValue):
     """
     Reads without checking the clock again.
@@ -30,6 +41,15 @@ class ReadsWithoutSecondLook(BaseReplicatedValue):
         self.release_read(read)
 
 
+@bug(
+    "read-past-a-link",
+    master=True,
+    # With brevity the proposer is the first to learn what was chosen, nearly always.
+    plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
+    bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
+    unexplored=QUICK,
+    shortest={LINEARIZABLE: (6, 597)},
+)
 class ReadsPastTheLinkInFlight(BaseReplicatedValue):
     """
     Reads while a link is in flight.
@@ -58,6 +78,12 @@ class ReadsPastTheLinkInFlight(BaseReplicatedValue):
         )
 
 
+@bug(
+    "read-from-anybody",
+    plan={"faults": "rough", "rate": 4.0},
+    bounds={"writes": 1, "reads": 1},
+    shortest={LINEARIZABLE: (6, 29)},
+)
 class ReadsFromAnybody(BaseReplicatedValue):
     """
     Reads from its own state, master or not.

@@ -1,15 +1,21 @@
 """Finds a bug by name, and composes a server class with it."""
 
 from collections.abc import Sequence
+from importlib import import_module
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import choosing, compose
-from multipaxos.instruments.bugs.bug import Bug, UnknownBugError
-from multipaxos.instruments.bugs.bugs_of_chains import BUGS_OF_CHAINS
-from multipaxos.instruments.bugs.bugs_of_decisions import BUGS_OF_DECISIONS
+from multipaxos.instruments.bugs.bug import BUGS, Bug, UnknownBugError
 
-BUGS: dict[str, Bug] = {bug.name: bug for bug in (*BUGS_OF_DECISIONS, *BUGS_OF_CHAINS)}
-"""Every bug there is, by name: those of single-decree Paxos first."""
+MODULES = (
+    *("proposers", "acceptors", "quorums", "learners", "memory", "members", "saving", "overtaking"),
+    *("mastership", "leases", "reads", "requests", "catching_up", "early_votes", "renewals"),
+    *("expiry", "progress"),
+)
+"""The modules that declare bugs, in the order in which these are listed."""
+
+for module in MODULES:
+    import_module(f"{__package__}.{module}")
 
 
 def find_bug(name: str) -> Bug:

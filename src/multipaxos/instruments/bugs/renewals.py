@@ -1,12 +1,24 @@
 """Heartbeats that are wrong on purpose: each class drops one rule of renewals without a link."""
 
+from functools import partial
+
 from typing_extensions import override
 
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.events import Refusal
+from multipaxos.instruments.bugs.kinds import of_leases, of_progress
 from multipaxos.speed.heartbeats import Heartbeats, RenewLease
 
+_AT_REST = {"extra": ("heartbeats",), "focus": "rest", "founded": True, "seconds": 3.0, "rate": 2.0}
+_of_heartbeats = partial(
+    of_leases,
+    plan=_AT_REST,
+    not_explored="it takes three servers, a renewal and a rival, which is too many states. "
+    "multipaxos simulate finds it.",
+)
 
+
+@_of_heartbeats("grant-not-kept")
 class ForgetsItsGrant(Heartbeats):
     """
     Grants a renewal, but waits no longer.
@@ -26,6 +38,7 @@ class ForgetsItsGrant(Heartbeats):
             super().lease_renewed()
 
 
+@_of_heartbeats("grant-despite-promise")
 class GrantsDespitePromise(Heartbeats):
     """
     Grants a renewal after promising a rival.
@@ -44,6 +57,7 @@ class GrantsDespitePromise(Heartbeats):
         return self.snapshot.charter is not None
 
 
+@_of_heartbeats("master-helps-rival")
 class HelpsItsRival(Heartbeats):
     """
     Counts its own grant, but promises rivals.
@@ -62,6 +76,7 @@ class HelpsItsRival(Heartbeats):
         return super(Heartbeats, self).vote_refusal(proposal_id)
 
 
+@_of_heartbeats("old-quorum-renews")
 class KeepsRenewalForNewMembers(Heartbeats):
     """
     Keeps a renewal when the members change.
@@ -79,6 +94,7 @@ class KeepsRenewalForNewMembers(Heartbeats):
         super(Heartbeats, self).send_accept(accept)
 
 
+@of_progress("renewal-granted-again", master=True, plan=_AT_REST)
 class GrantsAgain(Heartbeats):
     """
     Grants the same renewal whenever it arrives.

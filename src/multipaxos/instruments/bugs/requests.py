@@ -8,9 +8,17 @@ from typing_extensions import override
 from composable_paxos import Resolution
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE
 from multipaxos.machines.state_machine import Command
 
 
+@bug(
+    "retry-without-id",
+    breaks=(APPLIED_ONCE, LINEARIZABLE),
+    bounds={"writes": 1, "retries": 1},
+    shortest={APPLIED_ONCE: (10, 53)},
+)
 class IgnoresRequestIDs(BaseReplicatedValue):
     """
     Applies a request as often as it is sent.
@@ -47,6 +55,13 @@ class IgnoresRequestIDs(BaseReplicatedValue):
         super().resolve(resolution)
 
 
+@bug(
+    "age-of-newest-try",
+    breaks=(APPLIED_ONCE, LINEARIZABLE),
+    plan={"state": "dictionary", "sessions": 2, "clients": 20, "rate": 10.0},
+    bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1, "crashes": 1},
+    shortest={APPLIED_ONCE: (17, 1_897)},
+)
 class TakesAgeFromNewestTry(BaseReplicatedValue):
     """
     Takes a request's age from its newest attempt.
@@ -68,6 +83,13 @@ class TakesAgeFromNewestTry(BaseReplicatedValue):
         super().propose_updates((request_id, command, None) for request_id, command, _ in requests)
 
 
+@bug(
+    "newest-client-lost",
+    breaks=(APPLIED_ONCE, LINEARIZABLE),
+    plan={"sessions": 2, "clients": 6},
+    bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1},
+    shortest={APPLIED_ONCE: (11, 217)},
+)
 class ForgetsTheNewestClient(BaseReplicatedValue):
     """
     Forgets the newest client first.

@@ -7,8 +7,12 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.bugs.kinds import of_saving
+from multipaxos.instruments.invariants.names import APPLIED_ONCE
 
 
+@of_saving("saved-after-sent")
 class SavesAfterSending(BaseReplicatedValue):
     """
     Sends first, and saves a little later.
@@ -35,6 +39,7 @@ class SavesAfterSending(BaseReplicatedValue):
         return replace(outbox, save=late)
 
 
+@bug("saved-by-halves", bounds={"writes": 1}, shortest={APPLIED_ONCE: (5, 7)})
 class SavesHalf(BaseReplicatedValue):
     """
     Saves its votes, and not the value.

@@ -120,6 +120,7 @@ def code_of(bug: Bug) -> str:
         source = inspect.getsource(culprit)
     except OSError:
         return "The source is not installed here."
+    source = source[source.index("\nclass ") + 1 :]  # Its declaration is printed above.
     head, quotes, rest = source.partition('    """')
     _, _, body = rest.partition('"""\n')
     return (head + body.lstrip("\n")).rstrip() if quotes else source.rstrip()

@@ -60,6 +60,9 @@ def _code(function: str, mark: str) -> Code:
     except OSError:
         # The package was installed without sources: show the rule without code.
         return Code(file, 0, "")
+    # The declaration above a bug's class says how to find it, not what it does.
+    top = next((n for n, line in enumerate(lines) if line.startswith("class ")), 0)
+    lines, first = lines[top:], first + top
     place = next((n for n, line in enumerate(lines) if mark in line), 0)
     start = 0 if len(lines) <= LINES_SHOWN else max(0, place - LINES_SHOWN // 2)
     shown = lines[start : start + LINES_SHOWN]
