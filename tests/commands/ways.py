@@ -1,6 +1,7 @@
 """The ways in which commands reach a server, on one server in virtual time."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from json import loads
 from types import SimpleNamespace
 from typing import Any
@@ -72,7 +73,7 @@ class Store:
         """Tests set the time of day back by this much."""
         self.began = server.replica.instance, server.replica.snapshot
         server.change_log.listen(self, self._note)
-        server.driver.on_learned = self._learn
+        server.driver.host = replace(server.driver.host, on_learned=self._learn)
         self._transport, self._reader, self._sequence = Transport(), hiredis.Reader(), 0
         connection: Any = server.port.buildProtocol(None)
         connection.makeConnection(self._transport)

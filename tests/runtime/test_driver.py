@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.clock import Gate, SimulatedClock, Virtua
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.ports import Host, StorageError
 from multipaxos.speed.hooks import SpeedHooks
 
 ASKED = RequestID("client", 1)
@@ -121,13 +121,15 @@ class Stage:
         self.value.script = lambda: None
         self.driver = Driver(
             self.value,
+            host=Host(
+                on_answer=lambda answer: self.log.append(f"tell {answer.request_id}"),
+                on_changes=lambda changes: self.log.append(f"changes {changes.link}"),
+                on_halt=lambda reason: self.log.append(f"stop: {reason}"),
+            ),
             storage=self,
             messenger=self,
             clock=self.clock,
             observer=self,
-            on_answer=lambda answer: self.log.append(f"tell {answer.request_id}"),
-            on_changes=lambda changes: self.log.append(f"changes {changes.link}"),
-            on_halt=lambda reason: self.log.append(f"stop: {reason}"),
         )
 
     def on_next_event(self, script: Callable[[], None]) -> None:
@@ -318,7 +320,7 @@ def test_stopping_during_an_early_answer_skips_the_save() -> None:
     """The storage may be closed by then. This equals a crash at that instant."""
     stage = Stage()
     stage.value.may_be_early = True
-    stage.driver.on_answer = lambda _: stage.driver.stop()
+    stage.driver.host = replace(stage.driver.host, on_answer=lambda _: stage.driver.stop())
     stage.on_next_event(lambda: everything(stage))
 
     stage.driver.submit(ASKED, ("SET", "x"))
@@ -330,7 +332,9 @@ def test_no_event_may_begin_while_another_awaits_its_save() -> None:
     """It would be saved first, then overwritten by the older state."""
     stage = Stage()
     stage.value.may_be_early = True
-    stage.driver.on_answer = lambda _: stage.driver.submit(ASKED, ("GET",))
+    stage.driver.host = replace(
+        stage.driver.host, on_answer=lambda _: stage.driver.submit(ASKED, ("GET",))
+    )
     stage.on_next_event(lambda: everything(stage))
 
     with pytest.raises(AssertionError, match="SavedBeforeSent: an event began during another"):

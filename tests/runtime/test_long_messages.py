@@ -1,5 +1,7 @@
 """A long message makes servers wait, instead of repeating it or electing another master."""
 
+from dataclasses import replace
+
 import pytest
 from tests.runtime.sockets import Server, from_a, to_a
 from tests.runtime.test_driver import Stage
@@ -19,7 +21,9 @@ from multipaxos.runtime.peers.long_messages import (
 def fired_at(timer: Timer, *, busy_until: float) -> int:
     """Return the second at which a *timer* of one second fires while the peers are busy."""
     stage = Stage()
-    stage.driver.peers_busy_seconds = lambda: busy_until - stage.time.now
+    stage.driver.host = replace(
+        stage.driver.host, peers_busy_seconds=lambda: busy_until - stage.time.now
+    )
     stage.on_next_event(lambda: stage.value.set_timer(timer, 1.0))
     stage.driver.start()
     second = 0

@@ -207,7 +207,7 @@ def test_the_members_are_known_before_the_peers_are_asked() -> None:
     class Telling(Driver):
         def __init__(self, *arguments: Any, **ports: Any) -> None:
             super().__init__(*arguments, **ports)
-            self.on_charter = told.append
+            self.host = replace(self.host, on_charter=told.append)
 
     cluster = running(PLAIN, driver_class=Telling)
     cluster.crash("A")

@@ -28,6 +28,7 @@ from multipaxos.runtime.node.requests import (
 )
 from multipaxos.runtime.node.trials import WORK_TOGETHER
 from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.ports import Host
 from multipaxos.system.memory import Headroom
 
 
@@ -44,12 +45,10 @@ def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tup
     requests = Requests(replica, reactor, Slices(reactor), ChangeLog(0), is_plain=is_plain)
     requests.driver = Driver(
         replica,
+        host=Host(on_answer=requests.answer, on_halt=pytest.fail),
         storage=SimulatedDisk().open(),
         messenger=PeerMessenger(config, "A", lambda _: None, lambda *_: None),
         clock=BootTimeClock(reactor, seconds=reactor.seconds),
-        observer=None,
-        on_answer=requests.answer,
-        on_halt=pytest.fail,
     )
     requests.driver.start()
     reactor.pump([config.settings.founding_grace_seconds] * 2)

@@ -27,6 +27,7 @@ from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.readiness import why_not_ready
+from multipaxos.runtime.ports import Host
 from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.system.memory import Headroom
 from multipaxos.trace import Silence
@@ -98,14 +99,16 @@ class Watched:
         )
         self.driver = Driver(
             self.replica,
+            host=Host(
+                stopwatch=clock.seconds,
+                on_saved=self.note_save,
+                on_answer=lambda _: None,
+                on_halt=lambda _: None,
+            ),
             storage=self.disk.open(),
-            stopwatch=clock.seconds,
-            on_saved=self.note_save,
             messenger=self.messenger,
             clock=clock,
             observer=self.watching,
-            on_answer=lambda _: None,
-            on_halt=lambda _: None,
         )
         self.monitor.listen(server, self._serve, lambda: len(self.port.connections))
 

@@ -26,6 +26,7 @@ from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.ports import Host
 from multipaxos.runtime.redis.commands.script_messages import (
     Batch,
     Fetch,
@@ -136,14 +137,15 @@ class Server:
         self.withdraw, self.affordable = self.requests.withdraw, self.requests.affordable
         self.driver = self.requests.driver = Driver(
             self.replica,
+            host=Host(
+                on_answer=self.requests.answer,
+                on_halt=pytest.fail,
+                on_learned=self.scripts.learn,
+                on_changes=self.change_log.take,
+            ),
             storage=SimulatedDisk().open(),
             messenger=cluster,
             clock=BootTimeClock(reactor, seconds=reactor.seconds),
-            observer=None,
-            on_answer=self.requests.answer,
-            on_halt=pytest.fail,
-            on_learned=self.scripts.learn,
-            on_changes=self.change_log.take,
         )
         self.driver.start()
 

@@ -1,6 +1,7 @@
 """A master answers reads past a link in flight, also while it saves in the background."""
 
 from collections import Counter
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -81,7 +82,7 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
     class ReportingDriver(Driver):
         def __init__(self, replica: Any, **ports: Any) -> None:
             self.links: set[int] = set()
-            ports["on_changes"] = self.take
+            ports["host"] = replace(ports["host"], on_changes=self.take)
             super().__init__(replica, **ports)
 
         def take(self, news: Changes | Applied) -> None:
@@ -90,10 +91,11 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
 
         @override
         def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
+            changes = outbox.changes
             super()._save_in_background(outbox, worker)
-            if outbox.changes:
+            if changes:
                 seen["in the background"] += 1
-                seen["unreported"] += outbox.changes[-1].link not in self.links
+                seen["unreported"] += changes[-1].link not in self.links
 
     plan = RunPlan(seed=1, faults="none", master=True, founded=True, seconds=3, rate=100)
     with_slow_disks(RandomRun(plan, driver_class=ReportingDriver)).play()

@@ -1,6 +1,7 @@
 """The hooks for clusters in which one server proposes for all."""
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, TypeVar
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead, Timer
@@ -9,7 +10,9 @@ from multipaxos.chain.links import Chosen, Link
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.machines.charter import named_by
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Result
+
+K = TypeVar("K")
 
 
 class LeaderHooks(RequestQueue):
@@ -118,6 +121,14 @@ class LeaderHooks(RequestQueue):
     def time_to_read_at(self) -> int:
         """Return the chain's time for a read made now: by default that of the newest link."""
         return self.snapshot.time
+
+    def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:  # noqa: ARG002
+        """
+        Return the results of those *commands* that are reads and need no event; none by default.
+
+        It changes nothing. The caller must check that :attr:`lease` still runs afterwards.
+        """
+        return {}
 
     def release_read(self, read: LocalRead) -> None:
         """Answer *read*: the lease still ran after its value was read."""

@@ -59,6 +59,8 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
 
     strategy: ClassVar = Strategy()
     """Each strategy declares its own."""
+    save_decides = True
+    """Whether a decision may rest on the newest save, so that nobody may read while it runs."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -129,6 +131,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         self.outbox.save = self.take_save()
         outbox, self.outbox = self.outbox, Outbox()
         return outbox
+
+    def work_ahead(self) -> None:
+        """Use the pause after a save, without any effect that others could see."""
 
     # -- proposing ---------------------------------------------------------------------------------
 

@@ -6,29 +6,18 @@ The same driver runs on a real server and, with simulated ports, in the simulato
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from operator import call
 from typing import Protocol, TypeVar, TypeVarTuple
 
-from multipaxos.chain.effects import (
-    Answer,
-    Applied,
-    Changes,
-    LocalRead,
-    Outbox,
-    Save,
-    Timer,
-)
+from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
 from multipaxos.chain.events import Event
-from multipaxos.chain.links import Chosen, Link, RequestID
+from multipaxos.chain.links import Chosen, RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.old_copies import OldCopyAlarm
-from multipaxos.runtime.ports import Clock, Messenger, Storage, StorageError, Worker
-from multipaxos.speed.express import Express
+from multipaxos.runtime.ports import Clock, Host, Messenger, Storage, StorageError, Worker
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -93,81 +82,48 @@ class Driver:
     """
     Runs one server's protocol object on its ports.
 
-    State: the running timers and their deadlines; *is_saving*, true during a save and its early
-    effects; *halted*, true once it neither handles nor causes events; and *halted_for_good*, true
-    if the protocol asked for the halt, so that a restart would not help. Invariant
-    (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the protocol
-    marks as early.
+    State: each running timer's deadline, and the function that cancels it; *is_saving*, true during
+    a save and its early effects; *halted*, true once it neither handles nor causes events; and
+    *halted_for_good*, true if the protocol asked for the halt, so that a restart would not help.
+    Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
+    protocol marks as early.
 
     While the disk is slow, a *worker* saves in the background. The protocol still sees one event
     after the other, each with all its effects, because new events wait in a backlog. Only the rest
     of the server goes on. It may read the decided state meanwhile, so a save goes to the background
-    only if no decision depends on it. Only the express lane can tell that.
+    only if no decision depends on it. The protocol tells that.
 
     Events also wait there before the protocol starts, while the *alarm* asks if the disk is old.
     """
 
-    def __init__(  # noqa: PLR0913 - the ports and callbacks
+    def __init__(
         self,
         replica: BaseReplicatedValue,
         *,
+        host: Host,
         storage: Storage,
         messenger: Messenger,
         clock: Clock,
-        observer: Observer | None,
-        on_answer: Callable[[Answer], None],
-        on_halt: Callable[[str], None],
-        on_changes: Callable[[Changes | Applied], None] = lambda _: None,
-        on_learned: Callable[[Link], None] = lambda _: None,
-        on_fault: Callable[[], None] = lambda: None,
-        on_charter: Callable[[Charter], None] = lambda _: None,
-        on_warning: Callable[[str], None] = lambda _: None,
-        stopwatch: Callable[[], float] = lambda: 0.0,
-        on_saved: Callable[[float], None] = lambda _: None,
+        observer: Observer | None = None,
         worker: Worker | None = None,
-        on_idle: Callable[[], None] = lambda: None,
-        peers_busy_seconds: Callable[[], float] = lambda: 0.0,
         alarm: OldCopyAlarm | None = None,
     ) -> None:
-        """
-        Store the ports and the optional *observer*; nothing happens before :meth:`start`.
-
-        *on_answer* receives answers to clients, *on_halt* the reason for a halt, *on_changes* the
-        state changes of decided links, and *on_warning* warnings for the operator. *on_charter*
-        receives the chain's members before anything is sent to them. *on_learned* sees each link
-        that is applied, before it is saved. *on_fault* is called when an exception stops the
-        driver; the exception still propagates.
-        *on_saved* gets the seconds that each save took, by the *stopwatch*. *on_idle* is called
-        when the driver takes events again after a save by the *worker*. *peers_busy_seconds* tells
-        for how much longer a long message may keep the peers from answering.
-        """
+        """Store the ports; nothing happens before :meth:`start`."""
         self.replica = replica
+        self.host = host
         self.storage = storage
         self.messenger = messenger
         self.clock = clock
         self.observer = observer
-        self.on_answer = on_answer
-        self.on_halt = on_halt
-        self.on_changes = on_changes
-        self.on_learned = on_learned
-        self.on_fault = on_fault
-        self.on_charter = on_charter
-        self.on_warning = on_warning
-        self.stopwatch = stopwatch
-        self.on_saved = on_saved
         self.worker = worker
-        self.on_idle = on_idle
-        self.peers_busy_seconds = peers_busy_seconds
         self.alarm = alarm
-        self.save_seconds = 0.0
         self.halted = False
         self.halted_for_good = False
         self.is_saving = False
         self.event_began = 0.0
         """When the current event began; its timers count from then."""
-        self._deadlines: dict[Timer, float] = {}
-        self._cancel: dict[Timer, Callable[[], None]] = {}
-        self._express = replica if isinstance(replica, Express) else None
+        self._timers: dict[Timer, tuple[float, Callable[[], None]]] = {}
+        self._save_seconds = 0.0
         self._slow_seconds = SLOW_SECONDS
         self._background: tuple[Outbox, Callable[[], None]] | None = None
         self._backlog: deque[Callable[[], None]] = deque()
@@ -191,12 +147,12 @@ class Driver:
             self._begin()
             return
         if charter is not None:
-            self.on_charter(charter)
+            self.host.on_charter(charter)
         self._ask(alarm, ASKS)
 
     def submit(self, request_id: RequestID, command: Command, since: int | None = None) -> None:
         """
-        Submit a local client's request; the answer arrives through *on_answer*.
+        Submit a local client's request; the answer arrives through the host's *on_answer*.
 
         *since* indicates when the client first sent the request; see :class:`Update`.
         """
@@ -234,10 +190,9 @@ class Driver:
         """
         self.halted = True
         self._end_wait()
-        for cancel in self._cancel.values():
+        for _, cancel in self._timers.values():
             cancel()
-        self._cancel.clear()
-        self._deadlines.clear()
+        self._timers.clear()
         self.wait_for_save()
         if self.worker is not None:
             self.worker.close()
@@ -246,15 +201,15 @@ class Driver:
 
     def seconds_left(self, timer: Timer) -> float:
         """Return the seconds until *timer* expires; zero or less if it is not running."""
-        deadline = self._deadlines.get(timer)
-        return 0.0 if deadline is None else deadline - self.clock.seconds()
+        running = self._timers.get(timer)
+        return 0.0 if running is None else running[0] - self.clock.seconds()
 
     def run(self, event: Callable[[*Ts], None], *arguments: *Ts) -> None:
         """Call *event*, a method of the protocol object, and perform its effects."""
         if self.halted:
             return
-        if self._background is not None or self._cancel_late_start is not None:
-            self._backlog.append(lambda: self.run(event, *arguments))
+        if self._background or self._cancel_late_start:
+            self._backlog.append(partial(self.run, event, *arguments))
             return
         assert not self.is_saving, "SavedBeforeSent: an event began during another's save"
         # Timers count from here, before the event's save and sends: a master's lease must start no
@@ -262,10 +217,7 @@ class Driver:
         started_at = self.event_began = self.replica.now = self.clock.seconds()
         try:
             event(*arguments)
-            outbox = self.replica.take_outbox()
-            self._perform(outbox, started_at)
-            if outbox.save is not None:
-                self._work_ahead()
+            self._perform(self.replica.take_outbox(), started_at)
         except Exception:
             self._stop_for_fault()
             raise
@@ -273,12 +225,13 @@ class Driver:
     def read_at_once(self, commands: Mapping[T, Command]) -> dict[T, Result]:
         """Return the results of those *commands* that are reads and need no event."""
         lease = self.replica.lease
-        if lease is None or self._express is None:
+        if lease is None:
             return {}
         self.replica.now = self.clock.seconds()
-        found = self._express.read_at_once(commands)
-        if found:
-            self._slow_seconds = SLOW_FOR_READERS_SECONDS
+        found = self.replica.read_at_once(commands)
+        if not found:
+            return {}
+        self._slow_seconds = SLOW_FOR_READERS_SECONDS
         # The values first, the clock afterwards: the process may have been paused in between.
         return found if self.seconds_left(lease) > 0 else {}
 
@@ -286,48 +239,82 @@ class Driver:
         """Save the unchanged state again, unless a save is running; halt if that fails."""
         state = self.replica.saved
         if state is not None and not (self.halted or self.is_saving or self.is_starting):
-            outbox = Outbox(save=Save(state=state))
-            self._write(outbox, partial(self._timed_save, outbox))
+            self._write(Save(state=state), self._timed_save)
 
     def wait_for_save(self) -> None:
         """Return when no save runs in the background."""
         while self._background is not None:
             self._finish_save(self._background[0])
 
-    def _work_ahead(self) -> None:
-        # Not during a save in the background, whose thread would have to wait for it.
-        if self._express is not None and not (self.halted or self.is_saving):
-            self._express.work_ahead()
-
     def _stop_for_fault(self) -> None:
         # A bug has left an event half done. Nothing may be built on that state.
         if not self.halted:
             self.stop()
-            self.on_fault()
+            self.host.on_fault()
 
-    def _perform(self, outbox: Outbox, started_at: float) -> None:  # noqa: C901 - a flat sequence
+    def _perform(self, outbox: Outbox, started_at: float) -> None:
         if outbox.charter is not None:
-            self.on_charter(outbox.charter)
+            self.host.on_charter(outbox.charter)
         for link in outbox.learned:
-            self.on_learned(link)
-        if outbox.save is not None and not self._save(outbox, started_at):
-            return
-        if outbox.events:
-            self._report_events(outbox)
+            self.host.on_learned(link)
+        if outbox.save is None:
+            self._release(outbox, started_at)
+        elif self._save(outbox, outbox.save):
+            self._release(outbox, started_at)
+            if not (self.halted or self.is_saving):
+                self.replica.work_ahead()
+
+    def _save(self, outbox: Outbox, save: Save) -> bool:
+        """Perform the early effects, then *save*; return whether both completed."""
+        self.is_saving = True
+        if outbox.early is not None:
+            self._send(outbox.early.send)
+            for answer in outbox.early.answers:
+                self._answer(answer)
+        if self.halted:
+            return False  # An answer's callback stopped the server.
+        is_slow, self._slow_seconds = self._save_seconds >= self._slow_seconds, SLOW_SECONDS
+        if is_slow and self.worker and not self.replica.save_decides:
+            self._save_in_background(outbox, self.worker)
+            return False
+        return self._write(save, self._timed_save)
+
+    def _write(self, save: Save, write: Callable[[Save], float]) -> bool:
+        try:
+            self._save_seconds = write(save)
+        except StorageError as error:
+            # Memory may now be ahead of the disk, and must never be exposed.
+            if not self.halted:
+                self._halt(str(error))
+            return False
+        self.is_saving = False
+        if self.alarm is not None:
+            self.alarm.saved(save.state)
+        self.host.on_saved(self._save_seconds)
+        return True
+
+    def _timed_save(self, save: Save) -> float:
+        began = self.host.stopwatch()
+        self.storage.save(save)
+        return self.host.stopwatch() - began
+
+    def _release(self, outbox: Outbox, started_at: float) -> None:
+        """Perform the effects that had to wait for the save."""
+        if self.observer is not None:
+            _report(outbox, self.observer)
         if outbox.send:
             self._send(outbox.send)
-        for timer, seconds in outbox.timers.items():
-            if seconds is not None or timer in self._cancel:
-                self._change_timer(timer, seconds, started_at)
+        if outbox.timers:
+            self._change_timers(outbox.timers, started_at)
         # Watchers first: one may have been handed a lock, for which many others wait.
         for changes in outbox.changes:
-            self.on_changes(changes)
+            self.host.on_changes(changes)
         for answer in outbox.answers:
             self._answer(answer)
         if outbox.reads:
             self._check_reads(outbox.reads)
         if outbox.warning is not None:
-            self.on_warning(outbox.warning)
+            self.host.on_warning(outbox.warning)
         if outbox.halt is not None:
             self.halted_for_good = True
             self._halt(outbox.halt)
@@ -338,85 +325,42 @@ class Driver:
                 self.observer.sent(envelope)
             self.messenger.send(envelope)
 
-    def _report_events(self, outbox: Outbox) -> None:
-        if self.observer is not None:
-            for happening in outbox.events:
-                self.observer.happened(happening)
-
     def _answer(self, answer: Answer) -> None:
         if self.observer is not None:
             self.observer.answered(answer)
-        self.on_answer(answer)
-
-    def _save(self, outbox: Outbox, started_at: float) -> bool:
-        """Perform the early effects, then save; return whether both completed."""
-        self.is_saving = True
-        if outbox.early is not None:
-            self._perform(outbox.early, started_at)
-        if self.halted:
-            return False  # An answer's callback stopped the server.
-        is_slow, self._slow_seconds = self.save_seconds >= self._slow_seconds, SLOW_SECONDS
-        if is_slow and self.worker and self._express and not self._express.save_decides:
-            self._save_in_background(outbox, self.worker)
-            return False
-        return self._write_and_report(outbox, partial(self._timed_save, outbox))
-
-    def _write_and_report(self, outbox: Outbox, save: Callable[[], float]) -> bool:
-        is_saved = self._write(outbox, save)
-        if is_saved and self.observer is not None:
-            self.observer.saved(outbox)
-        return is_saved
-
-    def _write(self, outbox: Outbox, save: Callable[[], float]) -> bool:
-        try:
-            self.save_seconds = save()
-        except StorageError as error:
-            # Memory may now be ahead of the disk, and must never be exposed.
-            if not self.halted:
-                self._halt(str(error))
-            return False
-        self.is_saving = False
-        if self.alarm is not None and outbox.save is not None:
-            self.alarm.saved(outbox.save.state)
-        self.on_saved(self.save_seconds)
-        return True
-
-    def _timed_save(self, outbox: Outbox) -> float:
-        assert outbox.save is not None
-        began = self.stopwatch()
-        self.storage.save(outbox.save)
-        return self.stopwatch() - began
+        self.host.on_answer(answer)
 
     def _halt(self, reason: str) -> None:
         self.stop(reason)
-        self.on_halt(reason)
+        self.host.on_halt(reason)
 
-    def _change_timer(self, timer: Timer, seconds: float | None, started_at: float) -> None:
-        cancel = self._cancel.pop(timer, None)
-        if cancel is not None:
-            cancel()
-            del self._deadlines[timer]
-        if seconds is not None:
-            deadline = started_at + seconds
-            self._deadlines[timer] = deadline
-            delay_seconds = max(0.0, deadline - self.clock.seconds())
-            self._cancel[timer] = self.clock.call_later(delay_seconds, partial(self._fire, timer))
-            if self.observer is not None:
-                self.observer.timer_set(timer, seconds)
-        elif self.observer is not None:
-            self.observer.timer_cancelled(timer)
+    def _change_timers(self, timers: Mapping[Timer, float | None], started_at: float) -> None:
+        for timer, seconds in timers.items():
+            if running := self._timers.pop(timer, None):
+                running[1]()
+            if seconds is not None:
+                deadline = started_at + seconds
+                self._fire_later(timer, deadline, deadline - self.clock.seconds())
+                if self.observer is not None:
+                    self.observer.timer_set(timer, seconds)
+            elif running and self.observer is not None:
+                self.observer.timer_cancelled(timer)
+
+    def _fire_later(self, timer: Timer, deadline: float, delay_seconds: float) -> None:
+        cancel = self.clock.call_later(delay_seconds, partial(self._fire, timer))
+        self._timers[timer] = deadline, cancel
 
     def _fire(self, timer: Timer) -> None:
+        running = self._timers[timer]
         if self._background is not None:
-            self._backlog.append(partial(self._fire_if_unchanged, timer, self._cancel[timer]))
+            self._backlog.append(partial(self._fire_if_unchanged, timer, running))
             return
-        if timer in SUSPECTING and (seconds := self.peers_busy_seconds()) > 0:
+        if timer in SUSPECTING and (seconds := self.host.peers_busy_seconds()) > 0:
             seconds = min(seconds, DELAY_SECONDS_MAX + self.seconds_left(timer))
             if seconds > 0:
-                self._cancel[timer] = self.clock.call_later(seconds, partial(self._fire, timer))
+                self._fire_later(timer, running[0], seconds)
                 return
-        self._cancel.pop(timer)
-        del self._deadlines[timer]
+        del self._timers[timer]
         if self.observer is not None:
             self.observer.timer_fired(timer)
         self.run(self.replica.timeout, timer)
@@ -427,9 +371,8 @@ class Driver:
         if self.seconds_left(lease) > 0:
             self.run(_each, self.replica.release_read, reads)
             return
-        cancel = self._cancel.get(lease)
-        if cancel is not None:
-            cancel()
+        if lease in self._timers:
+            self._timers[lease][1]()
             self._fire(lease)
         self.run(_each, self.replica.retry_read, reads)
 
@@ -479,12 +422,13 @@ class Driver:
     # -- saving in the background ------------------------------------------------------------------
 
     def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
+        assert outbox.save is not None
         finish = partial(self._finish_save, outbox)
         self._background = outbox, self.clock.call_later(PATIENCE_SECONDS, finish)
-        worker.begin(partial(self._timed_save, outbox), finish)
+        worker.begin(partial(self._timed_save, outbox.save), finish)
         # Anything that sees the new state must also have seen the changes that led to it.
-        for changes in outbox.changes:
-            self.on_changes(changes)
+        changes, outbox.changes = outbox.changes, ()
+        _each(self.host.on_changes, changes)
 
     def _finish_save(self, outbox: Outbox) -> None:
         """Wait for the save of *outbox*, perform the other effects, and work off the backlog."""
@@ -492,23 +436,25 @@ class Driver:
             return
         (_, cancel), self._background = self._background, None
         cancel()
-        assert self.worker is not None, "only a worker saves in the background"
+        worker = self.worker
+        assert worker is not None, "only a worker saves in the background"
+        assert outbox.save is not None
         try:
-            if not self._write_and_report(outbox, self.worker.wait):
+            if not self._write(outbox.save, lambda _: worker.wait()):
                 return
             if self.halted:
-                self._report_events(outbox)
+                if self.observer is not None:
+                    _report(outbox, self.observer)
                 return
-            rest = replace(outbox, save=None, charter=None, learned=(), changes=())
-            self._perform(rest, self.event_began)
+            self._release(outbox, self.event_began)
         except Exception:
             self._stop_for_fault()
             raise
         if self.replica.paxos.asked_to_accept:
             # Requests go first, to be in the link that follows the votes in the backlog.
-            self.on_idle()
+            self.host.on_idle()
         self._work_off_backlog()
-        self.on_idle()
+        self.host.on_idle()
 
     def _work_off_backlog(self) -> None:
         while self._backlog and not (self.is_saving or self.halted):
@@ -518,10 +464,17 @@ class Driver:
         arrived, self._arrived = self._arrived, []
         self.receive(*arrived)
 
-    def _fire_if_unchanged(self, timer: Timer, cancel: Callable[[], None]) -> None:
+    def _fire_if_unchanged(self, timer: Timer, running: object) -> None:
         # An event before this one may have restarted the timer, or stopped it.
-        if self._cancel.get(timer) is cancel:
+        if self._timers.get(timer) is running:
             self._fire(timer)
+
+
+def _report(outbox: Outbox, observer: Observer) -> None:
+    if outbox.save is not None:
+        observer.saved(outbox)
+    for event in outbox.events:
+        observer.happened(event)
 
 
 def _each(action: Callable[[T], None], things: Iterable[T]) -> None:

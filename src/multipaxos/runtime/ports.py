@@ -1,12 +1,14 @@
 """The ports through which the driver acts; each has a twin in the simulator."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Protocol
 
-from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState
+from multipaxos.chain.effects import Answer, Applied, Changes, Save
+from multipaxos.chain.links import DecidedLink, DurableState, Link
 from multipaxos.chain.messages import Envelope
 from multipaxos.errors import MultipaxosError
+from multipaxos.machines.charter import Charter
 
 
 class StorageError(MultipaxosError):
@@ -72,4 +74,27 @@ class Clock(Protocol):
         """Return the current time, counting any time that the machine was suspended."""
 
     def call_later(self, delay_seconds: float, action: Callable[[], None]) -> Callable[[], None]:
-        """Call *action* after at least *delay_seconds*; return a function that cancels the call."""
+        """Call *action* after *delay_seconds*, which may be negative; return what cancels it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Host:
+    """What a driver tells the server around it, and asks of it."""
+
+    on_answer: Callable[[Answer], None]
+    on_halt: Callable[[str], None]
+    on_changes: Callable[[Changes | Applied], None] = lambda _: None
+    on_warning: Callable[[str], None] = lambda _: None
+    on_learned: Callable[[Link], None] = lambda _: None
+    """Sees each link that is applied, before it is saved."""
+    on_charter: Callable[[Charter], None] = lambda _: None
+    """Receives the chain's members before anything is sent to them."""
+    on_fault: Callable[[], None] = lambda: None
+    """Called when an exception stops the driver; the exception still propagates."""
+    on_idle: Callable[[], None] = lambda: None
+    """Called when the driver takes events again after a save in the background."""
+    on_saved: Callable[[float], None] = lambda _: None
+    """Receives the seconds that each save took, by the *stopwatch*."""
+    stopwatch: Callable[[], float] = lambda: 0.0
+    peers_busy_seconds: Callable[[], float] = lambda: 0.0
+    """Tells for how much longer a long message may keep the peers from answering."""

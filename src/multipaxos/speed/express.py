@@ -130,8 +130,6 @@ class Express(
         self._covers_server = _is_covered(server)
         self._has_begun = False
         self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
-        self.save_decides = True
-        """Whether the newest save holds a vote that helped to decide a link."""
         self._complete: Callable[[], None] | None = None
         self._foreseen: tuple[int, Snapshot, Link, Effect] | None = None
 
@@ -283,6 +281,7 @@ class Express(
 
     # -- working ahead between events --------------------------------------------------------------
 
+    @override
     def work_ahead(self) -> None:
         """
         Compute what the accepted link will do if it is chosen, while the votes travel.
@@ -305,13 +304,14 @@ class Express(
 
     # -- reading between events --------------------------------------------------------------------
 
+    @override
     def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:
         """
-        Return the results of those *commands* that are reads and need not wait. Changes nothing.
+        Return the results of those *commands* that are reads and need not wait.
 
-        They are good if :attr:`lease` still runs afterwards; the caller must check that. Then only
-        this server's links are chosen, so the newest state is its own, or the one after the link in
-        flight. A key that this link does not name is the same in both (Linearizable, I11).
+        While the lease runs, only this server's links are chosen, so the newest state is its own,
+        or the one after the link in flight. A key that this link does not name is the same in both
+        (Linearizable, I11).
         """
         machine = self.machine
         reads = {key: command for key, command in commands.items() if machine.is_read(command)}

@@ -28,6 +28,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime import codec
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.ports import Host
 
 REPLICA_CLASS = compose(strategy_names(master=True))
 INDEFINITE_ERROR = 13
@@ -53,12 +54,10 @@ class ServiceNode(Node):
         )
         self._driver = Driver(
             replica,
+            host=Host(on_answer=self._answer, on_halt=sys.exit),
             storage=ports,
             messenger=ports,
             clock=ports,
-            observer=None,
-            on_answer=self._answer,
-            on_halt=sys.exit,
         )
         self._driver.start()
 

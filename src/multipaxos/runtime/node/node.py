@@ -46,7 +46,7 @@ from multipaxos.runtime.peers.messenger import (
 )
 from multipaxos.runtime.peers.readiness import Position, why_not_ready
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
-from multipaxos.runtime.ports import Storage, StorageError
+from multipaxos.runtime.ports import Host, Storage, StorageError
 from multipaxos.runtime.storage import LogStorage
 from multipaxos.speed.express import Express
 from multipaxos.strategies.hand_over import HandingOver
@@ -156,22 +156,24 @@ class Node:
         self.withdraw = self.requests.withdraw
         self.driver = self.requests.driver = Driver(
             self.replica,
+            host=Host(
+                on_answer=self.requests.answer,
+                stopwatch=clock.seconds,
+                on_saved=self.note_save,
+                on_halt=on_halt,
+                on_changes=self.change_log.take,
+                on_learned=self.link_learned,
+                on_fault=lambda: self.halt_for(sys.exception()),
+                on_charter=self._charter_changed,
+                on_warning=tell,
+                on_idle=self.requests.hand_over,
+                peers_busy_seconds=self._long_messages.seconds_left,
+            ),
             storage=storage,
             messenger=self.faulty or self.messenger,
             clock=clock,
             observer=watching,
-            on_answer=self.requests.answer,
-            stopwatch=clock.seconds,
-            on_saved=self.note_save,
-            on_halt=on_halt,
-            on_changes=self.change_log.take,
-            on_learned=self.link_learned,
-            on_fault=lambda: self.halt_for(sys.exception()),
-            on_charter=self._charter_changed,
-            on_warning=tell,
             worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
-            on_idle=self.requests.hand_over,
-            peers_busy_seconds=self._long_messages.seconds_left,
             alarm=OldCopyAlarm(
                 replica,
                 run=os.urandom(6).hex(),
@@ -457,7 +459,7 @@ class Node:
 
     def _halt(self, reason: str) -> None:
         self.driver.stop(reason)
-        self.driver.on_halt(reason)
+        self.driver.host.on_halt(reason)
 
     def _plan_look(self) -> None:
         seconds = max(self.config.settings.retransmit_seconds, self._long_messages.seconds_left())

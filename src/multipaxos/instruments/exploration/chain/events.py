@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import TypeAlias, cast
+from typing import TypeAlias
 
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.ledger import charter_of
@@ -21,7 +21,6 @@ from multipaxos.instruments.exploration.chain.clock import (
 from multipaxos.instruments.exploration.chain.process import Chance, Process
 from multipaxos.instruments.exploration.contents import copy_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.speed.express import Express
 
 CLUSTER = "explored"
 
@@ -219,8 +218,8 @@ class EventPlayer:
 def _submit(replica: BaseReplicatedValue, call: Call) -> None:
     """Do what ``Driver.submit`` does. Its look at the clock is a step of its own here."""
     request_id, lease = call.request_id, replica.lease
-    is_busy = isinstance(replica, Express) and replica.paxos.asked_to_accept
-    found = cast("Express", replica).read_at_once({request_id: call.command}) if is_busy else {}
+    is_busy = replica.paxos.asked_to_accept
+    found = replica.read_at_once({request_id: call.command}) if is_busy else {}
     if lease is None or not found:
         replica.propose_update(request_id, call.command, call.since)
         return

@@ -29,7 +29,7 @@ from multipaxos.instruments.simulation.servers.server import Equipment, Simulate
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.old_copies import OldCopyAlarm
-from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.ports import Host, StorageError
 from multipaxos.speed.pipelining import Pipelining
 
 
@@ -191,16 +191,18 @@ class Processes(ClusterAssembly):
         server.requests = self._requests_of(server, replica) if self.has_real_requests else None
         server.driver = self.driver_class(
             replica,
+            host=Host(
+                on_halt=partial(self._halted, server),
+                on_charter=self.addresses.connect(replica, server.ask_where),
+                stopwatch=lambda: disk.busy_seconds,
+                **self._callbacks_of(server),
+            ),
             storage=storage,
             messenger=self,
             clock=server.clock,
             observer=observer,
-            on_halt=partial(self._halted, server),
-            on_charter=self.addresses.connect(replica, server.ask_where),
-            stopwatch=lambda: disk.busy_seconds,
             worker=server.worker,
             alarm=self._alarm_of(server, replica),
-            **self._callbacks_of(server),
         )
         if server.requests is not None:
             server.requests.driver = server.driver
@@ -221,7 +223,7 @@ class Processes(ClusterAssembly):
         )
 
     def _callbacks_of(self, server: SimulatedServer) -> dict[str, Any]:
-        """Return the driver's arguments that lead back to the clients of *server*."""
+        """Return the driver's callbacks that lead back to the clients of *server*."""
         requests = server.requests
         if requests is None:
             return {"on_answer": lambda one: self._answered(server, one.request_id, one.outcome)}

@@ -44,7 +44,7 @@ RULES = (
         invariant=SAVED_BEFORE_SENT,
         paper="Paxos Made Simple, 2.1: agents may fail by stopping and may restart",
         function=f"{_DRIVER}._perform",
-        mark="self._save(outbox, started_at)",
+        mark="self._save(outbox, outbox.save)",
     ),
     Rule(
         id="halt",
