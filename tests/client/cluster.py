@@ -40,6 +40,7 @@ from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
 from multipaxos.runtime.redis.commands.interpreter import documentation
 from multipaxos.runtime.redis.commands.own_commands import shared_pipeline, within_bounds
 from multipaxos.runtime.redis.commands.request_reader import RequestReader
+from multipaxos.runtime.redis.port.replies import not_done
 
 A, B, C = (("a", 1), ("b", 2), ("c", 3))
 THREE = (A, B, C)
@@ -98,6 +99,7 @@ class FakeConnection:
         self.output = bytearray()
         self.is_closed = False
         self.is_known = server.password is None
+        self.wants_codes = False
         self.watched: tuple[Position, tuple[str, ...]] | None = None
 
     def feed(self, received: bytes) -> None:
@@ -127,7 +129,7 @@ class FakeConnection:
                 [resp.bulk("beat"), resp.integer(self.server.link_in_progress)]
             )
 
-    def _reply(self, words: list[str]) -> bytes:  # noqa: PLR0911 - a case for each request
+    def _reply(self, words: list[str]) -> bytes:  # noqa: C901, PLR0911 - a case for each request
         match words:
             case ["AUTH", password]:
                 self.is_known = password == self.server.password
@@ -137,6 +139,9 @@ class FakeConnection:
             case ["MULTIPAXOS", "HELLO", *_]:
                 greeting = self.server.greeting
                 return greeting or resp.integer(self.server.link_in_progress)
+            case ["MULTIPAXOS", "CODES"] if not self.server.is_old:
+                self.wants_codes = True
+                return resp.OK
             case ["MULTIPAXOS", "PROPOSE", client, sequence, since, *command]:
                 return self._propose(RequestID(client, int(sequence)), int(since), tuple(command))
             case ["MULTIPAXOS", "STALE", *command]:
@@ -170,7 +175,7 @@ class FakeConnection:
         if isinstance(outcome, Chosen):
             return resp.link_and_result(outcome.link, within_bounds(command, outcome.result))
         assert outcome is not None, "it was applied"
-        return resp.error(f"UNKNOWN {outcome.reason}")
+        return not_done(outcome, with_code=self.wants_codes)
 
     def _checked(self, command: tuple[str, ...]) -> tuple[str, ...]:
         machine = self.server.cluster.machine

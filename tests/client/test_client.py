@@ -25,7 +25,9 @@ from multipaxos.client import (
 
 SERVER = ("server", 1)
 HELLO = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nHELLO\r\n"
-LINK = b":4\r\n"
+CODES = b"*2\r\n$10\r\nMULTIPAXOS\r\n$5\r\nCODES\r\n"
+LINK = b":4\r\n+OK\r\n"
+"""The replies to the greeting on a new connection."""
 
 
 @contextmanager
@@ -82,7 +84,7 @@ def test_value_is_sent_under_a_request_id_and_chosen() -> None:
         assert client.propose("hé") == Chosen(link=5, result=True)
         assert client.propose("next") == Chosen(link=6, result=True)
 
-    assert requests[0] == HELLO
+    assert requests[0] == HELLO + CODES
     assert requests[1] == (
         b"*7\r\n$10\r\nMULTIPAXOS\r\n$7\r\nPROPOSE\r\n$1\r\nc\r\n$1\r\n1\r\n$1\r\n4\r\n"
         b"$3\r\nSET\r\n$3\r\nh\xc3\xa9\r\n"
@@ -94,7 +96,7 @@ def test_request_can_be_repeated() -> None:
     """A retry carries all names of the first attempt, so that it is applied once."""
     with (
         talking_to(LINK, b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (client, _),
-        talking_to(b":7\r\n", b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (other, requests),
+        talking_to(b":7\r\n+OK\r\n", b"*2\r\n:5\r\n$4\r\ntrue\r\n") as (other, requests),
     ):
         request = client.propose_without_waiting("again")
         assert isinstance(request, Request)
@@ -297,7 +299,7 @@ def test_the_greeting_names_the_expected_server() -> None:
         client.propose("first")
         client.propose("second")
 
-    assert requests[0] == b"*4" + HELLO[2:] + b"$4\r\nmain\r\n$1\r\nA\r\n"
+    assert requests[0] == b"*4" + HELLO[2:] + b"$4\r\nmain\r\n$1\r\nA\r\n" + CODES
     assert not any(b"HELLO" in request for request in requests[1:])
 
 
@@ -336,7 +338,7 @@ def test_the_password_is_sent_before_the_greeting() -> None:
     ):
         client.status()
 
-    assert requests[0] == b"*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n" + HELLO
+    assert requests[0] == b"*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n" + HELLO + CODES
 
 
 DOCS = (

@@ -65,7 +65,40 @@ def test_request_is_chosen_by_the_first_server(scene: Scene) -> None:
     assert scene.execute("GET") == Chosen(link=2, result="x")
 
     assert scene.shell.opened == [A]
-    assert [words[1] for words in scene.cluster.servers[A].asked] == ["HELLO", "PROPOSE", "PROPOSE"]
+    asked = [words[1] for words in scene.cluster.servers[A].asked]
+    assert asked == ["HELLO", "CODES", "PROPOSE", "PROPOSE"]
+
+
+@pytest.mark.parametrize(
+    "error, sequences",
+    [
+        ("REFUSED:BUSY in other words", "11"),
+        ("REFUSED:NOT_MEMBER in other words", "11"),
+        ("UNKNOWN:FORGOTTEN in other words", "1"),
+        ("UNKNOWN:SUPERSEDED in other words", "1"),
+        ("UNKNOWN:NOT_PROPOSED in other words", "12"),
+        ("REFUSED:LATER busy, with a code of a later release", "1"),
+        ("UNKNOWN:LATER it waited so long, with a code of a later release", "11"),
+        ("REFUSED busy: 7 updates wait already", "11"),
+        ("REFUSED A is not a member of the cluster: ask B or C", "11"),
+        ("UNKNOWN it waited so long that the chain may have forgotten it", "1"),
+        ("UNKNOWN a later request of this client, 2, is in the chain", "1"),
+        (
+            (
+                "UNKNOWN it waited so long that the chain may have forgotten it; this time it "
+                "was not proposed"
+            ),
+            "12",
+        ),
+    ],
+)
+def test_the_code_of_an_error_decides_on_a_retry(scene: Scene, error: str, sequences: str) -> None:
+    """Its words count only if there is none, as with servers up to release 0.4."""
+    scene.cluster.servers[A].plans.append(f"-{error}\r\n".encode())
+
+    scene.execute("SET", "x")
+
+    assert "".join(words[1] for words in scene.proposals()) == sequences
 
 
 def test_since_is_the_newest_known_link_in_progress() -> None:

@@ -7,6 +7,7 @@ from tests.runtime.clients import Service, Transport, request, with_replica
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import (
+    NOT_PROPOSED,
     Chosen,
     Outcome,
     Refused,
@@ -14,6 +15,7 @@ from multipaxos.chain.links import (
     Snapshot,
     Unknown,
     Update,
+    busy,
 )
 from multipaxos.configuration.address import Address
 from multipaxos.machines.dictionary import Dictionary
@@ -63,6 +65,36 @@ def test_json_has_packed_values_only_for_a_client_that_asks(count: int, *, is_pa
 
     word = '"\\u0000mpx64:/w=="' if is_packed else '"\U0010ffff"'
     assert transport.take().endswith(f"[{','.join([word] * count)}]\r\n".encode())
+
+
+@pytest.mark.parametrize(
+    "outcome, code, words",
+    [
+        (busy("7 wait"), "BUSY", "REFUSED{} busy: 7 wait"),
+        (
+            NOT_PROPOSED,
+            "NOT_PROPOSED",
+            (
+                "UNKNOWN{} it waited so long that the chain may have forgotten it; this time it "
+                "was not proposed"
+            ),
+        ),
+    ],
+)
+@pytest.mark.parametrize("asks", [False, True])
+def test_errors_have_codes_only_for_a_client_that_asks(
+    outcome: Outcome, code: str, words: str, *, asks: bool
+) -> None:
+    """Older client libraries decide on retries by exactly these words."""
+    service = Service()
+    connection, transport = service.connect()
+    connection.dataReceived(request("MULTIPAXOS", "CODES") * asks)
+    transport.take()
+
+    connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "1", "0", "GET"))
+    service.answer(outcome)
+
+    assert transport.take().decode() == f"-{words.format(f':{code}' * asks)}\r\n"
 
 
 def test_hello_to_the_right_server_is_answered() -> None:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from multipaxos.chain.links import (
     FORGOTTEN,
     Chosen,
+    Code,
     Founding,
     Link,
     NewMaster,
@@ -99,7 +100,8 @@ def outcome_so_far(
         return None
     if session.sequence == update.request_id.sequence:
         return Chosen(link=session.link, result=session.result)
-    return Unknown(reason=f"a later request of this client, {session.sequence}, is in the chain")
+    reason = f"a later request of this client, {session.sequence}, is in the chain"
+    return Unknown(reason=reason, code=Code.SUPERSEDED)
 
 
 def _apply_updates(

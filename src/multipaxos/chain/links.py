@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import NamedTuple, TypeAlias
 
 from typing_extensions import override
@@ -63,11 +64,27 @@ class Chosen:
     result: Result
 
 
+class Code(StrEnum):
+    """A cause that a client acts on. Clients up to release 0.4 go by the reason's words instead."""
+
+    BUSY = "BUSY"
+    """The server is overloaded: try again after a pause."""
+    NOT_MEMBER = "NOT_MEMBER"
+    """The server does not vote: ask a member."""
+    FORGOTTEN = "FORGOTTEN"
+    """The request is older than all that the chain remembers: no server can tell more."""
+    NOT_PROPOSED = "NOT_PROPOSED"
+    """The same, but this server did not propose it. If no other was asked, send it as a new one."""
+    SUPERSEDED = "SUPERSEDED"
+    """The chain has a later request of this client: no server can tell more."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Refused:
     """The request was not and will not be proposed by this server, for this *reason*."""
 
     reason: str
+    code: Code | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,19 +92,22 @@ class Unknown:
     """The server cannot tell whether the request was or will be applied, for this *reason*."""
 
     reason: str
+    code: Code | None = field(default=None, compare=False, repr=False)
 
 
 Outcome: TypeAlias = Chosen | Refused | Unknown
 
-FORGOTTEN = Unknown(reason="it waited so long that the chain may have forgotten it")
-"""The outcome of a request that is older than all that the chain remembers."""
+FORGOTTEN = Unknown(
+    reason="it waited so long that the chain may have forgotten it", code=Code.FORGOTTEN
+)
+NOT_PROPOSED = Unknown(
+    reason=f"{FORGOTTEN.reason}; this time it was not proposed", code=Code.NOT_PROPOSED
+)
 
-NOT_PROPOSED = Unknown(reason=f"{FORGOTTEN.reason}; this time it was not proposed")
-"""
-The same, from a server that did not propose the request.
 
-If the client asked no other server, the request was not applied, and may be sent again.
-"""
+def busy(why: str) -> Refused:
+    """Return the refusal of an overloaded server."""
+    return Refused(reason=f"busy: {why}", code=Code.BUSY)
 
 
 # -- links -----------------------------------------------------------------------------------------

@@ -11,11 +11,13 @@ from multipaxos.chain.links import (
     LINK_BYTES_MAX,
     NOT_PROPOSED,
     UPDATE_BYTES_MAX,
+    Code,
     Link,
     Refused,
     RequestID,
     Snapshot,
     Update,
+    busy,
     updates_in,
 )
 from multipaxos.chain.position import ChainPosition
@@ -84,14 +86,14 @@ class RequestQueue(ChainPosition):
         if self.is_outsider and request_id not in self.queue:
             members = " or ".join(self.voters)
             reason = f"{self.uid} is not a member of the cluster: ask {members}"
-            self.answer(request_id, Refused(reason=reason))
+            self.answer(request_id, Refused(reason=reason, code=Code.NOT_MEMBER))
         elif self.settle(update, self.snapshot):
             return
         elif not self.fits_link(update):
             reason = f"the request is too large: a link holds at most {self.link_bytes_max} bytes"
             self.answer(request_id, Refused(reason=reason))
         elif request_id not in self.queue and len(self.queue) >= self.queue_max:
-            self.answer(request_id, Refused(reason=f"busy: {len(self.queue)} updates wait already"))
+            self.answer(request_id, busy(f"{len(self.queue)} updates wait already"))
         else:
             self.queue[request_id] = update
 

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 import click
 
+from multipaxos.chain.links import Code
 from multipaxos.cli.entry import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -25,7 +26,6 @@ from multipaxos.client import (
     RefusedError,
     UnknownOutcomeError,
 )
-from multipaxos.client.request_state import BUSY
 from multipaxos.configuration.advice import with_options
 from multipaxos.trace import printable
 
@@ -115,7 +115,7 @@ def failure_of(error: ClientError, *, is_read: bool = False) -> NoResultError:  
                 f"({error}). Read before you try again.",
             )
         case RefusedError():
-            advice = " Try again." if str(error).startswith(BUSY) else ""
+            advice = " Try again." if error.code is Code.BUSY else ""
             return NoResultError("refused", f"refused, nothing was changed: {error}.{advice}")
         case CommandError():
             # Redis repeats the arguments, which the user has just typed.

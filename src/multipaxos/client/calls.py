@@ -104,8 +104,8 @@ def chosen_in(outcome: Outcome) -> Chosen:
             raise CommandError(text.removeprefix("ERR "))
         case Chosen():
             return outcome
-        case Refused(reason=reason):
-            raise _refusal(reason)
+        case Refused():
+            raise _error_of(outcome)
         case _:
             raise UnknownOutcomeError(outcome.reason)
 
@@ -215,9 +215,10 @@ def _unexpected(result: object) -> ProtocolError:
     )
 
 
-def _refusal(reason: str) -> OutcomeError | AuthenticationError:
-    if reason.startswith("ERR "):
-        return CommandError(reason.removeprefix("ERR "))
-    if reason.startswith("NOAUTH "):
-        return AuthenticationError("the server requires a password")
-    return RefusedError(reason)
+def _error_of(refusal: Refused) -> OutcomeError | AuthenticationError:
+    match refusal.reason.partition(" "):
+        case "ERR", _, why:
+            return CommandError(why)
+        case "NOAUTH", _, _:
+            return AuthenticationError("the server requires a password")
+    return RefusedError(refusal.reason, code=refusal.code)

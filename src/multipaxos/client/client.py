@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import hiredis
 
-from multipaxos.chain.links import NOT_PROPOSED, Outcome, Refused
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.errors import (
@@ -31,7 +31,7 @@ from multipaxos.client.servers import (
 )
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import finish
-from multipaxos.client.wire import Request, pack, refusal_of
+from multipaxos.client.wire import Request, code_in, pack, refusal_of
 from multipaxos.system.clock import boot_seconds
 
 HEARING_SECONDS = 1.0
@@ -212,7 +212,7 @@ class Client:
             return await self._session.propose(command_or_request, deadline=deadline)
         request = self._session.make_request(command_or_request)
         outcome = await self._session.propose(request, deadline=deadline)
-        if outcome != NOT_PROPOSED:
+        if isinstance(outcome, Chosen) or outcome.code is not Code.NOT_PROPOSED:
             return outcome
         request = await self._session.make_request_anew(command_or_request, deadline=deadline)
         return await self._session.propose(request, deadline=deadline)
@@ -251,7 +251,7 @@ class Client:
             # A question changes nothing, so an unanswered one is as good as an unsent one.
             raise NotReachableError(str(error)) from error
         if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("REFUSED ", "NOPERM ")):
-            raise RefusedError(str(reply).removeprefix("REFUSED "))
+            raise RefusedError(str(reply).removeprefix("REFUSED "), code=code_in(reply))
         return reply
 
 

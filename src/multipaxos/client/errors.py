@@ -18,6 +18,7 @@ The errors of clients, as one tree: catch the branch that you can handle.
             └── UnknownOutcomeError    it may have been done, or may be done later
 """
 
+from multipaxos.chain.links import Code
 from multipaxos.errors import MultipaxosError
 
 
@@ -59,6 +60,11 @@ class OutcomeError(ClientError):
 
 class RefusedError(OutcomeError):
     """The request is in no link of the chain, and never will be."""
+
+    def __init__(self, *arguments: object, code: Code | None = None) -> None:
+        """Keep the *code* of the refusal, if it has one."""
+        super().__init__(*arguments)
+        self.code = code
 
 
 class CommandError(OutcomeError):

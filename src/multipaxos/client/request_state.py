@@ -1,46 +1,34 @@
 """Track what is known for certain about one request while it is retried."""
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.client.errors import NotReachableError, OtherServerError, ProtocolError
 from multipaxos.client.servers import Endpoint, shown
 from multipaxos.client.wire import outcome_of
 
-SETTLED = ("it waited so long", "a later request of this client")
-"""
-The beginnings of reasons that are final at every server, because the chain itself gives them.
-
-They come from ``multipaxos.chain.ledger``. Any other Unknown is one server's temporary state.
-"""
-
-SENT_AWAY = " is not a member of the cluster: ask "
-"""Part of the answer of a server that is not a member; the members' names follow."""
-
-BUSY = "busy"
-"""The beginning of the reason of an overloaded server."""
+SETTLED = (Code.FORGOTTEN, Code.NOT_PROPOSED, Code.SUPERSEDED)
+"""The chain itself gives these, so they are final. Any other Unknown is one server's own."""
+TEMPORARY = (Code.BUSY, Code.NOT_MEMBER)
+"""After these refusals, another attempt may succeed."""
 
 
 class RequestState:
     """
     What is known about one request.
 
-    State: *may_be_taken*, true if an attempt was sent and neither answered nor refused; *is_busy*,
-    true if the last server was overloaded; *was_sent_away*, true if it redirected the client to the
-    chain's members; the newest refusal; each server's newest reason for having no outcome; the
-    *strangers*: endpoints where another server than the expected one answered.
+    State: *may_be_taken*, true if an attempt was sent and neither answered nor refused; the newest
+    refusal; each server's newest reason for having no outcome; the *strangers*: endpoints where
+    another server than the expected one answered.
     """
 
     def __init__(self) -> None:
         """Start before anything was sent."""
         self.may_be_taken = False
-        self.is_busy = False
-        self.was_sent_away = False
         self.strangers: set[Endpoint] = set()
         self._refusal: Refused | None = None
         self._reasons: dict[Endpoint, str] = {}
 
     def not_sent(self, server: Endpoint, error: Exception) -> None:
         """Record that *server* could not be asked."""
-        self.is_busy = False
         if isinstance(error.__cause__, TimeoutError):
             # Time ran out during an attempt; the error of an earlier one tells more.
             self._reasons.setdefault(server, str(error))
@@ -53,7 +41,6 @@ class RequestState:
 
     def unanswered(self, server: Endpoint, reason: str) -> None:
         """Record that *server* was asked, but its answer, if any, does not tell what it did."""
-        self.is_busy = False
         self.may_be_taken = True
         self._reasons[server] = reason
 
@@ -61,7 +48,6 @@ class RequestState:
         self, server: Endpoint, reply: object, *, is_in_bytes: bool = False
     ) -> Outcome | None:
         """Return the outcome in the *reply* of *server*; None if another attempt may say more."""
-        self.is_busy = self.was_sent_away = False
         try:
             outcome = outcome_of(reply, is_in_bytes=is_in_bytes)
         except ProtocolError as error:
@@ -72,15 +58,12 @@ class RequestState:
                 return outcome
             case Unknown(reason=reason):
                 self.unanswered(server, reason)
-                return outcome if reason.startswith(SETTLED) else None
+                return outcome if outcome.code in SETTLED else None
             case Refused(reason=reason):
                 self._refusal = outcome
                 self._reasons[server] = reason
-                self.is_busy = reason.startswith(BUSY)
-                self.was_sent_away = SENT_AWAY in reason
                 # A refusal says nothing about an earlier attempt, which may still be on its way.
-                is_final = not (self.is_busy or self.was_sent_away or self.may_be_taken)
-                return outcome if is_final else None
+                return None if outcome.code in TEMPORARY or self.may_be_taken else outcome
 
     def outcome(self) -> Outcome:
         """

@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 
 import hiredis
 
-from multipaxos.chain.links import Chosen, Outcome, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Code, Outcome, RequestID, Unknown
 from multipaxos.client.errors import (
     AuthenticationError,
     ClientError,
@@ -39,11 +39,11 @@ from multipaxos.client.shell import Shell
 from multipaxos.client.wire import (
     Request,
     Words,
+    code_in,
     has_bytes,
     outcome_of,
     pack,
     refusal_of,
-    was_not_proposed,
 )
 from multipaxos.configuration.password import spellings
 from multipaxos.configuration.users import DEFAULT_USER
@@ -177,16 +177,16 @@ class ClientSession:
             request = request or self.make_request(command)
             try:
                 reply = await self.ask(request.packed(), deadline=share)
-                if was_not_proposed(reply) and not state.may_be_taken:
+                if code_in(reply) is Code.NOT_PROPOSED and not state.may_be_taken:
                     request = await self.make_request_anew(command, deadline=share)
                     reply = await self.ask(request.packed(), deadline=share)
             except (NoReplyError, ProtocolError) as error:
                 state.unanswered(server, str(error))
                 return None
             outcome = state.judge(server, reply, is_in_bytes=is_in_bytes)
-            if state.is_busy:
+            if (code := code_in(reply)) is Code.BUSY:
                 await attempts.rest()
-            if state.was_sent_away:
+            elif code is Code.NOT_MEMBER:
                 await self._learn(server, deadline=share)
             self._note(server, outcome)
             return outcome
@@ -386,11 +386,15 @@ class ClientSession:
             raise AuthenticationError(f"the user {self._user[0]} needs a password")
         packed = b"".join(pack("AUTH", *self._user, password) for password in passwords)
         packed += pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
+        if is_new:
+            packed += pack("MULTIPAXOS", "CODES")
         self.server = None
         await self.shell.send(packed, deadline)
         await self._await_authentication(len(passwords), deadline)
         reply = await self.shell.receive(deadline)
         link = self._link_in_progress(server, reply)
+        if is_new:
+            await self.shell.receive(deadline)  # An older server refuses, and sends only words.
         self.server = server
         self._heard_at = self.seconds()
         return link

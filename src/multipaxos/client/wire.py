@@ -1,6 +1,7 @@
 """Encode requests as bytes, and decode replies into outcomes. Pure functions."""
 
 import json
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import repeat
@@ -8,7 +9,7 @@ from typing import Any, TypeAlias
 
 import hiredis
 
-from multipaxos.chain.links import NOT_PROPOSED, Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.errors import ProtocolError
 from multipaxos.machines.texts import as_given, bytes_of, each_text
 from multipaxos.machines.values import result_from_plain
@@ -18,6 +19,15 @@ Words: TypeAlias = tuple[Any, ...]
 
 ARGUMENT_BYTES_MAX = 64 * 1024 * 1024
 """No server accepts more. A cluster may have a lower limit, which its servers report."""
+
+WORDS_OF_OLDER_SERVERS = {
+    Code.BUSY: "REFUSED busy",
+    Code.NOT_MEMBER: r"REFUSED \S+ is not a member of the cluster: ask ",
+    Code.NOT_PROPOSED: "UNKNOWN it waited so long .* not proposed",
+    Code.FORGOTTEN: "UNKNOWN it waited so long",
+    Code.SUPERSEDED: "UNKNOWN a later request of this client",
+}
+"""Servers up to release 0.4 send no codes. Their errors begin with these patterns instead."""
 
 _decoder = json.JSONDecoder()
 
@@ -105,15 +115,19 @@ def outcome_of(reply: Any, *, is_in_bytes: bool = False) -> Outcome:
         case [int(link), bytes(result)]:
             return Chosen(link=link, result=_result(result, is_in_bytes=is_in_bytes))
         case hiredis.ReplyError():
-            return _outcome_of_error(str(reply))
+            return _outcome_of_error(str(reply), code_in(reply))
         case _:
             raise ProtocolError(f"the server answered {reply!r}, which is not an outcome")
 
 
-def was_not_proposed(reply: Any) -> bool:
-    """Tell whether the server did not propose the request because it looked forgotten."""
-    is_error = isinstance(reply, hiredis.ReplyError)
-    return is_error and str(reply) == f"UNKNOWN {NOT_PROPOSED.reason}"
+def code_in(reply: object) -> Code | None:
+    """Return the code of an error such as ``REFUSED:BUSY ...``, if this client knows it."""
+    if not isinstance(reply, hiredis.ReplyError):
+        return None
+    text = str(reply)
+    if name := text.partition(" ")[0].partition(":")[2]:
+        return Code.__members__.get(name)
+    return next((code for code, old in WORDS_OF_OLDER_SERVERS.items() if re.match(old, text)), None)
 
 
 TOO_LONG = "ERR Protocol error: invalid bulk length"
@@ -148,13 +162,13 @@ def _result(result: bytes, *, is_in_bytes: bool) -> Any:
         raise ProtocolError(f"the server answered {result!r}, which is not a result") from error
 
 
-def _outcome_of_error(text: str) -> Outcome:
+def _outcome_of_error(text: str, code: Code | None) -> Outcome:
     kind, _, reason = text.partition(" ")
-    match kind:
+    match kind.partition(":")[0]:
         case "REFUSED":
-            return Refused(reason=reason)
+            return Refused(reason=reason, code=code)
         case "UNKNOWN":
-            return Unknown(reason=reason)
+            return Unknown(reason=reason, code=code)
         case "ERR" if text == TOO_LONG:
             return Refused(reason="the value is too large: it exceeds this cluster's limit")
         case "ERR" | "NOAUTH" | "NOPERM":

@@ -14,14 +14,13 @@ from typing import Any, Self
 from typing_extensions import override
 
 from multipaxos.chain.effects import Changes
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.calls import Argument, Text, as_words, get_command, result_of
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.reconfiguration import SHARE_FOR_CHECKS, Access, Reconfiguration, reconfigure
-from multipaxos.client.request_state import BUSY
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.wire import given, has_bytes, in_bytes
 from multipaxos.configuration.advice import with_options
@@ -336,7 +335,7 @@ class ReplicatedValue(AsyncMethods):
         request_id = self._take_name()
         while True:
             outcome = await self._ask(request_id, asked, deadline, seconds)
-            if not (isinstance(outcome, Refused) and outcome.reason.startswith(BUSY)):
+            if not (isinstance(outcome, Refused) and outcome.code is Code.BUSY):
                 break
             if server.clock.seconds() >= deadline or not self.is_running:
                 break

@@ -19,7 +19,7 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
-from multipaxos.client.request_state import BUSY, SENT_AWAY
+from multipaxos.client.request_state import TEMPORARY
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.patterns import literal
 from multipaxos.machines.pipelines import pack_transaction
@@ -187,7 +187,7 @@ def names_under(prefix: str, deadline: Deadline = NO_DEADLINE) -> Steps[list[str
 def is_outage(error: MultipaxosError) -> bool:
     """Tell whether *error* means only that the cluster did not serve in time."""
     if isinstance(error, RefusedError):
-        return str(error).startswith(BUSY) or SENT_AWAY in str(error)
+        return error.code in TEMPORARY
     return isinstance(error, NotReachableError | UnknownOutcomeError)
 
 

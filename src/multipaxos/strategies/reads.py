@@ -6,7 +6,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead, Timer
-from multipaxos.chain.links import Chosen, Link, Refused, RequestID, Update
+from multipaxos.chain.links import Chosen, Link, RequestID, Update, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.sizes import fits_message
@@ -43,8 +43,7 @@ class LocalReads(BaseReplicatedValue):
         elif (update.request_id, origin) in self.reads:
             return  # A Forward was retransmitted or duplicated.
         elif len(self.reads) >= self.settings.queue_max:
-            reason = f"busy: {len(self.reads)} reads wait already"
-            self.answer(update.request_id, Refused(reason=reason))
+            self.answer(update.request_id, busy(f"{len(self.reads)} reads wait already"))
         elif (awaited := self.last_link_ahead_of(update.command)) < self.instance:
             self._read(update, origin, self.machine.at(self.time_to_read_at()))
         else:

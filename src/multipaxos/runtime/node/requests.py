@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.chain.effects import Answer
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.conversions import asked_of, is_unpacked, told_by
 from multipaxos.machines.earlier import with_durations, without_bounds, without_limits
@@ -47,7 +47,7 @@ ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
 SHORT_OF_MEMORY = Refused(
     reason="this server's memory has no room for a larger state: delete keys, or give it more"
 )
-TOO_MANY_ABANDONED = Refused(reason="busy: too many long requests wait already")
+TOO_MANY_ABANDONED = busy("too many long requests wait already")
 TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_COSTLY.text.removeprefix("REFUSED "))
 """An earlier version of the machine would not refuse such a request itself."""
 

@@ -32,7 +32,7 @@ class ConnectionState:
     *is_spoilt*. *watched* maps keys to the conditions that they are unchanged, and is None once one
     has changed. *transaction_bytes* is the size of the conditions and the queue. The client is
     subscribed to *channels* and *patterns*, each with the channels that it matches. If *is_packed*
-    is true, it takes packed values in JSON.
+    is true, it takes packed values in JSON; if it *wants codes*, errors with codes.
     """
 
     number: int = 0
@@ -51,6 +51,7 @@ class ConnectionState:
     library_name: str = ""
     library_version: str = ""
     is_packed: bool = False
+    wants_codes: bool = False
 
     @property
     def is_trusted(self) -> bool:

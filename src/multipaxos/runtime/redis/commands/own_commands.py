@@ -154,6 +154,11 @@ def _pack(request: Request) -> Action:
     return Become(session=replace(request.session, is_packed=True), reply=resp.OK)
 
 
+@COMMANDS.serves("MULTIPAXOS CODES", needs=LOGIN)
+def _give_codes(request: Request) -> Action:
+    return Become(session=replace(request.session, wants_codes=True), reply=resp.OK)
+
+
 @COMMANDS.serves("MULTIPAXOS STALE command [argument ...]", needs=LOGIN)
 def _read_stale(request: Request) -> Action:
     name, *arguments = request.arguments

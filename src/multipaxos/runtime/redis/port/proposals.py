@@ -144,8 +144,12 @@ class Proposals:
             self._port.observer.returned(asked.request_id, asked.command, outcome)
         if self._port.recorder.is_auditing:
             self._audit(asked, outcome)
-        reply_to = asked.reply_to
-        reply = replies_to(asked.proposes, outcome) if reply_to is None else reply_to(outcome)
+        if asked.reply_to is not None:
+            reply = asked.reply_to(outcome)
+        elif isinstance(outcome, Chosen) or asked.proposes[0].request_id is None:
+            reply = replies_to(asked.proposes, outcome)
+        else:
+            reply = not_done(outcome, with_code=self._intake.session.wants_codes)
         self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
     def _audit(self, asked: Asked, outcome: Outcome) -> None:

@@ -260,10 +260,11 @@ def _lease(replica: BaseReplicatedValue, role: Role) -> str:
     return "respected" if role.is_followed else "none"
 
 
-def not_done(outcome: Refused | Unknown) -> resp.Reply:
+def not_done(outcome: Refused | Unknown, *, with_code: bool = False) -> resp.Reply:
     """Return the error for a request that was refused, or whose outcome is unknown."""
+    code = f":{outcome.code}" if with_code and outcome.code else ""
     if isinstance(outcome, Unknown):
-        return resp.error(f"UNKNOWN {outcome.reason}")
+        return resp.error(f"UNKNOWN{code} {outcome.reason}")
     if outcome.reason == NO_MAJORITY:
         return resp.error(f"CLUSTERDOWN not done: {outcome.reason}")
-    return resp.error(f"REFUSED {outcome.reason}")
+    return resp.error(f"REFUSED{code} {outcome.reason}")
