@@ -19,9 +19,10 @@ from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 
 FILL_MEMORY_WITH_REPLIES = """
 import itertools, os
+from multipaxos.machines.shapes import PLAIN
 from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 numbers = itertools.count()
-sandbox = Sandbox(lambda words: "x" * (2**24 + next(numbers)), os._exit)
+sandbox = Sandbox(lambda words: ("x" * (2**24 + next(numbers)), PLAIN), os._exit)
 sandbox.compile("", b"local t = {} for i = 1, 9 do t[i] = {pcall(redis.call, 'get', 'k')} end")
 sandbox.run("", [], [], 2)
 """

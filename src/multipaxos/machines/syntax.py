@@ -159,7 +159,7 @@ class CountingForm(CommandForm):
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
-        before, rest = command[1 : 1 + self.numkeys], command[1 + self.numkeys :]
+        before, rest = command[1:][self.first_key : self.numkeys], command[1 + self.numkeys :]
         count = max(0, integer(rest[0]) or 0) if rest else 0
         return tuple(dict.fromkeys((*before, *rest[1 : 1 + count])))
 
@@ -169,7 +169,7 @@ class Syntax:
     Parses the command that *usage* shows.
 
     *needed* and *repeated* are the names of its arguments. Each of the *options* has the place of
-    its brackets, and the names of its arguments. They follow the first *lead* needed arguments.
+    its brackets, and the names of its arguments. Brackets follow *lead* needed arguments.
     *optional* names an argument that may be left out; it is *supplied* if servers fill it in. A
     command with *plain_words* words has one key, and needs no other check.
 
@@ -177,6 +177,8 @@ class Syntax:
     ['k', 'v', None, Span(microseconds=1000000, moment=None)]
     >>> Syntax("POP numkeys key [key ...] LEFT|RIGHT").parse(("POP", "2", "a", "b", "left"))
     [('a', 'b'), 'LEFT']
+    >>> Syntax("POP key [key ...] end").parse(("POP", "a", "b", "1"))
+    ['a', 'b', 1]
     """
 
     def __init__(
@@ -234,14 +236,14 @@ class Syntax:
             arguments_min=len(self.needed),
             arguments_max=None if self.repeated else len(self.needed) + self._optional_max,
             first_key=keys[0] if keys else None,
-            last_key=-step if step else max(keys, default=0),
+            last_key=self.lead - len(self.needed) - step if step else max(keys, default=0),
             key_step=step or 1,
             **common,  # type: ignore[arg-type]
         )
 
     def is_value(self, place: int) -> bool:
         """Tell whether the argument at *place*, counted from 0, is a value."""
-        if self.lead < len(self.needed):
+        if self.repeated and self.options:
             return place >= self.lead  # Options and numbers look the same either way.
         further = place - len(self.needed)
         if further < 0:
@@ -303,8 +305,12 @@ class Syntax:
         if self._numkeys is not None:
             return self._counted_words_in(command, 1 + self._numkeys)
         needed = zip(self._positional[: self.lead], command[1:], strict=False)
-        if self.lead < len(self.needed):
+        if self.repeated and self.options:
             return chain(needed, self._options_before_repetition(command[1 + self.lead :]))
+        if self.lead < len(self.needed):
+            between = self._further * (len(command) - 1 - len(self.needed))
+            kinds = [*between, *self._positional[self.lead :]]
+            return chain(needed, zip(kinds, command[1 + self.lead :], strict=True))
         rest = command[1 + len(self.needed) :]
         if len(rest) % len(self.repeated) if self.repeated else len(rest) > self._optional_max:
             raise self._wrong_number()
