@@ -89,9 +89,9 @@ def kind_in(directory: Path, uid: str) -> str:
 
 def only_links_lead_to(save: Save, before: DurableState) -> bool:
     """Return whether the links of *save* lead to its state from *before*; a catch-up skips some."""
-    return len(save.decided) == save.state.instance - before.instance and (
-        bool(save.decided) or save.state.snapshot is before.snapshot
-    )
+    if not save.decided and save.state.snapshot is not before.snapshot:
+        return False
+    return len(save.decided) == save.state.instance - before.instance
 
 
 def switches_version(save: Save, before: DurableState) -> bool:
@@ -197,25 +197,14 @@ class FileStorage(ABC):
         place, state = self._place, self._state
         if place is None or state is None or self._has_failed:
             return
-        self._has_failed = True
         try:
-            is_locked, is_in_place = place.lock.is_at(place.lock_path), self._is_in_place()
-            is_moved = not (is_locked or place.lock.is_deleted())
+            if place.lock.is_at(place.lock_name) and self._is_in_place():
+                return
+            self._has_failed = True
+            raise self._loss(place, state)
         except OSError as error:
+            self._has_failed = True
             raise self._cannot_save(error) from error
-        if is_locked and is_in_place:
-            self._has_failed = False
-            return
-        if is_in_place:
-            lost, advice = place.lock_path, "The state is intact: restart the server"
-        elif is_moved:
-            lost, advice = self.directory, "Put it back, or name its new place with --state-dir"
-        else:
-            lost, advice = self.named_path, self._rescue(state)
-        raise StorageError(
-            f"{lost} was deleted, moved or changed by another program, so the server must stop. "
-            f"{advice}"
-        )
 
     def history(self, count: int) -> list[DecidedLink]:
         """Return the newest *count* stored decided links, oldest first."""
@@ -380,6 +369,19 @@ class FileStorage(ABC):
                 "copy of the state and its history. Nothing is lost: fix the cause and start again"
             ) from error
         self._state, self._saves = state, saves
+
+    def _loss(self, place: Place, state: DurableState) -> StorageError:
+        """Find out which file was taken away, and rescue the *state* if it is lost."""
+        if self._is_in_place():
+            lost, advice = place.lock_path, "The state is intact: restart the server"
+        elif not (place.lock.is_at(place.lock_name) or place.lock.is_deleted()):
+            lost, advice = self.directory, "Put it back, or name its new place with --state-dir"
+        else:
+            lost, advice = self.named_path, self._rescue(state)
+        return StorageError(
+            f"{lost} was deleted, moved or changed by another program, so the server must stop. "
+            f"{advice}"
+        )
 
     def _cannot_save(self, error: Exception) -> StorageError:
         return StorageError(

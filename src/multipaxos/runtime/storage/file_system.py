@@ -7,8 +7,9 @@ The simulator runs the same storage code on a file system that loses unsynced da
 import errno
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, Protocol
 
@@ -22,6 +23,7 @@ BLOCK_BYTES = 2**20
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
 
+_identity_of: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
 _FULL_SYNC: int | None = None
 """On macOS, fsync leaves data in the drive's cache; this does not."""
 with suppress(ImportError):  # Windows runs no servers, but the simulator imports this module.
@@ -53,7 +55,7 @@ class OpenFile(Protocol):
     def sync(self) -> None:
         """Make what was written durable: the content, not the name."""
 
-    def is_at(self, path: Path) -> bool:
+    def is_at(self, path: str) -> bool:
         """Return whether *path* leads to this file."""
 
     def is_deleted(self) -> bool:
@@ -161,7 +163,7 @@ class RealFileSystem:
             status = path.stat()
         except OSError:
             return None
-        return Stamp((status.st_dev, status.st_ino), status.st_size, status.st_mtime_ns)
+        return Stamp(_identity_of(status), status.st_size, status.st_mtime_ns)
 
     def read(self, path: Path) -> bytes:
         """Return the contents of *path*."""
@@ -241,14 +243,13 @@ class _RealFile:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._status = os.fstat(descriptor)
+        self._identity = _identity_of(os.fstat(descriptor))
 
-    def is_at(self, path: Path) -> bool:
+    def is_at(self, path: str) -> bool:
         try:
-            found = os.stat(str(path))  # noqa: PTH116 - this is asked twice for each save
+            return _identity_of(os.stat(path)) == self._identity  # noqa: PTH116 - twice in each save
         except OSError:
             return False
-        return (found.st_ino, found.st_dev) == (self._status.st_ino, self._status.st_dev)
 
     def is_deleted(self) -> bool:
         return os.fstat(self._descriptor).st_nlink == 0

@@ -5,7 +5,7 @@ A checkpoint comes first: one ``header``, any ``history`` and ``entries``, one `
 ``save`` with all votes. Each later ``save`` tells what is new since the one before it.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -97,28 +97,31 @@ _saves = msgspec.json.Decoder(_Save)
 # ------------------------------------------------------------------------------------------ writing
 
 
-def save_text(state: DurableState, before: DurableState | None, decided: Sequence[Link]) -> bytes:
+def save_text(state: DurableState, before: DurableState, decided: Iterable[DecidedLink]) -> bytes:
     """Return the record that leads from *before* to *state*, by the *decided* links."""
-    acceptor, saved_early = state.acceptor, () if before is None else before.early_votes
-    known = None if before is None else before.acceptor.accepted_value
-    early = {tag_of(vote.value): vote.value for vote in saved_early}
-
-    def written(link: Link) -> Raw:
-        if link is known or link == known:
-            return _AS_ACCEPTED
-        if early and early.get(tag_of(link)) == link:
-            return Raw(as_json(tag_of(link)))
-        return Raw(encode_link(link))
-
-    record = _Save(acceptor.promised_id, acceptor.accepted_id, list(map(written, decided)))
+    acceptor, known, early = state.acceptor, before.acceptor.accepted_value, before.early_votes
+    record = _Save(acceptor.promised_id, acceptor.accepted_id, [])
+    for each in decided:
+        record.decided.append(_written(each.link, known, early))
+        known = None  # That vote was on this link.
     if acceptor.accepted_id != LOWEST:
-        record.value = written(acceptor.accepted_value)
-    if before is None or life_of(before) != life_of(state):
+        record.value = _written(acceptor.accepted_value, known, early)
+    if life_of(before) != life_of(state):
         life = replace(state, instance=0, acceptor=AcceptorState(), early_votes=())
-        record.life, saved_early = Raw(encode_votes(life)), ()
+        record.life, early = Raw(encode_votes(life)), ()
     if state.early_votes:
-        record.early = tuple(map(early_vote_to_wire, votes_beyond(saved_early, state.early_votes)))
+        record.early = tuple(map(early_vote_to_wire, votes_beyond(early, state.early_votes)))
     return as_json(record)
+
+
+def _written(link: Link, accepted: Link | None, early: Iterable[EarlyVote]) -> Raw:
+    """Return the text of *link*, or what stands for it if an earlier record has voted for it."""
+    if link is accepted or (accepted is not None and link == accepted):
+        return _AS_ACCEPTED
+    for vote in early:
+        if tag_of(vote.value) == tag_of(link) and vote.value == link:
+            return Raw(as_json(tag_of(link)))
+    return Raw(encode_link(link))
 
 
 def checkpoint_records(
@@ -142,7 +145,7 @@ def checkpoint_records(
             yield ENTRIES, block
         snapshot = replace(snapshot, value=None)
     yield SNAPSHOT, encode_snapshot(snapshot)
-    yield SAVE, save_text(state, None, ())
+    yield SAVE, save_text(state, DurableState(birth=""), ())
 
 
 def _in_blocks(history: Sequence[KeptLink]) -> Iterator[list[tuple[int, Raw]]]:

@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Updates
-from multipaxos.machines.state_machine import State, StateMachine
+from multipaxos.machines.state_machine import State
 from multipaxos.runtime.codec import encode_link
 from multipaxos.runtime.storage.base import (
     NEW,
@@ -95,6 +95,7 @@ class LogStorage(FileStorage):
         super().__init__(directory, **arguments)
         # All servers apply the same links. They should not write their checkpoints together.
         self._spread = 1 + crc32(self.identity.uid.encode()) % 1000 / 2000
+        self._name = str(self.named_path)
         self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
         self._writer: RecordWriter | None = None
         self._next: _NextFile | None = None
@@ -151,8 +152,7 @@ class LogStorage(FileStorage):
 
     @override
     def _is_in_place(self) -> bool:
-        writer = self._writer
-        return writer is None or (writer.file.is_at(self.named_path) and writer.is_as_written())
+        return self._writer is None or self._writer.is_at(self._name)
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
@@ -162,22 +162,21 @@ class LogStorage(FileStorage):
                 for update in each.link.updates:
                     self._words += len(update.command)
         writer = self._writer
-        is_outdated = self._format != self.identity.format  # Only the header records it.
-        is_replayable = before is not None and _is_replayable(save, before, self.machine)
-        if writer is None or before is None or is_outdated or not is_replayable:
+        if writer is None or before is None or not self._can_append(save, before):
             self._write_whole(save.state, saves)
             return
-        text = save_text(save.state, before, [each.link for each in save.decided])
+        text = save_text(save.state, before, save.decided)
         writer.append(SAVE, text, reserves=True)
         writer.file.sync()
         self._words += WORDS_OF_A_SAVE
-        if self._next is not None and is_mostly_gone(self._next.value, save.state.snapshot.value):
+        if self._next is None:
+            if self._is_checkpoint_due(writer.size - self._checkpoint_size):
+                self._begin_next(save.state, saves)
+        elif is_mostly_gone(self._next.value, save.state.snapshot.value):
             self._begin_next(save.state, saves)
-        elif self._next is not None:
+        else:
             self._next.saves.append(text)
             self._write_step(self._next, self.step_bytes + self.step_factor * len(text))
-        elif self._is_checkpoint_due(writer.size - self._checkpoint_size):
-            self._begin_next(save.state, saves)
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:
@@ -190,13 +189,20 @@ class LogStorage(FileStorage):
         if writer is not None:
             writer.file.close()
 
+    def _can_append(self, save: Save, before: DurableState) -> bool:
+        """Return whether a later process could derive the state of *save* from one more record."""
+        return (
+            self._format == self.identity.format  # Only the header records it.
+            # That process may lack the earlier version of a user's machine.
+            and (self.machine.is_built_in or not switches_version(save, before))
+            and only_links_lead_to(save, before)
+        )
+
     def _is_checkpoint_due(self, saves_size: int) -> bool:
         """Return whether replaying takes long, and a checkpoint costs little beside the saves."""
-        spread = self._spread
-        is_long = (
-            self._words > self.replay_words * spread or saves_size > self.replay_bytes * spread
-        )
-        return is_long and 2 * saves_size > self._checkpoint_size * spread
+        size, words = saves_size / self._spread, self._words / self._spread
+        is_long = words > self.replay_words or size > self.replay_bytes
+        return is_long and 2 * size > self._checkpoint_size
 
     def _write_whole(self, state: DurableState, saves: int) -> None:
         self._write_step(self._begin_next(state, saves), float("inf"))
@@ -232,10 +238,3 @@ class LogStorage(FileStorage):
             new.writer.file.close()
             with suppress(OSError):  # The next checkpoint tries again.
                 self.files.remove(self._beside(NEW))
-
-
-def _is_replayable(save: Save, before: DurableState, machine: StateMachine) -> bool:
-    """Return whether a later process can derive the state of *save* from its links."""
-    # That process may lack the earlier version of a user's machine.
-    is_known = machine.is_built_in or not switches_version(save, before)
-    return is_known and only_links_lead_to(save, before)

@@ -26,6 +26,7 @@ class Place:
     def __init__(self, directory: Path, uid: str, files: FileSystem) -> None:
         """Create *directory* if necessary and lock *uid*'s state in it, or raise StorageError."""
         self.lock_path = directory / f"{uid}.lock"
+        self.lock_name = str(self.lock_path)
         try:
             files.prepare(directory)
             self.lock = _take_lock(self.lock_path, files)

@@ -48,25 +48,24 @@ class RecordWriter:
         self.file = file
         self.size = 0
         self._checksum = 0
-        self._last = (0, b"")
+        self._offset = 0
+        self._head = b""
         self._reserved = 0
 
     def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
         """Write a record, which is not durable yet. With *reserves*, zeros may follow it."""
         self._checksum = crc32(text, crc32(kind, self._checksum))
-        parts = [b"\x1e%08x %08x %-8b " % (self._checksum, len(text), kind), text, b"\n"]
-        offset = self.size
+        self._head = b"\x1e%08x %08x %-8b " % (self._checksum, len(text), kind)
+        self._offset, zeros = self.size, b""
         self.size += HEAD_BYTES + len(text) + 1
-        if reserves and self.size > self._reserved and len(text) < LARGE_BYTES:
-            parts.append(bytes(min(self.size, RESERVE_BYTES)))
-            self._reserved = self.size + len(parts[-1])
-        self.file.write(offset, parts)
-        self._last = (offset, parts[0])
+        if self.size > self._reserved and reserves and len(text) < LARGE_BYTES:
+            zeros = bytes(min(self.size, RESERVE_BYTES))
+            self._reserved = self.size + len(zeros)
+        self.file.write(self._offset, (self._head, text, b"\n", zeros))
 
-    def is_as_written(self) -> bool:
-        """Return whether the last record is still there, which an older copy of the file lacks."""
-        offset, head = self._last
-        return self.file.read(offset, len(head)) == head
+    def is_at(self, path: str) -> bool:
+        """Return whether *path* leads to the file, with the last record: an older copy lacks it."""
+        return self.file.is_at(path) and self.file.read(self._offset, len(self._head)) == self._head
 
 
 def read_records(

@@ -248,7 +248,7 @@ class SimulatedFile:
         """Make what was written durable."""
         self.content.sync(self.step)
 
-    def is_at(self, path: Path) -> bool:  # noqa: ARG002 - the port's argument
+    def is_at(self, path: str) -> bool:  # noqa: ARG002 - the port's argument
         """Return True."""
         return True
 
