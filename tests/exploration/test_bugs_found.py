@@ -40,7 +40,7 @@ def test_the_shortest_counterexample_of_a_role_bug_is_found(bug: Bug, disaster: 
             RolesModel(
                 RoleBounds(**{"crashes": 0, **bug.bounds}),
                 roles=bug.roles or PaxosInstance,
-                quorums=bug.quorums or Quorums.majority,
+                quorums_of=bug.quorums or Quorums.majority,
                 checked=(disaster.breaks,),
             )
         )

@@ -40,7 +40,7 @@ def model_with(
     return RolesModel(
         bounds,
         roles=bug.roles or PaxosInstance,
-        quorums=bug.quorums or Quorums.majority,
+        quorums_of=bug.quorums or Quorums.majority,
         checked=checked,
         learners_apart=reduced,
         values_in_order=reduced,
@@ -96,7 +96,7 @@ def test_parallel_search_finds_an_equally_short_counterexample() -> None:
 
 def test_flexible_quorums_that_meet_are_safe() -> None:
     """With 3 promises and 1 acceptance of 3 every two quorums meet: nothing breaks."""
-    found = explore(RolesModel(RoleBounds(crashes=0), quorums=FlexibleQuorums.of))
+    found = explore(RolesModel(RoleBounds(crashes=0), quorums_of=FlexibleQuorums.of))
 
     assert found.complete
     assert found.violation is None

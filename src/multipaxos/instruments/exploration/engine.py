@@ -10,6 +10,7 @@ joins the next level, so the counts and the length of the shortest path match th
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from itertools import pairwise
 from operator import methodcaller
 from typing import Any, Generic
@@ -53,6 +54,7 @@ def explore(
             ) from error
 
 
+@dataclass(eq=False)
 class _Search(Generic[State, Action]):
     """
     A search of *model* in as many stores as *jobs*. *each* has each store take one call.
@@ -60,15 +62,11 @@ class _Search(Generic[State, Action]):
     State: the *standings* that the stores reported last, and the *levels* begun.
     """
 
-    def __init__(
-        self,
-        model: Model[State, Action],
-        jobs: int,
-        each: Callable[[list[methodcaller]], list[Any]],
-    ) -> None:
-        self.model = model
-        self.jobs = jobs
-        self.each = each
+    model: Model[State, Action]
+    jobs: int
+    each: Callable[[list[methodcaller]], list[Any]]
+
+    def __post_init__(self) -> None:
         self.standings: Sequence[Standing] = ()
         self.levels = 0
         self._started = self._told = time.monotonic()

@@ -39,7 +39,7 @@ def play_orders(
     """
     roles, quorums = parts_of(exercise, solution)
     bounds = RoleBounds(servers=orders.servers, crashes=orders.crashes)
-    model = partial(RolesModel, bounds, roles=_numbered_as_in_a_chain(roles), quorums=quorums)
+    model = partial(RolesModel, bounds, roles=_numbered_as_in_a_chain(roles), quorums_of=quorums)
     found = explore(model(), states_max=orders.states_max)
     if found.violation is None:
         # The deepest level is incomplete.

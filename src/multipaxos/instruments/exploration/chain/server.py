@@ -6,7 +6,7 @@ event's effect depends only on the process, so it is computed once and cached.
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.effects import Outbox
@@ -48,6 +48,7 @@ from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Pipelining
 PAXOS = (Prepare, Promise, Accept, Accepted, Nack)
 
 
+@dataclass(eq=False)
 class ChainServer:
     """
     All that has been discovered about the server at position *index*.
@@ -56,20 +57,14 @@ class ChainServer:
     reactions of each process.
     """
 
-    def __init__(
-        self,
-        index: int,
-        bounds: ChainBounds,
-        replica_class: type[BaseReplicatedValue],
-        clocks: Clocks,
-        contents: Contents,
-    ) -> None:
-        """Begin with no state discovered."""
-        self.index = index
-        self.bounds = bounds
-        self.clocks = clocks
-        self.contents = contents
-        self.stage = EventPlayer(index, bounds, replica_class)
+    index: int
+    bounds: ChainBounds
+    replica_class: type[BaseReplicatedValue]
+    clocks: Clocks
+    contents: Contents
+
+    def __post_init__(self) -> None:
+        self.stage = EventPlayer(self.index, self.bounds, self.replica_class)
         self.others: list[ChainServer] = []
         self.processes: list[Process] = []
         self.mail: list[Envelope] = []
@@ -80,7 +75,7 @@ class ChainServer:
         self._mail_bits: dict[object, int] = {}
         self._local_numbers: dict[tuple[int, int], int] = {}
         self._reactions: dict[int, Reactions] = {}
-        self._live: list[int] = [0] * (bounds.links + 2)
+        self._live: list[int] = [0] * (self.bounds.links + 2)
         self._told: dict[object, tuple[int, Outboxes]] = {}
         """The number and the outboxes of each kind of step that the checkers can tell apart."""
 

@@ -39,7 +39,7 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> Case:
 def _model(bounds: RoleBounds, bug: Bug | None, checked: Sequence[str]) -> RolesModel:
     roles = (bug and bug.roles) or PaxosInstance
     quorums = (bug and bug.quorums) or Quorums.majority
-    return RolesModel(bounds, roles=roles, quorums=quorums, checked=checked)
+    return RolesModel(bounds, roles=roles, quorums_of=quorums, checked=checked)
 
 
 def _tell(bounds: RoleBounds, bug: Bug | None, found: Exploration[int, Any]) -> list[TraceEvent]:

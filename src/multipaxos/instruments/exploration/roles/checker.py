@@ -6,7 +6,7 @@ cast. A state here has no order of votes, so each rule is applied to all of them
 what a learner could resolve is specific to this module.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import combinations
@@ -42,7 +42,9 @@ class Findings:
 class RoleChecker:
     """Applies the rules *checked*, causes before their consequences."""
 
-    def __init__(self, uids: tuple[PeerID, ...], quorums: Quorums, checked: frozenset[str]) -> None:
+    def __init__(
+        self, uids: tuple[PeerID, ...], quorums: Quorums, checked: Collection[str]
+    ) -> None:
         """Check the servers *uids*, which use *quorums*."""
         self.uids = uids
         self.quorums = quorums

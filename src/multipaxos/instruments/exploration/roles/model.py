@@ -32,7 +32,8 @@ values of a run gives another run. A client therefore asks for only the first of
 occur in no server and no message.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass, field, fields
 from functools import partial
 from typing import Any
 
@@ -56,40 +57,33 @@ SLICE_BITS = 14
 SLICE_MASK = (1 << SLICE_BITS) - 1
 
 
+@dataclass(eq=False)
 class RolesModel(Model[int, Event]):
     """
-    Servers that agree on one value, within *bounds*.
+    Servers that agree on one value, within *bounds*; the invariants *checked* must hold.
 
     A state is an int: the number of crashes so far, the number of each server's local state, and a
     bit for each message that was sent. Local states and messages are numbered as they are met.
     """
 
-    def __init__(
-        self,
-        bounds: RoleBounds | None = None,
-        *,
-        roles: type[PaxosInstance] = PaxosInstance,
-        quorums: Callable[[Sequence[PeerID]], Quorums] = Quorums.majority,
-        checked: Iterable[str] = NAMES,
-        learners_apart: bool = True,
-        values_in_order: bool = True,
-    ) -> None:
-        """Explore within *bounds*, and check the invariants *checked*."""
-        self.bounds = bounds or RoleBounds()
-        self.roles = roles
-        self.quorums_of = quorums
-        self.checked = frozenset(checked)
-        self.learners_apart = learners_apart
-        self.values_in_order = values_in_order
+    bounds: RoleBounds = field(default_factory=RoleBounds)
+    _: KW_ONLY
+    roles: type[PaxosInstance] = PaxosInstance
+    quorums_of: Callable[[Sequence[PeerID]], Quorums] = Quorums.majority
+    checked: Collection[str] = NAMES
+    learners_apart: bool = True
+    values_in_order: bool = True
+
+    def __post_init__(self) -> None:
         self.uids = tuple(SERVERS[: self.bounds.servers])
         self.values = tuple(VALUES[: self.bounds.values])
-        self.quorums = quorums(self.uids)
+        self.quorums = self.quorums_of(self.uids)
         lowest = CRASH_BITS + BITS * len(self.uids)
         self.network = RoleNetwork(self.uids, lowest=1 << lowest)
         self.locals = [self._local_states(position) for position in range(len(self.uids))]
         self.learners = (
             Learners(lambda: self.locals[0].server.initial().instance, self.quorums)
-            if learners_apart
+            if self.learners_apart
             else None
         )
         self.checker = RoleChecker(self.uids, self.quorums, self.checked)
@@ -114,14 +108,7 @@ class RolesModel(Model[int, Event]):
     @override
     def __reduce__(self) -> tuple[object, ...]:
         # A copy in another process does its own numbering.
-        arguments: dict[str, Any] = {
-            "bounds": self.bounds,
-            "roles": self.roles,
-            "quorums": self.quorums_of,
-            "checked": self.checked,
-            "learners_apart": self.learners_apart,
-            "values_in_order": self.values_in_order,
-        }
+        arguments = {each.name: getattr(self, each.name) for each in fields(self)}
         return partial(RolesModel, **arguments), ()
 
     @override

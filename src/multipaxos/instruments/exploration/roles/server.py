@@ -7,7 +7,7 @@ of local state and event, and caches the result.
 
 import zlib
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Collection, Hashable
 from dataclasses import KW_ONLY, dataclass, field
 from typing import TypeAlias
 
@@ -147,7 +147,7 @@ class RoleServer:
     roles: type[PaxosInstance]
     rounds: int
     learners_apart: bool
-    checked: frozenset[str]
+    checked: Collection[str]
 
     def initial(self) -> Local:
         """Return the server as it starts for the first time."""

@@ -35,24 +35,19 @@ class Effort:
     left: int
 
 
+@dataclass(eq=False)
 class Detours:
-    """The ways from one definite operation to the next over *optional* ones."""
+    """The ways between *definite* operations over *optional* ones; both are in call order."""
 
-    def __init__(
-        self,
-        definite: Sequence[Operation],
-        optional: Sequence[Operation],
-        machine: StateMachine,
-        effort: Effort,
-    ) -> None:
-        """Take both kinds of operation in call order; spend no more than *effort*."""
-        self.definite = definite
-        self.optional = optional
-        self.machine = machine
-        self.effort = effort
-        self._keys = [frozenset(machine.keys(o.command)) for o in definite]
-        self._optional_keys = [frozenset(machine.keys(o.command)) for o in optional]
-        self._by_link = sorted(range(len(optional)), key=self._promising)
+    definite: Sequence[Operation]
+    optional: Sequence[Operation]
+    machine: StateMachine
+    effort: Effort
+
+    def __post_init__(self) -> None:
+        self._keys = [frozenset(self.machine.keys(o.command)) for o in self.definite]
+        self._optional_keys = [frozenset(self.machine.keys(o.command)) for o in self.optional]
+        self._by_link = sorted(range(len(self.optional)), key=self._promising)
 
     def of(
         self,
