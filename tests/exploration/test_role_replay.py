@@ -49,14 +49,14 @@ def test_a_second_delivery_is_a_duplicate() -> None:
     model = RolesModel()
     replay = RoleReplay(model, {})
     replay.play([Begin("A", "x")])
-    (prepare,) = (sent for sent, receiver in replay.ids if receiver == "B")
+    (prepare,) = (sent for (_, receiver), sent in replay.sent.items() if receiver == "B")
 
     replay.play([Deliver("B", prepare), Deliver("B", prepare)])
 
-    kinds = Counter(event.kind for event in replay.events)
+    kinds = Counter(event.kind for event in replay.trace.events)
     assert kinds["duplicated"] == 1
     assert kinds["delivered"] == 2
-    assert len({e.fields["id"] for e in replay.events if e.kind == "delivered"}) == 1
+    assert len({e.fields["id"] for e in replay.trace.events if e.kind == "delivered"}) == 1
 
 
 def test_a_save_is_traced_before_the_message_that_reveals_it() -> None:
@@ -65,7 +65,7 @@ def test_a_save_is_traced_before_the_message_that_reveals_it() -> None:
 
     replay.play([Begin("A", "x")])
 
-    assert [event.kind for event in replay.events if event.server == "A"] == [
+    assert [event.kind for event in replay.trace.events if event.server == "A"] == [
         "started",
         "called",
         "saved",

@@ -63,7 +63,7 @@ def _told(orders: Orders, model: RolesModel, found: Exploration[int, Event]) -> 
     story.play(found.path)
     assert found.violation is not None, "only a run that does harm is told"
     return Harm(
-        what=HARMS[found.violation.name], hint=orders.hint, commands=(), events=story.events
+        what=HARMS[found.violation.name], hint=orders.hint, commands=(), events=story.trace.events
     )
 
 

@@ -56,7 +56,7 @@ def _tell(bounds: RoleBounds, bug: Bug | None, found: Exploration[int, Any]) -> 
     replay.play(found.path)
     if violation is not None:
         replay.lead_astray(model.verdict(_walk(model, found.path)[-1]).beliefs)
-    return replay.events
+    return replay.trace.events
 
 
 def _on_the_way(bounds: RoleBounds, bug: Bug | None, found: Exploration[int, Any]) -> list[Broken]:

@@ -1,10 +1,14 @@
 """A path through the roles model as a trace: what a viewer needs to draw and explain it."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from composable_paxos import Accept, Accepted, Message, Nack, PeerID, Prepare, Promise, Resolution
-from multipaxos.chain.effects import Timer
+from multipaxos.chain.effects import Outbox, Save, Timer
+from multipaxos.chain.links import DurableState, RequestID
+from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.exploration.roles.checker import choices
 from multipaxos.instruments.exploration.roles.learners import Belief
 from multipaxos.instruments.exploration.roles.model import RolesModel
@@ -21,7 +25,8 @@ from multipaxos.instruments.exploration.roles.server import (
     Timeout,
 )
 from multipaxos.instruments.exploration.roles.vote_checks import LINK
-from multipaxos.trace import VERSION, TraceEvent, plain
+from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
+from multipaxos.trace import TraceObserver
 
 CLUSTER = "explored"
 TIMERS = {Timeout: Timer.BACKOFF, Repeat: Timer.RETRANSMIT}
@@ -31,8 +36,9 @@ class RoleReplay:
     """
     Replays a path on servers that also learn, and records its trace.
 
-    State: *events* is the trace so far, *step* the current step, and *local* each server's state.
-    *arrived* holds the delivered messages, and *chosen* the chosen proposals.
+    State: the *trace* so far, *step* the current step, and *local* each server's state.
+    *sent* holds the messages by content and receiver, *arrived* the delivered ones, and *chosen*
+    the chosen proposals.
     """
 
     def __init__(self, model: RolesModel, about: Mapping[str, object]) -> None:
@@ -40,25 +46,20 @@ class RoleReplay:
         self.quorums = model.quorums
         self.servers = {uid: model.new_server(uid, learners_apart=False) for uid in model.uids}
         self.local: dict[PeerID, Local] = {}
-        self.events: list[TraceEvent] = []
+        self.trace = TraceList()
         self.step = 0
-        self.ids: dict[tuple[Sent, PeerID], int] = {}
-        self.arrived: set[tuple[Sent, PeerID]] = set()
+        self.ids: dict[Envelope, int] = {}
+        self.arrived: set[Envelope] = set()
+        self.sent: dict[tuple[Message, PeerID], Sent] = {}
         self.accepted: dict[Accepted, None] = {}
         self.chosen: set[object] = set()
-        self.calls: dict[PeerID, int] = {}
-        header = {
-            "version": VERSION,
-            "engine": "exploration",
-            "cluster": CLUSTER,
-            "servers": model.uids,
-            "clock": "steps",
-            "about": about,
-        }
-        self._tell("", "trace", header)
+        self.calls = Counter[PeerID]()
+        self._watcher("").header(
+            "exploration", cluster=CLUSTER, servers=model.uids, clock="steps", about=about
+        )
         for uid, server in self.servers.items():
             self.local[uid] = server.initial()
-            self._tell(uid, "started", {"memory": True})
+            self._watcher(uid).started(memory=True)
 
     def play(self, path: Iterable[Event]) -> None:
         """Trace the steps of *path*."""
@@ -85,8 +86,7 @@ class RoleReplay:
         for message in belief.heard:
             if message.acceptor == uid or _believes(local, belief):
                 continue
-            (sent,) = [sent for sent, to in self.ids if sent.message == message and to == uid]
-            way.append(Deliver(uid, sent))
+            way.append(Deliver(uid, self.sent[message, uid]))
             step = self.servers[uid].play(local, way[-1])
             local = local if step is None else step.after
         return list(way) if _believes(local, belief) else None
@@ -100,72 +100,50 @@ class RoleReplay:
             self.local[event.server] = step.after
 
     def _tell_cause(self, event: Event) -> None:
-        uid = event.server
+        uid, watcher = event.server, self._watcher(event.server)
         match event:
             case Begin(value=value):
-                self.calls[uid] = self.calls.get(uid, 0) + 1
-                client = f"client-{uid}"
-                call = {
-                    "client": client,
-                    "request": f"{client}/{self.calls[uid]}",
-                    "operation": "set",
-                    "arguments": [value],
-                }
-                self._tell(uid, "called", call)
+                self.calls[uid] += 1
+                watcher.called(RequestID(f"client-{uid}", self.calls[uid]), ("SET", value))
             case Timeout() | Repeat():
-                self._tell(uid, "timer fired", {"timer": TIMERS[type(event)].value})
+                watcher.timer_fired(TIMERS[type(event)])
             case Deliver(sent=sent):
-                traffic = self._traffic(sent, uid)
-                if (sent, uid) in self.arrived:
-                    self._tell(uid, "duplicated", traffic)
-                self.arrived.add((sent, uid))
-                self._tell(uid, "delivered", traffic)
+                envelope = replace(sent.envelope, receiver=uid)
+                if envelope in self.arrived:
+                    watcher.duplicated(envelope)
+                self.arrived.add(envelope)
+                watcher.delivered(envelope)
             case Restart():
-                self._tell(uid, "crashed", {})
-                self._tell(uid, "started", {"memory": True})
+                watcher.record("crashed", {})
+                watcher.started(memory=True)
 
     def _tell_step(self, uid: PeerID, before: Local, step: RoleTransition) -> None:
-        state = step.after.saved
-        if state != before.saved:
-            saved = {
-                "chain": "",
-                "instance": LINK,
-                "promised": state.promised_id,
-                "accepted": state.accepted_id,
-                "value": state.accepted_value,
-                "votes_from": 0,
-                "decided": (),
-            }
-            self._tell(uid, "saved", saved)
+        watcher = self._watcher(uid)
+        if step.after.saved != before.saved:
+            state = DurableState(birth=uid, instance=LINK, acceptor=step.after.saved)
+            watcher.saved(Outbox(save=Save(state=state)))
         for message, reply in step.handled:
             for kind, details in _said(message, reply):
-                self._tell(uid, kind, {"instance": LINK, **details})
+                watcher.record(kind, {"instance": LINK, **details})
             if isinstance(reply, Accepted):
                 self._count(reply)
         for sent in step.sent:
             for receiver in sent.receivers:
-                self._tell(uid, "sent", self._traffic(sent, receiver))
+                self.sent[sent.message, receiver] = sent
+                watcher.sent(replace(sent.envelope, receiver=receiver))
 
     def _count(self, acceptance: Accepted) -> None:
         self.accepted[acceptance] = None
         for choice in choices(self.accepted, self.quorums):
             if (choice.proposal_id, choice.value) not in self.chosen:
                 self.chosen.add((choice.proposal_id, choice.value))
-                self._tell("", "chosen", choice.traced)
+                self._watcher("").record("chosen", choice.traced)
 
-    def _traffic(self, sent: Sent, receiver: PeerID) -> dict[str, object]:
-        return {
-            "id": self.ids.setdefault((sent, receiver), len(self.ids) + 1),
-            "sender": sent.sender,
-            "receiver": receiver,
-            "chain": "",
-            "instance": LINK,
-            "message": sent.message,
-        }
+    def _watcher(self, uid: PeerID) -> TraceObserver:
+        return NumberingObserver(uid, lambda: float(self.step), [self.trace], number=self._number)
 
-    def _tell(self, uid: PeerID, kind: str, fields: Mapping[str, object]) -> None:
-        event = TraceEvent(seconds=float(self.step), server=uid, kind=kind, fields=plain(fields))
-        self.events.append(event)
+    def _number(self, envelope: Envelope) -> int:
+        return self.ids.setdefault(envelope, len(self.ids) + 1)
 
 
 def _believes(local: Local, belief: Belief) -> bool:
