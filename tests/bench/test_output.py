@@ -21,20 +21,13 @@ from multipaxos.instruments.bench.files import (
 from multipaxos.instruments.bench.machine import this_machine
 from multipaxos.instruments.bench.measurement import measurement_of
 from multipaxos.instruments.bench.plan import Load
-from multipaxos.instruments.bench.table import (
-    CLIENT_COLUMNS,
-    COST_COLUMNS,
-    SERVER_COLUMNS,
-    client_rows,
-    cost_rows,
-    server_rows,
-)
+from multipaxos.instruments.bench.table import client_rows, cost_rows, server_rows
 from multipaxos.instruments.cli.bench_output import check_output, write_output
 
 
 def test_the_table_says_what_clients_saw() -> None:
     """A row a load; three digits that count."""
-    row = dict(zip(CLIENT_COLUMNS, client_rows([measurement(Load(clients=64))])[0], strict=True))
+    [row] = map(dict, client_rows([measurement(Load(clients=64))]))
 
     assert row["clients"] == "64"
     assert row["requests/s"] == "20"
@@ -45,8 +38,7 @@ def test_the_table_says_what_clients_saw() -> None:
 
 def test_the_table_shows_the_servers_resource_use() -> None:
     """The master comes first; what is not known is a dash."""
-    [row] = server_rows([measurement(servers=5)])
-    found = dict(zip(SERVER_COLUMNS, row, strict=True))
+    [found] = map(dict, server_rows([measurement(servers=5)]))
 
     assert found["servers"] == "5"
     assert found["CPU %"] == "50 25 25 25 25"
@@ -65,10 +57,10 @@ def test_costs_are_compared_with_the_smallest_cluster() -> None:
         measurement(reading, servers=5),
     ]
 
-    rows = cost_rows(measurements)
+    rows = list(cost_rows(measurements))
 
-    assert [dict(zip(COST_COLUMNS[:4], row, strict=False))["servers"] for row in rows] == ["5", "3"]
-    assert [row[-1] for row in rows] == ["1.50", "1.00"]
+    assert [dict(row)["servers"] for row in rows] == ["5", "3"]
+    assert [row[-1][1] for row in rows] == ["1.50", "1.00"]
 
 
 def test_csv_has_a_line_for_each_load() -> None:

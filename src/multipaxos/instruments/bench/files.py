@@ -3,13 +3,13 @@
 import csv
 import io
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict, astuple
 from pathlib import Path
 
 import msgspec
 
 from multipaxos.instruments.bench.machine import Machine
-from multipaxos.instruments.bench.measurement import Latency, Measurement
-from multipaxos.instruments.bench.plan import Load
+from multipaxos.instruments.bench.measurement import Measurement, Slice
 
 KIND = "multipaxos bench"
 VERSION = 1
@@ -65,26 +65,17 @@ def write_files(
 
 def loads_csv(measurements: Sequence[Measurement]) -> str:
     """Return one line per load, with empty cells for unknown values."""
-    columns = ["servers", "clients", "pipeline", "reads", "failover", "requests_per_second"]
-    columns += [*LATENCY_FIELDS, "errors", "unknown", "seen", "counted"]
-    columns += ["cpu_of_master", "cpu_of_all", "memory_bytes_of_master", "memory_bytes_max"]
-    columns += ["saves_per_write", "messages_per_write", "writes_per_link"]
-    columns += ["cpu_seconds_per_request", "load_cpu_seconds_per_request"]
-    columns += ["gap_seconds"]
-    return _csv(columns, [_load_cells(one) for one in measurements])
+    return _csv([_load_cells(one) for one in measurements])
 
 
 def over_time_csv(measurements: Sequence[Measurement]) -> str:
     """Return a line for each tenth of a second of each load."""
-    columns = ["servers", "clients", "pipeline", "reads", "failover", "second"]
-    columns += ["requests_per_second", *LATENCY_FIELDS]
     return _csv(
-        columns,
         [
-            [*_what(one), each.second, each.requests_per_second, *_latency_cells(each.latency)]
+            {**_what(one), "second": each.second, **_speed(each)}
             for one in measurements
             for each in one.slices
-        ],
+        ]
     )
 
 
@@ -99,41 +90,40 @@ def _is_ours(path: Path) -> bool:
     return isinstance(document, dict) and document.get("kind") == KIND
 
 
-def _load_cells(one: Measurement) -> list[object]:
+def _load_cells(one: Measurement) -> dict[str, object]:
     master = next((use for use in one.uses if use.is_master), None)
-    return [
-        *_what(one),
-        one.requests_per_second,
-        *_latency_cells(one.latency),
-        sum(one.errors.values()),
-        one.unknown,
-        one.seen,
-        one.counted,
-        master and master.cpu,
-        sum(use.cpu for use in one.uses) if one.uses else None,
-        master and master.memory_bytes,
-        max((use.memory_bytes for use in one.uses), default=None),
-        one.saves_per_write,
-        one.messages_per_write,
-        one.writes_per_link,
-        one.cpu_seconds_per_request,
-        one.load_cpu_seconds_per_request,
-        one.failover and one.failover.gap_seconds,
-    ]
+    return {
+        **_what(one),
+        **_speed(one),
+        "errors": sum(one.errors.values()),
+        "unknown": one.unknown,
+        "seen": one.seen,
+        "counted": one.counted,
+        "cpu_of_master": master and master.cpu,
+        "cpu_of_all": sum(use.cpu for use in one.uses) if one.uses else None,
+        "memory_bytes_of_master": master and master.memory_bytes,
+        "memory_bytes_max": max((use.memory_bytes for use in one.uses), default=None),
+        "saves_per_write": one.saves_per_write,
+        "messages_per_write": one.messages_per_write,
+        "writes_per_link": one.writes_per_link,
+        "cpu_seconds_per_request": one.cpu_seconds_per_request,
+        "load_cpu_seconds_per_request": one.load_cpu_seconds_per_request,
+        "gap_seconds": one.failover and one.failover.gap_seconds,
+    }
 
 
-def _what(one: Measurement) -> list[object]:
-    load: Load = one.load
-    return [one.servers, load.clients, load.pipeline, load.reads, int(one.failover is not None)]
+def _what(one: Measurement) -> dict[str, object]:
+    return {"servers": one.servers, **asdict(one.load), "failover": int(one.failover is not None)}
 
 
-def _latency_cells(latency: Latency) -> list[float | None]:
-    return [latency.p50, latency.p99, latency.p999, latency.longest]
+def _speed(one: Measurement | Slice) -> dict[str, object]:
+    latencies = zip(LATENCY_FIELDS, astuple(one.latency), strict=True)
+    return {"requests_per_second": one.requests_per_second, **dict(latencies)}
 
 
-def _csv(columns: Sequence[str], lines: Sequence[Sequence[object]]) -> str:
+def _csv(lines: Sequence[Mapping[str, object]]) -> str:
     text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(columns)
+    writer = csv.DictWriter(text, lines[0], lineterminator="\n")
+    writer.writeheader()
     writer.writerows(lines)
     return text.getvalue()

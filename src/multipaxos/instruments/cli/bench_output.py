@@ -13,24 +13,17 @@ from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.instruments.bench.files import NotReplaceableError, check_directory, write_files
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.table import (
-    CLIENT_COLUMNS,
-    COST_COLUMNS,
-    SERVER_COLUMNS,
-    client_rows,
-    cost_rows,
-    server_rows,
-)
+from multipaxos.instruments.bench.table import Row, client_rows, cost_rows, server_rows
 from multipaxos.trace.colours import AMBER, GREEN, RED
 
 
 def tell(console: Console, measurements: Sequence[Measurement]) -> None:
     """Print the tables, the failovers, and any faults."""
     plain = [one for one in measurements if one.failover is None]
-    _tell_table(console, "Clients", CLIENT_COLUMNS, client_rows(plain))
+    _tell_table(console, "Clients", [*client_rows(plain)])
     if any(one.uses for one in plain):
-        _tell_table(console, "Servers, the master first", SERVER_COLUMNS, server_rows(plain))
-    _tell_table(console, "Cost of a write, all servers together", COST_COLUMNS, cost_rows(plain))
+        _tell_table(console, "Servers, the master first", [*server_rows(plain)])
+    _tell_table(console, "Cost of a write, all servers together", [*cost_rows(plain)])
     for one in measurements:
         if one.failover is not None:
             _tell_failover(console, one)
@@ -38,16 +31,14 @@ def tell(console: Console, measurements: Sequence[Measurement]) -> None:
     _tell_consistency(console, measurements)
 
 
-def _tell_table(
-    console: Console, title: str, columns: Sequence[str], rows: Sequence[tuple[str, ...]]
-) -> None:
+def _tell_table(console: Console, title: str, rows: Sequence[Row]) -> None:
     if not rows:
         return
     table = Table(title=title, title_justify="left", title_style="bold", box=None)
-    for name in columns:
+    for name, _ in rows[0]:
         table.add_column(name, justify="right", no_wrap=True)
     for row in rows:
-        table.add_row(*row)
+        table.add_row(*(text for _, text in row))
     console.print(table)
     console.print()
 
