@@ -11,7 +11,7 @@ from multipaxos.instruments.lab.explain.ballots import Ballot
 from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
 from multipaxos.instruments.lab.explain.context import Causes, EventContext, Why
 from multipaxos.instruments.lab.explain.folding import take
-from multipaxos.instruments.lab.explain.lens import Decision, Proposal, proposal_of
+from multipaxos.instruments.lab.explain.lens import Decision, Proposal, plain_fields, proposal_of
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
 from multipaxos.instruments.lab.explain.why import RULES, why
@@ -91,14 +91,7 @@ class Violation:
 
     def plain(self) -> dict[str, object]:
         """Return it as JSON data."""
-        return {
-            "event": self.place,
-            "name": self.name,
-            "link": self.link,
-            "text": self.text,
-            "servers": list(self.servers),
-            "proposals": list(self.proposals),
-        }
+        return plain_fields(self)
 
 
 def violation_at(

@@ -5,12 +5,14 @@ The quorum of any chosen lower number shares a server with the quorum that promi
 That server is the witness: it reports what it accepted.
 """
 
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
+from typing import Any
 
 from multipaxos.instruments.lab.explain.ballots import Ballot, Report
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN, say_what_breaks
 from multipaxos.instruments.lab.explain.choice import BREAKS, choice_in_words, choice_of
 from multipaxos.instruments.lab.explain.state import Choice, ClusterState
+from multipaxos.trace import plain
 from multipaxos.trace.words.values import (
     NOTHING,
     PARAGRAPH_LENGTH_MAX,
@@ -19,6 +21,16 @@ from multipaxos.trace.words.values import (
     number,
     value,
 )
+
+RENAMED = {"place": "event", "proposal_id": "proposal", "promised": "promised_by"}
+"""The fields that have another name in JSON."""
+
+
+def plain_fields(record: Any) -> dict[str, object]:
+    """Return the fields of the dataclass *record* as JSON data."""
+    return asdict(
+        record, dict_factory=lambda pairs: {RENAMED.get(n, n): plain(v) for n, v in pairs}
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +61,6 @@ class Meeting:
     value: str
     chosen: bool
 
-    def plain(self) -> dict[str, object]:
-        """Return it as JSON data."""
-        return {
-            "proposal": self.proposal_id,
-            "acceptors": list(self.acceptors),
-            "value": self.value,
-            "chosen": self.chosen,
-        }
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proposal:
@@ -84,22 +87,11 @@ class Proposal:
 
     def plain(self) -> dict[str, object]:
         """Return the proposal as JSON data."""
-        return {
-            "event": self.place,
-            "link": self.link,
-            "proposal": self.proposal_id,
-            "proposer": self.proposer,
-            "value": self.value,
-            "promised_by": list(self.promised),
-            "reports": [
-                {"server": uid, "accepted": report.accepted, "value": value(report.value)}
-                for uid, report in self.reports
-            ],
-            "choice": self.choice,
-            "meets": None if self.meets is None else self.meets.plain(),
-            "witness": list(self.witness),
-            "text": self.text,
-        }
+        reports = [
+            {"server": uid, "accepted": report.accepted, "value": value(report.value)}
+            for uid, report in self.reports
+        ]
+        return plain_fields(self) | {"reports": reports}
 
 
 def proposal_of(past: ClusterState, ballot: Ballot) -> Proposal:
