@@ -6,6 +6,7 @@ protocol's own logic. The same checkers serve the simulator and the traces of a 
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
@@ -45,6 +46,14 @@ class Disk(Protocol):
 
     state: DurableState | None
     life: int
+
+
+@dataclass(slots=True)
+class ShownDisk:
+    """A :class:`Disk` as a trace or an explored state shows it."""
+
+    state: DurableState | None = None
+    life: int = 0
 
 
 class Invariants:

@@ -15,7 +15,6 @@ from multipaxos.composition import choice_in
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.checker import (
     Fact,
-    ShownDisk,
     TransitionChecker,
     facts_in,
     facts_on,
@@ -24,7 +23,7 @@ from multipaxos.instruments.exploration.chain.history import History
 from multipaxos.instruments.exploration.chain.server import ChainServer
 from multipaxos.instruments.exploration.chain.states import Local, Outcome
 from multipaxos.instruments.exploration.roles.network import single_bits
-from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
+from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants, ShownDisk
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -88,7 +87,7 @@ class CachedChecker:
     def checkers(self, on_chosen: Callable[[ChosenLink], None]) -> Invariants:
         """Return new checkers that know link 0."""
         checkers = Invariants(
-            {uid: ShownDisk(None) for uid in self.bounds.uids},
+            {uid: ShownDisk() for uid in self.bounds.uids},
             machine=self.bounds.machine,
             sessions_max=self.bounds.settings.sessions_max,
             on_chosen=on_chosen,

@@ -30,14 +30,6 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.speed.pipelining import AcceptedEarly
 
 
-@dataclass(slots=True)
-class ShownDisk:
-    """A disk as the checkers see one: its *state*, and how often it was lost before."""
-
-    state: DurableState | None
-    life: int = 0
-
-
 @dataclass(frozen=True, slots=True)
 class HasAccepted:
     """

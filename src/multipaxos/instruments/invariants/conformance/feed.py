@@ -4,7 +4,6 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any
 
 from composable_paxos import LOWEST, Accepted, AcceptorState, PeerID, Promise
@@ -13,7 +12,12 @@ from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import Chosen, DecidedLink, DurableState
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
-from multipaxos.instruments.invariants.cluster import UNSEEN_SNAPSHOT, Invariants, ServerCheck
+from multipaxos.instruments.invariants.cluster import (
+    UNSEEN_SNAPSHOT,
+    Invariants,
+    ServerCheck,
+    ShownDisk,
+)
 from multipaxos.instruments.invariants.conformance.calls import Calls, command_of, outcome_of
 from multipaxos.instruments.invariants.conformance.gaps import Gaps
 from multipaxos.instruments.invariants.conformance.merge import SAID
@@ -32,14 +36,6 @@ from multipaxos.trace import (
     unplain,
 )
 from multipaxos.trace.quorums import quorums_of
-
-
-@dataclass(slots=True)
-class TracedDisk:
-    """A server's disk and the *life* of its file, as its trace shows them."""
-
-    state: DurableState | None = None
-    life: int = 0
 
 
 def _vote_of(kind: str, fields: Any) -> Event:
@@ -81,7 +77,7 @@ class TracedServer:
     """
 
     def __init__(
-        self, uid: PeerID, invariants: Invariants, steps: TracedSteps, disk: TracedDisk, gaps: Gaps
+        self, uid: PeerID, invariants: Invariants, steps: TracedSteps, disk: ShownDisk, gaps: Gaps
     ) -> None:
         """Begin before the first line."""
         self.uid = uid
@@ -297,7 +293,7 @@ class Feed:
         on_chosen: Callable[[Any], None],
     ) -> None:
         """Begin before the first line; the links are applied to *machine*."""
-        disks = {uid: TracedDisk() for uid in servers}
+        disks = {uid: ShownDisk() for uid in servers}
         self.invariants = Invariants(
             disks,
             machine=machine,

@@ -10,6 +10,7 @@ from multipaxos.instruments.invariants.linearizability.edn import edn_lines
 from multipaxos.instruments.invariants.linearizability.explanation import check_linearizable
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
+    BadHistoryError,
     History,
     Operation,
     Status,
@@ -19,7 +20,6 @@ from multipaxos.instruments.invariants.linearizability.porcupine import (
     porcupine_lines,
 )
 from multipaxos.instruments.invariants.linearizability.reading import (
-    BadHistoryError,
     history_lines,
     read_history,
 )

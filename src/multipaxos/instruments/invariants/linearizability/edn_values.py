@@ -5,6 +5,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+from multipaxos.instruments.invariants.linearizability.operation import BadHistoryError
+
 DEPTH_MAX = 50
 
 _TOKEN = re.compile(
@@ -22,13 +24,9 @@ class Name(str):
     __slots__ = ()
 
 
-class EdnError(ValueError):
-    """The text is not valid EDN; the message names the line."""
-
-
 def edn_values(text: str) -> Iterator[tuple[int, Any]]:
     """
-    Yield the values in *text*, each with its line, from 1. Raises EdnError.
+    Yield the values in *text*, each with its line, from 1. Raises BadHistoryError.
 
     Maps become dictionaries by name, every other collection a list. Tags are passed over, and so is
     a value behind ``#_``.
@@ -40,7 +38,7 @@ def edn_values(text: str) -> Iterator[tuple[int, Any]]:
         match kind:
             case "open":
                 if len(opened) == DEPTH_MAX:
-                    raise EdnError(f"line {line}: more than {DEPTH_MAX} brackets are open")
+                    raise BadHistoryError(f"line {line}: more than {DEPTH_MAX} brackets are open")
                 opened.append((token, line, []))
                 skipped.append(0)
                 continue
@@ -49,7 +47,7 @@ def edn_values(text: str) -> Iterator[tuple[int, Any]]:
                 continue
             case "close":
                 if not opened or _CLOSES[opened[-1][0]] != token:
-                    raise EdnError(f"line {line}: {token} closes nothing")
+                    raise BadHistoryError(f"line {line}: {token} closes nothing")
                 bracket, here, inside = opened.pop()
                 skipped.pop()
                 value = _map(inside, here) if bracket == "{" else inside
@@ -62,7 +60,7 @@ def edn_values(text: str) -> Iterator[tuple[int, Any]]:
         else:
             yield here, value
     if opened:
-        raise EdnError(f"line {opened[-1][1]}: {opened[-1][0]} is never closed")
+        raise BadHistoryError(f"line {opened[-1][1]}: {opened[-1][0]} is never closed")
 
 
 def _tokens(text: str) -> Iterator[tuple[int, str, str]]:
@@ -71,7 +69,7 @@ def _tokens(text: str) -> Iterator[tuple[int, str, str]]:
     while place < len(text):
         token = _TOKEN.match(text, place)
         if token is None:
-            raise EdnError(f"line {line}: a string is never closed")
+            raise BadHistoryError(f"line {line}: a string is never closed")
         if token.lastgroup not in (None, "tag"):
             yield line, str(token.lastgroup), token[0]
         line += token[0].count("\n")
@@ -81,7 +79,7 @@ def _tokens(text: str) -> Iterator[tuple[int, str, str]]:
 def _map(inside: list[Any], line: int) -> dict[str, Any]:
     keys, values = inside[::2], inside[1::2]
     if len(keys) != len(values):
-        raise EdnError(f"line {line}: a map has a key without a value")
+        raise BadHistoryError(f"line {line}: a map has a key without a value")
     return {str(key): value for key, value in zip(keys, values, strict=True)}
 
 
@@ -90,7 +88,7 @@ def _atom(token: str, line: int) -> Any:
         try:
             return json.loads(token, strict=False)
         except ValueError as error:
-            raise EdnError(f"line {line}: {token[:40]} is not a valid string") from error
+            raise BadHistoryError(f"line {line}: {token[:40]} is not a valid string") from error
     if token in _WORDS:
         return _WORDS[token]
     if re.fullmatch(r"[+-]?[0-9]{1,999}N?", token):

@@ -8,9 +8,14 @@ from typing import Final, Literal, TypeAlias
 
 from typing_extensions import override
 
+from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.invariants.shown import shown_command, shown_result
 from multipaxos.machines import state_machine
 from multipaxos.machines.state_machine import Command
+
+
+class BadHistoryError(MultipaxosError, ValueError):
+    """The text is not a valid history; the message says where and why."""
 
 
 class Status(StrEnum):

@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 from typing import Any
 
-from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.invariants.linearizability.edn import OTHER_VALUE
-from multipaxos.instruments.invariants.linearizability.edn_values import EdnError, Name, edn_values
+from multipaxos.instruments.invariants.linearizability.edn_values import Name, edn_values
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
+    BadHistoryError,
     History,
     Operation,
     Status,
@@ -42,10 +42,6 @@ OPTIONAL = ("result", "called_at", "returned_at")
 
 NEMESIS = "nemesis"
 """The process that injects Jepsen's faults; it is not a client."""
-
-
-class BadHistoryError(MultipaxosError, ValueError):
-    """The text is not a valid history; the message says where and why."""
 
 
 def history_lines(history: History) -> Iterator[str]:
@@ -83,10 +79,7 @@ def read_history(
         dictionary = Pipelining(Dictionary())
         has_keys = all(dictionary.refusal(o.command) is None for o in history)
     else:
-        try:
-            events = _events(text)
-        except EdnError as error:
-            raise BadHistoryError(str(error)) from error
+        events = _events(text)
         if machine is None:
             events = [(line, _as_key(event)) for line, event in events]
         has_keys = machine is not None and not isinstance(machine, Register)
