@@ -224,10 +224,10 @@ def test_every_sometimes_property_is_reached() -> None:
         messages = report.statistics.delivered
         search.note(run.number, run.plan, report.situations, messages=messages)
         is_enough = min(total.crashes, total.partitions) > 30 and all(search.counts.values())
-        if is_enough and not total.missing:
+        if is_enough and {*total.seen} == {*Sometimes}:
             break
 
-    assert total.missing == ()
+    assert {*total.seen} == {*Sometimes}
     assert 0 not in search.counts.values()
     assert total.crashes > 30
     assert total.partitions > 30
@@ -266,7 +266,7 @@ def test_required_properties_depend_on_the_plan() -> None:
 
 def test_empty_statistics_miss_every_property() -> None:
     """Statistics of no run lack all that must happen; each of it is explained."""
-    assert Statistics().missing == tuple(Sometimes)
+    assert not Statistics().seen
     assert set(MEANINGS) == set(Sometimes)
 
 

@@ -1,12 +1,12 @@
 """The servers of ``multipaxos cluster``: child processes whose lines begin with their names."""
 
-import signal
 from collections.abc import Sequence
 
 from rich.text import Text
 
 from multipaxos.cli.output import open_console
 from multipaxos.instruments.cli.processes import ServerProcess, end_all, has_colour
+from multipaxos.instruments.simulation.campaigns.workers import describe_end
 from multipaxos.trace.colours import RED, uid_style
 
 GAP = "  "
@@ -37,7 +37,7 @@ class Children:
         for uid, process in list(self.processes.items()):
             if (code := process.exit_code) is not None and process not in self._reported:
                 self._reported.add(process)
-                self._print(uid, Text(_end_in_words(code), style=f"bold {RED}"))
+                self._print(uid, Text(describe_end(code), style=f"bold {RED}"))
         return not self._reported.issuperset(self.processes.values())
 
     def end(self) -> None:
@@ -48,9 +48,3 @@ class Children:
         # Traffic already begins with the server's name.
         is_named = line.plain.startswith(f"{uid} ")
         self.console.print(line if is_named else Text.assemble((uid, uid_style(uid)), GAP, line))
-
-
-def _end_in_words(exit_code: int) -> str:
-    if exit_code < 0:
-        return f"was killed by {signal.Signals(-exit_code).name}"
-    return f"ended with exit code {exit_code}"

@@ -205,7 +205,7 @@ def simulate(**options: Any) -> None:
     seed, is_drawn = options["seed"], options["seed"] is None
     folder = None if options["keep"] is None else CampaignFolder(options["keep"])
     if is_drawn and folder is not None:
-        seed = folder.seed
+        seed = folder.progress.seed
     if seed is None:
         seed = SystemRandom().randrange(SEED_MAX + 1)
     page = Page()

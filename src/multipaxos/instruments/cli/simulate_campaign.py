@@ -35,7 +35,6 @@ from multipaxos.instruments.simulation.campaigns.campaign import (
 )
 from multipaxos.instruments.simulation.campaigns.dask_cluster import (
     ClusterError,
-    ClusterLostError,
     reports_of_cluster,
 )
 from multipaxos.instruments.simulation.campaigns.search import Search
@@ -62,7 +61,7 @@ def simulate_many(
     page.say(f"campaign of seed {plan.seed}: {runs}", style="bold")
     if folder is not None:
         folder.begin(plan)
-        page.say(f"{folder.done:,} of them are already done in {folder.folder}")
+        page.say(f"{folder.progress.done:,} of them are already done in {folder.folder}")
     page.say()
     began = time.monotonic()
     search = Search() if folder is None else folder.search
@@ -90,7 +89,7 @@ def simulate_many(
     _tell_undecided(page, tally)
     if interrupted:
         return EXIT_INTERRUPTED
-    return EXIT_FAILED if not has_all or (folder is not None and folder.found) else 0
+    return EXIT_FAILED if not has_all or (folder is not None and folder.progress.found) else 0
 
 
 def _tell_undecided(page: Page, tally: Tally) -> None:
@@ -107,11 +106,14 @@ def _tell_folder(
     page: Page, folder: CampaignFolder, plan: CampaignPlan, *, interrupted: bool
 ) -> None:
     """Print the campaign's progress, and where to find the commands that repeat failed runs."""
-    runs = f"{folder.done:,} of {plan.runs:,} runs"
+    runs = f"{folder.progress.done:,} of {plan.runs:,} runs"
     if interrupted:
         page.say(f"Interrupted after {runs}: repeat the command to resume.", style=f"bold {AMBER}")
-    if folder.found:
-        page.say(f"{folder.found:,} of {folder.done:,} runs failed.", style=f"bold {RED}")
+    if folder.progress.found:
+        page.say(
+            f"{folder.progress.found:,} of {folder.progress.done:,} runs failed.",
+            style=f"bold {RED}",
+        )
         page.say(
             f"Each has a file in {folder.folder}, which begins with the command that repeats it."
         )
@@ -130,7 +132,7 @@ def _play_all(
 ) -> tuple[Tally, RunReport | None, bool]:
     """Run to the end, a failure or Ctrl+C; return ``(totals, failure, interrupted)``."""
     tally = Tally()
-    first = 0 if folder is None else folder.done
+    first = 0 if folder is None else folder.progress.done
     bar = progress_bar(BarColumn(bar_width=None), MofNCompleteColumn(), TimeRemainingColumn())
     task, began = bar.add_task("runs", total=plan.runs, completed=first, speed=""), time.monotonic()
     try:
@@ -153,7 +155,7 @@ def _play_all(
         return tally, None, True
     except ClusterError as error:
         raise BadInputError(sentence(error)) from error
-    except (WorkerLostError, ClusterLostError) as error:
+    except WorkerLostError as error:
         tell_tally(page, tally)
         page.say()
         raise FailedError(sentence(error)) from error

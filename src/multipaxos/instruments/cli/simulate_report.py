@@ -84,7 +84,7 @@ def tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Statis
     if plan.operations:
         taken = ", ".join(f"{kind} {count}" for kind, count in result.steps_taken.items())
         page.label("operator's steps", taken or "none")
-    seen = [f"{statistics.count_of(each)} {each}" for each in Sometimes]
+    seen = [f"{statistics.seen[each]} {each}" for each in Sometimes]
     page.label("seen", ", ".join(seen))
     tell_old_copies(page, statistics)
 
@@ -151,13 +151,13 @@ def tell_sometimes(page: Page, plan: CampaignPlan, total: Statistics) -> bool:
     """Print how often each notable event happened; return whether all required ones did."""
     page.say()
     page.say("It happened that", style="bold")
-    width = max(len(f"{total.count_of(each):,}") for each in Sometimes)
+    width = max(len(f"{total.seen[each]:,}") for each in Sometimes)
     for each in Sometimes:
-        count = total.count_of(each)
+        count = total.seen[each]
         style = (RED if each in plan.demanded else AMBER) if count == 0 else ""
         line = Text.assemble(INDENT, (f"{count:>{width},} times", style), f"  {MEANINGS[each]}")
         page.console.print(line)
-    missing = [each.value for each in total.missing if each in plan.demanded]
+    missing = [each.value for each in plan.demanded if not total.seen[each]]
     if missing:
         page.say()
         page.say(

@@ -100,15 +100,6 @@ class Statistics:
         """Return the sum of both, field by field."""
         return Statistics(*map(add, vars(self).values(), vars(other).values()))
 
-    def count_of(self, property_: Sometimes) -> int:
-        """Return how often *property_* came true."""
-        return self.seen[property_]
-
-    @property
-    def missing(self) -> tuple[Sometimes, ...]:
-        """The required events that never occurred."""
-        return tuple(property_ for property_ in Sometimes if self.count_of(property_) == 0)
-
 
 class Counting:
     """

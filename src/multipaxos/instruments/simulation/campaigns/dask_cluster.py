@@ -10,6 +10,8 @@ from importlib.metadata import version
 from itertools import islice
 from typing import Any, TypeVar
 
+from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError
+
 Task = TypeVar("Task")
 Report = TypeVar("Report")
 
@@ -23,10 +25,6 @@ class ClusterError(Exception):
     """A Dask cluster cannot be used; the message says why, and what to do."""
 
 
-class ClusterLostError(Exception):
-    """A Dask cluster did not finish what it was given."""
-
-
 def reports_of_cluster(
     address: str, work: Callable[[Task], Report], generations: Iterable[Iterable[Task]]
 ) -> Iterator[Report]:
@@ -34,7 +32,7 @@ def reports_of_cluster(
     Yield the results of tasks on the Dask cluster at *address*, as they finish.
 
     The next generation is requested once all reports of the previous one are consumed. Raises
-    ClusterError before the first report, ClusterLostError later.
+    ClusterError before the first report, WorkerLostError later.
     """
     distributed = _import_dask()
     client = _connect(distributed, address)
@@ -102,7 +100,7 @@ def _reports(
     done = distributed.as_completed(first, loop=client.loop)
     for future in done:
         if future.status != "finished":
-            raise ClusterLostError(f"the Dask cluster at {address} {_describe_failure(future)}")
+            raise WorkerLostError(f"the Dask cluster at {address} {_describe_failure(future)}")
         report: Report = future.result()
         for task in islice(waiting, 1):
             done.add(client.submit(work, task, pure=False))

@@ -87,7 +87,7 @@ class Workers(Generic[Task, Report]):
         except (EOFError, ConnectionResetError):
             process = self._processes[connection]
             process.join()
-            end, task = _describe_end(process.exitcode), self._at[connection]
+            end, task = describe_end(process.exitcode), self._at[connection]
             raise WorkerLostError(f"a process {end} while playing {task}") from None
         return report
 
@@ -115,7 +115,8 @@ def _serve(work: Callable[[Task], Report], connection: Connection) -> None:
             connection.send(work(connection.recv()))
 
 
-def _describe_end(exit_code: int | None) -> str:
+def describe_end(exit_code: int | None) -> str:
+    """Say how a process has ended; a negative *exit_code* is a signal."""
     if exit_code is not None and exit_code < 0:
         return f"was killed by {signal.Signals(-exit_code).name}"
     return f"ended with exit code {exit_code}"
