@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TypeAlias
 
+from multipaxos.trace.colours import uid_style
+
 
 class Life(StrEnum):
     """A server's condition, as shown by its lifeline."""
@@ -121,6 +123,10 @@ class Scene:
     origin: float
     untimed: bool
     stepwise: bool
+
+    def color(self, name: str | None) -> str:
+        """Return the colour of the column *name*. Only servers have one."""
+        return uid_style(name) if name in self.servers else ""
 
     def time(self, seconds: float) -> str:
         """Format *seconds* for display; a stepwise scene shows the step number."""

@@ -17,7 +17,7 @@ from multipaxos.instruments.diagram.steps import (
     Scene,
     Tip,
 )
-from multipaxos.trace.colours import GREEN, RED, VIOLET, uid_style
+from multipaxos.trace.colours import GREEN, RED, VIOLET
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.words.values import brief_name
 
@@ -130,7 +130,7 @@ class _Sheet:
 
     def _heads(self) -> None:
         for name, x in self.x.items():
-            color = _color(name, self.scene)
+            color = self.scene.color(name)
             style = f' style="fill:{color}"' if color else ""
             self._words.append(
                 f'<text class="head" x="{x}" y="{TOP - 28}" text-anchor="middle"{style}>'
@@ -155,7 +155,7 @@ class _Sheet:
         x_from, x_to, y_to = self.x[arrow.start], self.x[arrow.end], self.y[row]
         y_from = self._departure(row, arrow)
         side = -1 if x_to > x_from else 1
-        color = RED if arrow.refused or arrow.tip is Tip.LOST else _arrow_color(arrow, self.scene)
+        color = RED if arrow.refused or arrow.tip is Tip.LOST else self.scene.color(arrow.proposer)
         style = f' style="stroke:{color}"' if color else ""
         x_end: float = x_to
         if arrow.tip is not Tip.ARRIVES:
@@ -193,7 +193,7 @@ class _Sheet:
         self._acts[note.server].append(row)
         is_last = x == max(self.x.values())
         kind = "bad" if note.kind in ("refused", "crashed", "halted", "wiped") else ""
-        color = "" if kind else _color(note.server, self.scene)
+        color = "" if kind else self.scene.color(note.server)
         if note.saved:
             self._mark(x, y)
         if note.kind in ("crashed", "halted"):
@@ -254,14 +254,6 @@ def _heights(steps: Iterable[DiagramStep]) -> list[int]:
         before = step.seconds
         heights.append(height)
     return heights
-
-
-def _color(name: str, scene: Scene) -> str:
-    return uid_style(name) if name in scene.servers else ""
-
-
-def _arrow_color(arrow: Arrow, scene: Scene) -> str:
-    return "" if arrow.proposer is None else _color(arrow.proposer, scene)
 
 
 def _head(x_from: float, y_from: float, x_to: float, y_to: float, color: str) -> str:

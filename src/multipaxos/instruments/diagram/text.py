@@ -19,7 +19,7 @@ from multipaxos.instruments.diagram.steps import (
     Scene,
     Tip,
 )
-from multipaxos.trace.colours import AMBER, GREEN, RED, VIOLET, uid_style
+from multipaxos.trace.colours import AMBER, GREEN, RED, VIOLET
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.words.values import brief_name
 
@@ -154,7 +154,7 @@ class _Pen:
         for column, name in self.layout.heads.items():
             start = min(column, self.layout.width - len(cells_of(name)))
             if not words or start > len(words):
-                row.write(start, name, _server_style(name, self.scene))
+                row.write(start, name, self.scene.color(name))
         row.write(0, words, "dim")
         self._rows.append(row)
 
@@ -191,7 +191,7 @@ class _Pen:
 
     def _note(self, note: Note) -> None:
         column = self.layout.columns[note.server]
-        style = NOTE_STYLES.get(note.kind, _server_style(note.server, self.scene))
+        style = NOTE_STYLES.get(note.kind, self.scene.color(note.server))
         left, right = self.layout.neighbours(column)
         rooms = {True: right - column - 3, False: column - left - 3}
         words = note.words
@@ -295,15 +295,11 @@ def _arrow_style(arrow: Arrow, scene: Scene) -> str:
     if arrow.refused or arrow.tip is Tip.LOST:
         return RED
     if arrow.proposer is not None:
-        return _server_style(arrow.proposer, scene)
+        return scene.color(arrow.proposer)
     return "" if arrow.by_client else "dim"
-
-
-def _server_style(uid: str, scene: Scene) -> str:
-    return uid_style(uid) if uid in scene.servers else ""
 
 
 def _life_style(name: str, life: Life, scene: Scene) -> str:
     if life is Life.TRUSTING:
         return f"bold {VIOLET}"
-    return _server_style(name, scene) if life is Life.UP else "dim"
+    return scene.color(name) if life is Life.UP else "dim"
