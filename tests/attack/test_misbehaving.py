@@ -11,6 +11,7 @@ from tests.attack.support import attacked, script, server
 from multipaxos.instruments.attack import process, scheduler
 from multipaxos.instruments.attack.campaign import campaign
 from multipaxos.instruments.attack.process import CannotStartError, Program
+from multipaxos.instruments.attack.protocol import Violation
 
 
 @pytest.mark.parametrize(
@@ -42,6 +43,8 @@ def test_a_bad_start_is_explained(source: str, said: str) -> None:
     [
         ('self.send("n9", {"type": "hi"})', 'to "n9": there is no such node or client'),
         ('self.send("lin-kv", {"type": "read"})', "there is no such node or client"),
+        ('self.save("promised", float("-inf"))', "JSON has no Infinity or NaN"),
+        ("self.decided(1, chr(0xDCFF))", "text must be valid Unicode"),
         ("self.decided(0, 1)", "Expected `int` >= 1 - at `$.slot`"),
         ('self.set_timer("t", "soon")', "at `$.seconds`"),
         ("self.broadcast(body)", "the nodes flood the network"),
@@ -142,6 +145,18 @@ def test_a_program_that_never_answers_is_ended() -> None:
     outcome = attacked(script("import time; time.sleep(999)"), 1, timeout_seconds=0.1)
 
     assert "did not answer init within 0.1 s" in str(outcome.last.violation)
+
+
+def test_an_event_that_never_ends_may_be_an_endless_loop() -> None:
+    """A student with a starter has never heard of "done", which the plumbing sends."""
+    with Program(script("input(); input()")) as program:
+        node = program.start()
+        node.inputs.append({"type": "propose"})
+        node.write({}, awaited="finish the event")
+        node.watch(0.0, is_overdue=False)
+
+        with pytest.raises(Violation, match="Is it in an endless loop"):
+            node.read()
 
 
 def test_a_slow_program_is_ended_when_the_time_for_the_whole_attack_is_up() -> None:

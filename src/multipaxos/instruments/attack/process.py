@@ -48,7 +48,7 @@ LOG_BYTES_READ = 64 * 1024
 LAST_LINES = 12
 ADVICE = "It must read its input line by line, and flush its output"
 NEWLINE_ADVICE = "End each message with a newline"
-LOCKSTEP_ADVICE = 'It must end each event with a "done" to "attack", and flush its output'
+LOCKSTEP_ADVICE = 'Is it in an endless loop? It must send "done" to "attack", and flush its output'
 
 
 class CannotStartError(MultipaxosError):
@@ -210,10 +210,12 @@ class Process:
             return decode(line)
         except msgspec.ValidationError as error:
             why = f"A message needs src, dest and body: {error}"
-        except (ValueError, RecursionError):
+        except (ValueError, RecursionError) as error:
             why = "Standard output is for JSON, one object per line; log to standard error"
-            if _begins_with_object(line):
+            if "trailing characters" in str(error) and _begins_with_object(line):
                 why = f"{NEWLINE_ADVICE}, and let only one thread print at a time"
+            elif _begins_with_object(line):  # Python's json module allows more than JSON does.
+                why = "JSON has no Infinity or NaN, and its text must be valid Unicode"
         what = f"printed something that is not a message: {_quoted(line)}"
         raise self.fault(PROTOCOL, f"{what}\n{why}")
 
