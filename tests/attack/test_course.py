@@ -133,13 +133,13 @@ def test_the_topmost_server_is_graded() -> None:
 
 
 def test_results_stay_in_their_folder_and_apart() -> None:
-    """A name may lead out of it, or differ from another only in case."""
+    """A name may lead out of it, hide it, or differ from another only in case."""
     files = dict.fromkeys(["x_.._a", "x_Al_a", "x_al_a", "../x_b_a", "other"], b"")
 
     result = course(f"grade {export(files)} --layout x_{{student}}_a --gradescope out/results")
 
     found = [path.parent.as_posix() for path in sorted(Path().rglob("results.json"))]
-    assert found == ["out/results/._", "out/results/Al", "out/results/al_2"]
+    assert found == ["out/results/Al", "out/results/__", "out/results/al_2"]
     assert "Not graded:\n  ../x_b_a: its path leads out" in result.output
     assert "other: its name does not fit" in result.output
 

@@ -31,7 +31,7 @@ USAGE = (
     "Use 'course', 'course start python', 'course start javascript' or 'course grade FOLDER', not "
     "'course {typed}'."
 )
-UNSAFE = re.compile(r'[\x00-\x1f/\\:*?"<>|]|[. ]$')
+UNSAFE = re.compile(r'[\x00-\x1f/\\:*?"<>|]|^\.|[. ]$')
 FOLDER_LENGTH_MAX = 60
 
 
