@@ -29,7 +29,7 @@ RULES = {
     "promise-quorum": "a proposal needs a quorum of promises",
     "true-promises": "a promise counts if it is saved, and reports the last acceptance",
     "highest-wins": "a proposal has the value of the highest acceptance reported, if there is one",
-    "accept-quorum": "a decision needs a quorum of votes",
+    "accept-quorum": "a decision needs a quorum of votes for one number",
     "true-votes": "a vote counts if it is saved, and only for its own number and value",
     # The chain, and the disk.
     "same-place": "a server votes only in the instance that it is in",

@@ -106,6 +106,9 @@ def check(copy: Path) -> tuple[int, str]:
         (Edit("Hello(self", "Hello(slef"), 1, 'greeting.py", line 15, in start'),
         (Edit("message: Hello", "message"), 1, "no 'receive_hello' takes a message of the class"),
         (Edit("self.host.save(state)", "pass"), 1, '\nThe rule "save-first" is broken: '),
+        (Edit("self.waiting.append(message.value)", "raise SystemExit"), 1, "in receive_propose"),
+        (Edit('if __name__ == "__main__":', "if True:"), 1, "It cannot be imported."),
+        (Edit("self.host.save(state)", "raise KeyboardInterrupt"), 130, 'replicated_value.py", '),
     ],
 )
 def test_one_command_checks_a_copy(tmp_path: Path, edit: Edit, code: int, said: str) -> None:

@@ -26,10 +26,14 @@ def first_failure(folder: Path) -> str | None:
     with redirect_stdout(None):
         try:
             core, wire, servers = map(import_module, ("replicated_value", "messenger", "server"))
-        except Exception as error:  # noqa: BLE001 - it is the reader's code.
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the reader's code.
             return f"It cannot be imported.\n{_explained(error, folder)}"
         example = SimpleNamespace(**vars(servers) | vars(core) | vars(wire))
-        run = shortest_failure(runs(example, range(RUNS)))
+        try:
+            run = shortest_failure(runs(example, range(RUNS)))
+        except KeyboardInterrupt as error:  # The copy may be in an endless loop, so show where.
+            sys.stderr.write(f"{_explained(error, folder)}\n")
+            raise
     return report(run, folder) if run else None
 
 

@@ -61,7 +61,7 @@ class Run:
     def _caught(self, play: Callable[..., None], *arguments: Any, **options: Any) -> Self:
         try:
             play(*arguments, **options)
-        except (BrokenRule, Exception) as error:  # noqa: BLE001 - it is the reader's code.
+        except (BrokenRule, Exception, SystemExit) as error:  # noqa: BLE001 - it is the reader's code.
             self.error = error
         return self
 
