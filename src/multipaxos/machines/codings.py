@@ -5,6 +5,7 @@ from math import inf
 from typing import NamedTuple
 
 from multipaxos.machines import escapes, texts
+from multipaxos.machines.pages import HEAD
 from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT, bytes_in_message, size_of_value
 
 
@@ -23,6 +24,8 @@ class Coding(NamedTuple):
     size_max: float = VALUE_BYTES_DEFAULT
     search_work_max: float = 64_000_000
     """What a search of a lock's line may spend: enough for a full line of the recipes' names."""
+    heads: tuple[str, ...] = (HEAD,)
+    """What the head of a collection begins with; nothing, in a version that has no collections."""
 
     @property
     def is_bytewise(self) -> bool:
@@ -36,7 +39,10 @@ class Coding(NamedTuple):
 
 TODAY = Coding()
 
-BY_CHARACTER = TODAY._replace(
+STRINGS_ONLY = TODAY._replace(heads=())
+"""Version 5 had no collections."""
+
+BY_CHARACTER = STRINGS_ONLY._replace(
     as_escaped=str, from_escaped=str, spelled=str, size_max=inf, search_work_max=inf
 )
 """Version 4 matched and joined keys as texts, and only some commands kept the limit on values."""

@@ -13,7 +13,7 @@ from itertools import repeat
 from typing import NamedTuple, NoReturn
 
 from multipaxos.machines import lifetimes, lines, listing, pipelines, strings
-from multipaxos.machines.codings import BY_CHARACTER, ESCAPED, TODAY, VERBATIM, Coding
+from multipaxos.machines.codings import BY_CHARACTER, ESCAPED, STRINGS_ONLY, TODAY, VERBATIM, Coding
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import MILLISECOND, TIED, TIME_MAX, Entries, Entry, Span, expiry_of
 from multipaxos.machines.holds import survivors
@@ -61,6 +61,7 @@ _IN_SECOND = f"""{_IN_FIRST} UNLINK TOUCH SETNX GETSET GETDEL DECR DECRBY INCRBY
     EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST TTL PTTL EXPIRETIME PEXPIRETIME EXPIRED EVALSHA"""
 _IN_THIRD = f"{_IN_SECOND} FINGERPRINT GETPREFIX LOCK UNLOCK TIE"
 _IN_FOURTH = f"{_IN_THIRD} COPY STAMP GETSTAMP ACQUIRE RELEASE CLAIM"
+_IN_FIFTH = _IN_FOURTH
 
 # The second release had no Lua, and knew the three scripts of redis-py's lock by their digests.
 # Its programs may still propose them. From a Redis client, EVALSHA goes to Lua.
@@ -99,6 +100,10 @@ def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *number
 
 
 # A new version begins here: the one that was the newest gets its line, above those of the others.
+
+# ---------------------------------------------------------------------------------------- version 5
+
+FIFTH = _before(_IN_FIFTH, STRINGS_ONLY)
 
 # ---------------------------------------------------------------------------------------- version 4
 

@@ -12,6 +12,7 @@ from multipaxos.machines.conversions import converted
 from multipaxos.machines.declarations import Commands
 from multipaxos.machines.expiry import Entries, by_key, due, text_at
 from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.pages import HIDDEN, key_count
 from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
@@ -196,7 +197,7 @@ class KeyedMachine(StateMachine):
         results: list[Result] = []
         find = self.commands.get
         for command in commands:
-            declared, keys.command = find(command[0]), command
+            declared, keys.command, keys.charged = find(command[0]), command, 0
             try:
                 if (
                     declared is None
@@ -284,8 +285,15 @@ class KeyedMachine(StateMachine):
         before, after = by_key(before), by_key(after)
         declared = self.commands.get(command[0])
         keys = sorted(before) if declared is not None and declared.clears else self.keys(command)
-        values = [(key, text_at(0, before.get(key)), text_at(0, after.get(key))) for key in keys]
-        return tuple([(key, new) for key, old, new in values if old != new])
+        found, heads = [], self.coding.heads
+        for key in keys:
+            old, new = text_at(0, before.get(key)), text_at(0, after.get(key))
+            # To watchers, a key that holds a collection is missing.
+            old = None if old and old.startswith(heads) else old
+            new = None if new and new.startswith(heads) else new
+            if old != new:
+                found.append((key, new))
+        return tuple(found)
 
     def announcements(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return what watchers are told of *command* beside its changes."""
@@ -304,10 +312,13 @@ class KeyedMachine(StateMachine):
         return [
             (end, key)
             for key in (state if keys is None else keys)
-            if type(entry := find(key)) is tuple and (end := due(find, entry)) is not None
+            if type(entry := find(key)) is tuple
+            and entry[1] != HIDDEN
+            and (end := due(find, entry)) is not None
         ]
 
     @override
     def summary(self, state: State) -> str | None:
         """Return how many keys there are."""
-        return f"{len(state)} {'key' if len(state) == 1 else 'keys'}"
+        count = key_count(by_key(state))
+        return f"{count} {'key' if count == 1 else 'keys'}"

@@ -1,6 +1,6 @@
 """The keyspace: all that a command sees of the state."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress, filterfalse, islice
 from math import inf
 from typing import Any, TypeAlias
@@ -22,8 +22,27 @@ from multipaxos.machines.expiry import (
     text_at,
 )
 from multipaxos.machines.holds import survivors
+from multipaxos.machines.pages import (
+    HEAD,
+    HIDDEN,
+    PAGE,
+    ROLL,
+    STRING,
+    Head,
+    Page,
+    head_in,
+    key_count,
+    size_of_page,
+)
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
-from multipaxos.machines.quota import growth_of, is_notable, notable_in, note_change, size_of
+from multipaxos.machines.quota import (
+    ENTRY_BYTES,
+    growth_of,
+    is_notable,
+    notable_in,
+    note_change,
+    size_of,
+)
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.syntax import FailedError
@@ -39,6 +58,22 @@ ESCAPE_WORK = 50
 """The work of converting a character of a text with escapes."""
 SPELLED_TOGETHER = 25
 """The keys visited in one step, if they are not all plain."""
+PAGE_WORK = 5000
+"""The work of adding a page to a collection."""
+CHARGE_MAX = 150_000_000
+"""What one command may spend on collections ..."""
+GIVEN_WORK = 25
+"""... and this much more for each of its own characters."""
+FREED_TOGETHER = 2000
+"""A write frees so many pages of deleted collections, beside one for each that it adds."""
+WAITING_MAX = 256
+"""Once so many of those collections wait, they are gathered in a branch of their own."""
+
+WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
+TOO_MANY_ELEMENTS = (
+    "REFUSED this command would read or change too many elements, while all other clients wait: "
+    "take them in parts"
+)
 
 _QUOTES = len('""')
 
@@ -60,20 +95,22 @@ class Keyspace:
 
     The *command* that is running can store no value above *size_max*, unless it was given or has
     found one as large: that passed the limit of some server. If it fails, :meth:`undo` takes back
-    what it has written since it set up a *journal*.
+    what it has written since it set up a *journal*. Its work on collections is *charged* to it.
 
     State, beside that: the entries, and their copy once one has changed; the *notable* keys,
     once that has changed; the value that was measured last, with the most that its size can be;
-    and the *order* of the keys, if there is one.
+    the command whose characters were counted last; how many pages were added; and the *order* of
+    the keys, if there is one.
     """
 
-    spent = growth = peak = exempt = 0
+    spent = charged = growth = peak = exempt = _pages_added = 0
     work_max: float = inf
     order: ScanOrder | None = None
     command: Command = ()
     journal: list[tuple[str, Entry]] | None = None
     _notable: Entries | None = None
     _measured = "", 0
+    _given: tuple[Command, int] = (), 0
 
     def __init__(self, entries: Entries, time: int, coding: Coding) -> None:
         """Begin with *entries*, which are never changed."""
@@ -90,10 +127,22 @@ class Keyspace:
         if self.spent > self.work_max:
             raise TooCostlyError
 
+    def charge(self, work: int) -> None:
+        """Spend *work* on collections; raise FailedError if that is too much for one command."""
+        self.charged += work
+        if self.charged > CHARGE_MAX:
+            if self._given[0] is not self.command:
+                self._given = self.command, sum(map(len, self.command))
+            if self.charged > CHARGE_MAX + GIVEN_WORK * self._given[1]:
+                raise FailedError(TOO_MANY_ELEMENTS)
+        self.spend(work)
+
     def finish(self) -> Entries | None:
         """Return the entries as they are now; None if they have not changed."""
         if self._changed is None:
             return None
+        if ROLL in self._entries and self.coding.heads:
+            self._free_waiting()
         after = self._all()
         note_change(self._before, after, self.growth, self._notable)
         return after
@@ -101,9 +150,40 @@ class Keyspace:
     # -- reading -----------------------------------------------------------------------------------
 
     def get(self, key: str) -> str | None:
-        """Return the value of *key*, to pass on as it is; None if it is missing."""
+        """
+        Return the value of *key*, to pass on as it is; None if it is missing.
+
+        Raises FailedError if it holds a collection, and so does all that reads a value.
+        """
+        value = self.stored(key)
+        if value and value.startswith(self.coding.heads):
+            raise FailedError(WRONG_TYPE)
+        return value
+
+    def stored(self, key: str) -> str | None:
+        """Return the value of *key*, or the head of its collection; None if it is missing."""
         entry = self._entries.get(key)
         return text_at(self.time, entry) if type(entry) is tuple else entry
+
+    def exists(self, key: str) -> bool:
+        """Tell whether *key* holds anything."""
+        return self.stored(key) is not None
+
+    def kind(self, key: str) -> str | None:
+        """Return what *key* holds, in the words of TYPE; None if it is missing."""
+        text = self.stored(key)
+        if text and text.startswith(self.coding.heads):
+            return text[len(HEAD) : text.index(" ")]
+        return None if text is None else STRING
+
+    def string(self, key: str) -> str | None:
+        """Return the value of *key*; None if it is missing or holds a collection."""
+        text = self.stored(key)
+        return None if text and text.startswith(self.coding.heads) else text
+
+    def head(self, key: str) -> Head | None:
+        """Return the head of the collection at *key*, if there is one."""
+        return head_in(self.entry(key), self.time) if self.coding.heads else None
 
     def holds(self, key: str, value: str) -> bool:
         """Tell whether *key* has the same bytes as *value*."""
@@ -143,11 +223,11 @@ class Keyspace:
 
     def stamp(self, key: str) -> str | None:
         """Return the stamp of *key*, if it has one."""
-        return None if self.get(key) is None else stamp_of(self.entry(key))
+        return stamp_of(self.entry(key)) if self.exists(key) else None
 
     def count(self) -> int:
         """Return how many keys there are. As in Redis, expired ones count until removed."""
-        return len(self._entries)
+        return key_count(self._all())
 
     def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
         """Yield the keys that match *pattern* and are in *part* of a scan, a few at a time."""
@@ -159,7 +239,7 @@ class Keyspace:
             self.spend(per_character and per_character * sum(map(len, some)))
             named = [*within(part, some)]
             matched = compress(named, map(matches, self.spelled(named)))
-            found = [key for key in matched if self.get(key) is not None]
+            found = [key for key in matched if self.stored(key) is not None]
             self.spend(FOUND_WORK * len(found))
             yield found
 
@@ -209,18 +289,36 @@ class Keyspace:
 
     def expire(self, key: str, expiry: Expiry) -> None:
         """Give the existing *key* this *expiry*, and keep its value."""
-        value = self.get(key)
+        value = self.stored(key)
         self._store(key, (value, *expiry) if expiry else value)
 
     def put_stamp(self, key: str, stamp: str) -> None:
         """Give the existing *key* a *stamp*, which lasts until it is written."""
-        self._store(key, (self.get(key), *(self.expiry(key) or (TIED,)), (stamp,)))
+        self._store(key, (self.stored(key), *(self.expiry(key) or (TIED,)), (stamp,)))
 
     def delete(self, key: str) -> bool:
         """Delete *key*; return whether it existed."""
-        existed = self.get(key) is not None
+        existed = self.exists(key)
         self._store(key, None)
         return existed
+
+    def move(self, key: str, new_key: str) -> None:
+        """Give *new_key* what the existing *key* holds, with its expiry, and delete *key*."""
+        text, expiry, is_string = self.stored(key) or "", self.expiry(key), not self.head(key)
+        self._store(key, None, frees=False)
+        if is_string:
+            self.put(new_key, text, expiry)
+        else:
+            self._store(new_key, (text, *expiry) if expiry else text)
+
+    def copy(self, key: str, new_key: str) -> None:
+        """Give *new_key* what the existing *key* holds, with its expiry."""
+        head, expiry = self.head(key), self.expiry(key)
+        if head is None:
+            self.put(new_key, self.get(key) or "", expiry)
+        else:
+            text = head._replace(root=head.root and self._copy_pages([head.root])[0]).text()
+            self._store(new_key, (text, *expiry) if expiry else text)
 
     def remove_due(self, keys: Iterable[str]) -> int:
         """Remove those *keys* that have expired, or whose anchor is gone; return how many."""
@@ -237,13 +335,17 @@ class Keyspace:
         self.growth, self._notable = -size_of(self._before), Map()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
-            self._store(key, entry)
+            if not (self.coding.heads and head_in(entry)):  # Its pages are gone.
+                self._store(key, entry)
 
     def undo(self) -> None:
         """Take back the writes in the journal."""
         journal, self.journal = self.journal or [], None
-        for key, entry in reversed(journal):
-            self._store(key, entry)
+        for key, entry in dict(reversed(journal)).items():
+            if self.coding.heads and key.startswith(PAGE):
+                self.put_page(key, entry[0] if entry else None)
+            else:
+                self._store(key, entry, frees=False)
 
     def _check_size(self, value: str) -> None:
         replaced = (entry for _, entry in self.journal or ())
@@ -255,6 +357,81 @@ class Keyspace:
             if size > self.size_max and size > max(map(self.coding.size_of, known), default=0):
                 raise _too_large(size, self.size_max)
 
+    # -- the pages of collections ------------------------------------------------------------------
+
+    def put_head(self, key: str, head: str | None, expiry: Expiry) -> None:
+        """Store the next *head* of the collection at *key*. It takes over the pages of the last."""
+        entry = (head, *expiry) if head and expiry else head
+        self._store(key, entry, frees=not self.exists(key))
+
+    def page(self, key: str) -> Any:
+        """Return the page *key*; None if there is none."""
+        entry = self._entries.get(key)
+        return entry and entry[0]
+
+    def put_page(self, key: str, page: Page | None) -> None:
+        """Replace the page *key*."""
+        old = self._entries.get(key)
+        if page is None or old is None:
+            growth = _size_of(page) - _size_of(old and old[0])
+        elif isinstance(page, str):
+            growth = len(page) - len(old[0])
+        else:
+            growth = 0 if page[0] is old[0][0] else size_of_page(page) - size_of_page(old[0])
+        if page is not None or old is not None:
+            self._put(key, old, None if page is None else (page, HIDDEN), growth)
+
+    def add_page(self, page: Page) -> str:
+        """Store a new *page*, and return its key."""
+        return self._add_pages([page])[0]
+
+    def free_page(self, key: str) -> None:
+        """Remove the page *key*, but not its children. The empty key stands for none."""
+        if key:
+            self.put_page(key, None)
+            waiting, (number, count), _ = self.page(ROLL)
+            self._put_roll(waiting, number, count - 1)
+
+    def _add_pages(self, pages: list[Page]) -> tuple[str, ...]:
+        waiting, (number, count), _ = self.page(ROLL) or ((), (0, 0), ())
+        keys = tuple([f"{PAGE}{number + place}" for place in range(len(pages))])
+        for key, page in zip(keys, pages, strict=True):
+            self.put_page(key, page)
+        self._put_roll(waiting, number + len(pages), count + len(pages))
+        self._pages_added += len(pages)
+        return keys
+
+    def _copy_pages(self, keys: Sequence[str]) -> tuple[str, ...]:
+        """Copy the pages *keys* and all under them. The copies share the texts of the leaves."""
+        self.charge(PAGE_WORK * len(keys))
+        return self._add_pages(
+            [
+                page if isinstance(page, str) else (self._copy_pages(page[0]), page[1], page[2])
+                for page in map(self.page, keys)
+            ]
+        )
+
+    def _let_go(self, root: str) -> None:
+        """Have the pages from *root* down freed, now or by later writes."""
+        waiting = self.page(ROLL)[0]
+        if len(waiting) >= WAITING_MAX:
+            waiting = (self.add_page((waiting, (), ())),)
+        self._put_roll((*waiting, root), *self.page(ROLL)[1])
+
+    def _free_waiting(self) -> None:
+        (*waiting,), (number, count), _ = self.page(ROLL)
+        freed = 0
+        while waiting and freed < FREED_TOGETHER + self._pages_added:
+            page = self.page(key := waiting.pop())
+            waiting += () if isinstance(page, str) else page[0]
+            self.put_page(key, None)
+            freed += 1
+        if freed:
+            self._put_roll(tuple(waiting), number, count - freed)
+
+    def _put_roll(self, waiting: tuple[str, ...], number: int, count: int) -> None:
+        self.put_page(ROLL, (waiting, (number, count), ()) if count else None)
+
     # -- the entries themselves --------------------------------------------------------------------
 
     def entry(self, key: str) -> Entry:
@@ -262,9 +439,9 @@ class Keyspace:
         entry: Entry = self._entries.get(key)
         return entry
 
-    def _store(self, key: str, entry: Entry) -> None:
-        entries = self._entries
-        old = entries.get(key)
+    def _store(self, key: str, entry: Entry, *, frees: bool = True) -> None:
+        """Replace the entry of *key*. If that ends a collection, it *frees* its pages too."""
+        old = self._entries.get(key)
         if type(old) is str and type(entry) is str and old.isascii() and entry.isascii():
             growth = len(entry) - len(old)
         else:
@@ -272,11 +449,18 @@ class Keyspace:
                 entry = None
             if entry is None and old is None:
                 return
+            head = frees and old and self.coding.heads and head_in(old)
+            if head and head.root and text_at(0, old) is not text_at(0, entry):
+                self._let_go(head.root)
             growth = growth_of(key, old, entry)
             if (is_noted := is_notable(key, entry)) != is_notable(key, old):
                 known = notable_in(self._before) if self._notable is None else self._notable
                 noted = known.set(key, None)
                 self._notable = noted if is_noted else noted.delete(key)
+        self._put(key, old, entry, growth)
+
+    def _put(self, key: str, old: Entry, entry: Entry, growth: int) -> None:
+        entries = self._entries
         if self.journal is not None:
             self.journal.append((key, old))
         if entries is not self._changed:
@@ -309,6 +493,10 @@ class Keyspace:
             while some := tuple(islice(group, together)):
                 step = len(some) if _are_plain(some) else SPELLED_TOGETHER
                 yield from (some[begin : begin + step] for begin in range(0, len(some), step))
+
+
+def _size_of(page: Page | None) -> int:
+    return 0 if page is None else ENTRY_BYTES + size_of_page(page)
 
 
 def _are_plain(keys: Iterable[str]) -> bool:

@@ -57,7 +57,7 @@ def _expire(
         # Two absolute times are compared as they were given: clocks drift.
         left = span.microseconds + (int(old[1]) - span.moment) * MILLISECOND
     if (
-        keys.get(key) is None
+        not keys.exists(key)
         or ("NX" if old else "XX") in wanted
         or ("GT" in wanted and (left is None or span.microseconds <= left))
         or ("LT" in wanted and left is not None and span.microseconds >= left)
@@ -100,7 +100,7 @@ def _time_left(unit: int, keys: Keyspace, key: str, now: Span | None = None) -> 
         case expiry if (left := keys.left(expiry)) is not None:
             microseconds = left + (0 if now is None else now.microseconds)
         case _:
-            return NO_KEY if keys.get(key) is None else NO_END
+            return NO_END if keys.exists(key) else NO_KEY
     # Round to the nearest, as Redis does.
     return (microseconds + unit // 2) // unit
 
@@ -122,11 +122,11 @@ def _remove(keys: Keyspace, *names: str) -> Result:
 @reads("FINGERPRINT key [key ...]")
 def _fingerprints(keys: Keyspace, *names: str) -> Result:
     """Return a digest of each key's value and expiry. WATCH and scripts compare them."""
-    if sum(len(keys.get(key) or "") for key in names) > FINGERPRINTED_CHARACTERS_MAX:
+    if sum(len(keys.stored(key) or "") for key in names) > FINGERPRINTED_CHARACTERS_MAX:
         raise FailedError(TOO_MUCH_TO_WATCH)
     digests = {}
     for key in dict.fromkeys(names):
-        if (value := keys.get(key)) is not None:
+        if (value := keys.stored(key)) is not None:
             keys.spend(KEY_WORK + max(len(value), work_to_copy(value)))
             digests[key] = fingerprint((value, *expiry) if (expiry := keys.expiry(key)) else value)
     return tuple(map(digests.get, names))
@@ -140,7 +140,7 @@ def _fingerprints(keys: Keyspace, *names: str) -> Result:
 )
 def _stamp(keys: Keyspace, key: str, stamp: str) -> Result:
     """Give *key* a *stamp* unless it has one, and return the one that it has. A write drops it."""
-    if keys.get(key) is not None and keys.stamp(key) is None:
+    if keys.exists(key) and keys.stamp(key) is None:
         keys.put_stamp(key, stamp)
     return keys.stamp(key)
 

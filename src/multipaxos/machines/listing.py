@@ -1,10 +1,11 @@
 """The commands that concern all keys."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from zlib import crc32
 
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.pages import STRING
 from multipaxos.machines.patterns import literal
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Result
@@ -39,6 +40,12 @@ def _sorted(keys: Keyspace, groups: Iterable[list[str]]) -> Steps[tuple[str, ...
     return tuple(ordered)
 
 
+def _of_kind(keys: Keyspace, kind: str, groups: Iterator[list[str]]) -> Iterator[list[str]]:
+    if not keys.coding.heads:  # There are only strings, and a search for others spends nothing.
+        return groups if kind == STRING else iter(())
+    return ([key for key in some if keys.kind(key) == kind] for some in groups)
+
+
 @reads("KEYS pattern")
 def _keys(keys: Keyspace, pattern: str) -> Steps[Result]:
     return (yield from _sorted(keys, keys.matching(pattern)))
@@ -46,9 +53,10 @@ def _keys(keys: Keyspace, pattern: str) -> Steps[Result]:
 
 @reads("GETPREFIX prefix")
 def _get_prefix(keys: Keyspace, prefix: str) -> Steps[Result]:
-    """Return the keys that begin with *prefix* in order, each followed by its value."""
+    """Return the keys of strings that begin with *prefix* in order, each with its value."""
     pattern = literal(keys.coding.as_escaped(prefix)[: KEY_CHARACTERS_MAX + 1]) + "*"
-    names = yield from _sorted(keys, keys.matching(keys.coding.from_escaped(pattern)))
+    groups = keys.matching(keys.coding.from_escaped(pattern))
+    names = yield from _sorted(keys, _of_kind(keys, STRING, groups))
     found: list[str] = []
     room = REPLY_CHARACTERS_MAX
     for begin in range(0, len(names), KEYS_TOGETHER):
@@ -86,8 +94,8 @@ def _scan(
 ) -> Steps[Result]:
     calls = min(SCAN_STEPS_MAX, max(1, keys.count() // (count or SCAN_COUNT)))
     part = range(cursor, min(CURSORS, cursor + CURSORS // calls))
-    are_wanted = kind is None or kind.lower() == "string"
-    groups = keys.matching("*" if pattern is None else pattern, part) if are_wanted else ()
+    groups = keys.matching("*" if pattern is None else pattern, part)
+    groups = groups if kind is None else _of_kind(keys, kind.lower(), groups)
     return str(part.stop % CURSORS), (yield from _sorted(keys, groups))
 
 

@@ -11,6 +11,7 @@ from weakref import ref
 from immutables import Map
 
 from multipaxos.machines.expiry import Entries, Entry, is_held, text_at
+from multipaxos.machines.pages import is_page, size_of_page
 from multipaxos.machines.state_machine import Failure, State
 from multipaxos.machines.texts import PACKED
 
@@ -54,7 +55,9 @@ def size_of(state: State) -> int:
 
 def is_notable(key: str, entry: Entry) -> bool:
     """Tell whether FLUSHDB or a switch of versions must find *key* without visiting all others."""
-    return entry is not None and (key.startswith(PACKED) or is_held(entry))
+    if key.startswith(PACKED):
+        return entry is not None and not is_page(key, entry)
+    return is_held(entry)
 
 
 def notable_in(entries: Entries) -> Entries:
@@ -96,6 +99,8 @@ def _forget(known: _Tally, tallies: dict[int, _Tally] = _tallies) -> None:
 def _size_of_entry(key: str, item: State) -> int:
     if type(item) is str and item.isascii() and key.isascii():
         return ENTRY_BYTES + len(key) + len(item)
+    if is_page(key, item):
+        return ENTRY_BYTES + size_of_page(item[0])
     return ENTRY_BYTES + _size_of_item(key) + _size_of_item(item)
 
 

@@ -106,7 +106,8 @@ class Register(KeyedMachine):
     @override
     def summary(self, state: State) -> str | None:
         """Return the value, or the number of keys."""
-        return super().summary(state) if isinstance(state, Map) else state and as_text(state)
+        is_value = not isinstance(state, Map) and not (state or "").startswith(self.coding.heads)
+        return state and as_text(state) if is_value else super().summary(state)
 
 
 class SecondRegister(Register):

@@ -39,8 +39,8 @@ def _set(
     get: str | None = None,
     lifetime: Span | str | None = None,
 ) -> Result:
-    old = keys.get(key) if only or get else None
-    if only and (only == "NX") != (old is None):
+    old = keys.get(key) if get else None
+    if only and (only == "NX") == keys.exists(key):
         return old if get else False
     if lifetime is None:
         keys.put(key, value)
@@ -56,7 +56,7 @@ def _set_for(keys: Keyspace, key: str, lifetime: Span, value: str) -> Result:
 
 @writes("SETNX key value", "MSETNX key value [key value ...]", is_light=True)
 def _set_if_new(keys: Keyspace, *pairs: str) -> Result:
-    are_new = all(keys.get(key) is None for key in pairs[::2])
+    are_new = not any(map(keys.exists, pairs[::2]))
     return int(are_new and _set_many(keys, *pairs))
 
 
@@ -84,7 +84,7 @@ def _get(keys: Keyspace, key: str) -> Result:
 
 @reads("MGET key [key ...]", is_light=True)
 def _get_many(keys: Keyspace, *names: str) -> Result:
-    values = tuple(map(keys.get, names))
+    values = tuple(map(keys.string, names))
     return values if sum(map(len, filter(None, values))) <= REPLY_CHARACTERS_MAX else TOO_LONG
 
 
@@ -102,21 +102,19 @@ def _get_and_delete(keys: Keyspace, key: str) -> Result:
 
 @reads("EXISTS key [key ...]", "TOUCH key [key ...]", is_light=True)
 def _exists(keys: Keyspace, *names: str) -> Result:
-    return sum(keys.get(key) is not None for key in names)
+    return sum(map(keys.exists, names))
 
 
 @reads("TYPE key", is_light=True, shape=STATUS)
 def _type(keys: Keyspace, key: str) -> Result:
-    return "none" if keys.get(key) is None else "string"
+    return keys.kind(key) or "none"
 
 
 @writes("RENAME key newkey")
 def _rename(keys: Keyspace, key: str, new_key: str) -> Result:
-    value, expiry = keys.get(key), keys.expiry(key)
-    if value is None:
+    if not keys.exists(key):
         raise FailedError("ERR no such key")
-    keys.delete(key)
-    keys.put(new_key, value, expiry)
+    keys.move(key, new_key)
     return True
 
 
@@ -131,10 +129,9 @@ def _copy(
 ) -> Result:
     if source == destination:
         raise FailedError("ERR source and destination objects are the same")
-    value = keys.get(source)
-    if value is None or not (replace or keys.get(destination) is None):
+    if not keys.exists(source) or (keys.exists(destination) and not replace):
         return 0
-    keys.put(destination, value, keys.expiry(source))
+    keys.copy(source, destination)
     return 1
 
 
@@ -225,7 +222,7 @@ def _set_range(
 
 @reads("GETRANGE key start end")
 def _get_range(keys: Keyspace, key: str, start: int, end: int) -> Result:
-    if end < start < 0:
+    if keys.get(key) is None or end < start < 0:
         return ""
     # A negative index before the start means the first byte.
     start, end = (max(0, at + keys.length(key)) if at < 0 else at for at in (start, end))
@@ -244,4 +241,7 @@ def _check_subcommand(command: Command) -> None:
 
 @reads("MEMORY USAGE key [SAMPLES count]", check=_check_subcommand)
 def _memory(keys: Keyspace, _: str, key: str, *_samples: str) -> Result:
-    return None if keys.get(key) is None else keys.coding.length_of(key) + keys.length(key)
+    if not keys.exists(key):
+        return None
+    head = keys.head(key)
+    return keys.coding.length_of(key) + (head.characters if head else keys.length(key))

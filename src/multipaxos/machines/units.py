@@ -19,6 +19,7 @@ from multipaxos.machines import earlier
 from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
 from multipaxos.machines.keyspace import KEY_WORK, Keyspace, TooCostlyError
+from multipaxos.machines.pages import STRING
 from multipaxos.machines.patterns import work_to_compile
 from multipaxos.machines.pipelines import (
     AT,
@@ -122,7 +123,9 @@ def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
         return fingerprint(result) == condition[1]
     if condition[0] == WATCHED:
         _, key, *value = condition
-        return keys.holds(key, *value) if value else keys.get(key) is None
+        return (
+            keys.kind(key) == STRING and keys.holds(key, *value) if value else not keys.exists(key)
+        )
     return True
 
 
@@ -211,7 +214,7 @@ def _apply_unit(
     machine: KeyedMachine, state: State, command: Command
 ) -> tuple[State, Result, Keyspace]:
     keys = machine.keyspace_of(state)
-    if command[0] not in NAMES:  # It is bounded by the limits on values.
+    if command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
         (result,) = machine.results_in(keys, (command,))
         return machine.state_after(state, keys), result, keys
     if is_bounded(machine):

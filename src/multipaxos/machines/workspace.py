@@ -17,6 +17,7 @@ from multipaxos.machines.expiry import Entries, Entry, Expiry, Span, expiry_of, 
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace import Keyspace, Spared
+from multipaxos.machines.pages import HIDDEN, STRING, Page, size_of_page
 from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.pipelines import AT, expect, expect_value, knows_fingerprints
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
@@ -90,6 +91,7 @@ class Workspace(Keyspace):
     State, beside that of a keyspace: the entries as they were *found*; further *reads* with their
     results; the keys that were *listed*, and the patterns that they were searched for; the *writes*
     by number, each with its work; and for each key, the write that a later one makes needless.
+    The *pages* of collections are kept apart: a head that is unchanged vouches for its pages.
     """
 
     def __init__(
@@ -100,6 +102,7 @@ class Workspace(Keyspace):
         self.machine = machine
         self._source, self._at_hand, self._key_count = source, at_hand, key_count
         self._found: dict[str, Entry] = {}
+        self._pages: dict[str, Page | None] = {}
         self._found_ends: set[tuple[int | str, ...]] = set()
         self._reads: dict[Command, Result] = {}
         self._listed: Sequence[str] = ()
@@ -123,7 +126,8 @@ class Workspace(Keyspace):
         if self._stores == stores:
             return result
         after, work = None if key is None else self._entries.get(key), self.spent - work
-        if key is None or after is None or self._endings > endings or _rest(after) != _rest(before):
+        is_string = key is not None and self.kind(key) == STRING
+        if key is None or not is_string or self._endings > endings or _rest(after) != _rest(before):
             self._replaceable.clear()
         else:
             # Only the value has changed. One write is enough for a loop, or for a hot key.
@@ -176,8 +180,23 @@ class Workspace(Keyspace):
         return entry
 
     @override
-    def get(self, key: str) -> str | None:
+    def stored(self, key: str) -> str | None:
         return text_at(self.time, self.entry(key))
+
+    @override
+    def page(self, key: str) -> Any:
+        if key not in self._pages:
+            entry = freeze(self._source.fetch([key])[key])
+            self._pages[key] = entry and entry[0]
+            self._source.count(size_of_page(entry[0]) if entry else 0)
+        return self._pages[key]
+
+    @override
+    def put_page(self, key: str, page: Page | None) -> None:
+        if self.journal is not None:
+            old = self._pages.get(key)
+            self.journal.append((key, None if old is None else (old, HIDDEN)))
+        self._pages[key] = page
 
     @override
     def left(self, expiry: Expiry) -> int | None:
@@ -224,9 +243,9 @@ class Workspace(Keyspace):
         self._is_cleared, self._stores = True, self._stores + 1
 
     @override
-    def _store(self, key: str, entry: Entry) -> None:
+    def _store(self, key: str, entry: Entry, *, frees: bool = True) -> None:
         self._stores += entry is not None or key in self._entries
-        super()._store(key, entry)
+        super()._store(key, entry, frees=False)  # All pages here are dropped anyway.
 
     def _look_at_all(self) -> None:
         if not knows_fingerprints(self.machine):

@@ -15,6 +15,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
+from multipaxos.machines.pages import changed_pages
 from multipaxos.runtime.codec import decode_snapshot, decode_votes, encode_snapshot, encode_votes
 from multipaxos.runtime.storage.base import (
     NEW,
@@ -314,6 +315,8 @@ class SqliteStorage(FileStorage):
             # The keys named since the last checkpoint suffice only if it stored entries.
             if are_links_known and self._has_entries and not self._checkpoint.is_outdated:
                 keys = keys_named(self._checkpoint.links, self.machine, at_most=len(entries))
+            if keys is not None:
+                keys = (*keys, *changed_pages(self._blocks.entries, entries, keys))
             self._blocks.bring_to(database, entries, keys)
             blocks_from = self._blocks.since
             snapshot = replace(snapshot, value=None)

@@ -10,6 +10,7 @@ from typing import TypeAlias, TypeGuard
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
 from multipaxos.machines.expiry import MILLISECOND, SECOND, Entries, Entry, by_key, text_at
+from multipaxos.machines.pages import key_count
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.workspace import is_unchanged, keys_in
@@ -235,7 +236,7 @@ class Lane:
         attempt.ahead_seconds = max(job.ahead_seconds for job in jobs)
         ahead = int(SECOND * attempt.ahead_seconds)
         time, wall = self._chain_time() + ahead, wall_microseconds() + ahead
-        count, version = len(attempt.entries), replica.machine.version
+        count, version = key_count(attempt.entries), replica.machine.version
         attempt.time = time
         try:
             self._worker = self._worker or self._start_worker(self._receive)
@@ -422,7 +423,7 @@ def _is_applied(outcome: Outcome) -> TypeGuard[Chosen]:
 
 def _all_keys(attempt: Attempt, *, are_held: bool) -> list[str] | None:
     """Return all keys, or those that *are_held*; None if they are too many or too long."""
-    if len(attempt.entries) > LISTED_KEYS_MAX and not are_held:
+    if key_count(attempt.entries) > LISTED_KEYS_MAX and not are_held:
         return None
     keys = keys_in(attempt.entries, attempt.time, are_held=are_held)
     return keys if sum(map(len, keys)) <= LISTED_CHARACTERS_MAX else None

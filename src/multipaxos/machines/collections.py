@@ -1,0 +1,277 @@
+"""
+Lists, hashes, sets and sorted sets as commands see them. Each is a tree of lines.
+
+    list        element                         in its own order
+    set         checksum member                 sorted
+    hash        checksum field TAB value        sorted
+    sorted set  checksum member TAB score       sorted, and after all of these:
+                "s" score member
+
+Checksums give a scan its cursor. Scores are written so that their texts sort as they do.
+
+A missing key is an empty collection, and one that becomes empty is deleted. Elements may be given
+in any form of text, and are returned as values. Positions count from 0, and *end* is excluded.
+"""
+
+import struct
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator
+from typing import ClassVar, Generic, TypeVar
+from zlib import crc32
+
+from typing_extensions import override
+
+from multipaxos.machines import texts
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.syntax import FailedError
+from multipaxos.machines.tree import LINES_MAX, TAB, Tree
+
+T = TypeVar("T")
+
+ELEMENT_BYTES_MAX = 4 * 2**20
+"""The limit on an element, a field or a member, however high the limit on values is."""
+TOO_LARGE = f"ERR an element of a collection has at most {ELEMENT_BYTES_MAX} bytes"
+ELEMENT_WORK = 500
+"""The work of taking an element from a command, or of putting it into a reply ..."""
+BINARY_WORK = 2000
+"""... this much more, if it is not plain ..."""
+BYTE_WORK = 10
+"""... and then this much for each of its bytes."""
+
+_ESCAPE = "\f"
+_ESCAPES = [(chr(code), _ESCAPE + chr(ord("A") + code)) for code in range(ord(_ESCAPE) + 1)]
+"""The lowest bytes, tab and line feed among them, take two characters, which sort as they do."""
+_CHECKSUM = 8
+_SCORE = 16
+_BY_SCORE = "s"
+"""It sorts after the digits of all checksums."""
+_ABOVE = "\u0100"
+"""It sorts after all characters of a line."""
+_SIGN = 1 << 63
+_ALL_BITS = (1 << 64) - 1
+
+
+class _Collection(ABC, Generic[T]):
+    """The collection at a key, whose lines stand for items of the type T."""
+
+    kind: ClassVar[str]
+
+    def __init__(self, keys: Keyspace, key: str) -> None:
+        """Open *key*; raise FailedError if it holds another kind."""
+        self._keys = keys
+        self._tree = Tree(keys, key, self.kind, is_sorted=self.kind != List.kind)
+
+    def __len__(self) -> int:
+        """Return the number of elements."""
+        return self._tree.head.elements
+
+    def range(self, begin: int, end: int) -> list[T]:
+        """Return the items from *begin* up to *end*, as far as they exist."""
+        return [*map(self._item, self._lines(begin, min(end, len(self))))]
+
+    @abstractmethod
+    def _item(self, line: str) -> T:
+        """Return the item that *line* stands for."""
+
+    def _lines(self, begin: int, end: int) -> list[str]:
+        # Charged beforehand, so that too long a reply is refused at once.
+        self._keys.charge(ELEMENT_WORK * max(0, end - begin))
+        return self._tree.lines(begin, end)
+
+    def _spelled(self, text: str) -> str:
+        """Return *text* as it stands in a line: a character for each byte, but for escapes."""
+        if len(text) <= ELEMENT_BYTES_MAX and text.isascii() and text.isprintable():
+            self._keys.charge(ELEMENT_WORK + len(text))
+            return text
+        self._keys.charge(BINARY_WORK + BYTE_WORK * len(text))
+        text = texts.spelled(text)
+        if len(text) > ELEMENT_BYTES_MAX:
+            raise FailedError(TOO_LARGE)
+        for character, escaped in reversed(_ESCAPES):
+            text = text.replace(character, escaped)
+        return text
+
+    def _value(self, spelled: str) -> str:
+        """Invert :meth:`_spelled`."""
+        if spelled.isascii() and _ESCAPE not in spelled:
+            return spelled
+        self._keys.charge(BINARY_WORK + BYTE_WORK * len(spelled))
+        for character, escaped in _ESCAPES if _ESCAPE in spelled else ():
+            spelled = spelled.replace(escaped, character)
+        return texts.value_of(spelled.encode("latin-1"))
+
+
+class List(_Collection[str]):
+    """Elements by position."""
+
+    kind = "list"
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield the elements from the first on, reading a few at a time."""
+        for begin in range(0, len(self), LINES_MAX):
+            yield from self.range(begin, begin + LINES_MAX)
+
+    def __reversed__(self) -> Iterator[str]:
+        """Yield the elements from the last on."""
+        for end in range(len(self), 0, -LINES_MAX):
+            yield from reversed(self.range(max(0, end - LINES_MAX), end))
+
+    def splice(self, begin: int, end: int, elements: Iterable[str] = ()) -> None:
+        """Replace the elements from *begin* up to *end*, as far as they exist, with *elements*."""
+        count = len(self)
+        begin = min(begin, count)
+        self._tree.splice(begin, max(begin, min(end, count)), [*map(self._spelled, elements)])
+
+    @override
+    def _item(self, line: str) -> str:
+        return self._value(line)
+
+
+class _Named(_Collection[T]):
+    """A collection whose items are found by a field or a member, and lie in no useful order."""
+
+    def remove(self, members: Iterable[str]) -> int:
+        """Remove these fields or *members*; return how many there were."""
+        return len(self._tree.merge(dict.fromkeys(map(self._name, members))))
+
+    def scan(self, cursor: int, count: int) -> tuple[int, list[T]]:
+        """
+        Return the next cursor, or 0 at the end, and about *count* items from *cursor* on.
+
+        A cursor is a checksum, so a scan finds each item that exists throughout, and only once.
+        """
+        tree, total = self._tree, len(self)
+        begin = min(total, tree.below(f"{cursor:08x}"))
+        end, cursor = total, 0
+        if total > max(LINES_MAX, begin + count):
+            (last,) = tree.lines(begin + count - 1, begin + count)
+            end = tree.below(last[:_CHECKSUM] + _ABOVE)
+            cursor = int(last[:_CHECKSUM], 16) + 1 if end < total else 0
+        return cursor, [*map(self._item, self._lines(begin, end))]
+
+    def _all(self) -> list[T]:
+        self._keys.charge(ELEMENT_WORK * len(self))
+        lines = sorted(self._lines(0, len(self)), key=lambda line: line[_CHECKSUM:])
+        return [*map(self._item, lines)]
+
+    def _name(self, member: str) -> str:
+        spelled = self._spelled(member)
+        return f"{crc32(spelled.encode('latin-1')):08x}{spelled}"
+
+
+class Set(_Named[str]):
+    """Members, each once."""
+
+    kind = "set"
+
+    def __contains__(self, member: str) -> bool:
+        """Tell whether *member* is one."""
+        return self._tree.get(self._name(member)) is not None
+
+    def add(self, members: Iterable[str]) -> int:
+        """Add *members*; return how many are new."""
+        lines = {name: name for name in map(self._name, members)}
+        return len(lines) - len(self._tree.merge(lines))
+
+    def all(self) -> list[str]:
+        """Return the members in the order of their bytes."""
+        return self._all()
+
+    @override
+    def _item(self, line: str) -> str:
+        return self._value(line[_CHECKSUM:])
+
+
+class Hash(_Named[tuple[str, str]]):
+    """Values by field."""
+
+    kind = "hash"
+
+    def get(self, field: str) -> str | None:
+        """Return the value of *field*, if it has one."""
+        line = self._tree.get(self._name(field))
+        return line and self._value(line.partition(TAB)[2])
+
+    def update(self, pairs: Iterable[tuple[str, str]]) -> int:
+        """Give fields their values; return how many fields are new."""
+        values = {self._name(field): self._spelled(value) for field, value in pairs}
+        lines = {name: name + TAB + value for name, value in values.items()}
+        return len(lines) - len(self._tree.merge(lines))
+
+    def all(self) -> list[tuple[str, str]]:
+        """Return the fields in the order of their bytes, each with its value."""
+        return self._all()
+
+    @override
+    def _item(self, line: str) -> tuple[str, str]:
+        self._keys.charge(2 * ELEMENT_WORK)
+        field, _, value = line[_CHECKSUM:].partition(TAB)
+        return self._value(field), self._value(value)
+
+
+class SortedSet(_Named[tuple[str, float]]):
+    """Members in the order of their scores, and then of their bytes. No score is NaN."""
+
+    kind = "zset"
+
+    def score(self, member: str) -> float | None:
+        """Return the score of *member*, if it is one."""
+        line = self._tree.get(self._name(member))
+        return None if line is None else _score_of(line[-_SCORE:])
+
+    def rank(self, member: str) -> int | None:
+        """Return the position of *member*, if it is one."""
+        line = self._tree.get(self._name(member))
+        return None if line is None else self._tree.below(_by_score(line)) - len(self)
+
+    def below(self, score: float, member: str | None = None, *, inclusive: bool = False) -> int:
+        """Return how many lie below *score*, or below *member* with it; *inclusive*, also at it."""
+        name = _BY_SCORE + _digits_of(score) + ("" if member is None else self._spelled(member))
+        just_after = _ABOVE if member is None else TAB
+        return self._tree.below(name + just_after if inclusive else name) - len(self)
+
+    @override
+    def range(self, begin: int, end: int) -> list[tuple[str, float]]:
+        """Return the members at the positions from *begin* up to *end*, each with its score."""
+        count = len(self)
+        return [*map(self._item, self._lines(count + begin, count + min(end, count)))]
+
+    def update(self, pairs: Iterable[tuple[str, float]]) -> int:
+        """Give members their scores; return how many members are new."""
+        scores = {self._name(member): _digits_of(score) for member, score in pairs}
+        lines = {name: name + TAB + score for name, score in scores.items()}
+        old = self._tree.merge(lines)
+        gone = dict.fromkeys(map(_by_score, old.values()))
+        self._tree.merge(gone | {line: line for line in map(_by_score, lines.values())})
+        return len(lines) - len(old)
+
+    @override
+    def remove(self, members: Iterable[str]) -> int:
+        """Remove *members*; return how many there were."""
+        old = self._tree.merge(dict.fromkeys(map(self._name, members)))
+        return len(self._tree.merge(dict.fromkeys(map(_by_score, old.values()))))
+
+    @override
+    def _item(self, line: str) -> tuple[str, float]:
+        self._keys.charge(3 * ELEMENT_WORK)
+        line = line if line.startswith(_BY_SCORE) else _by_score(line)
+        return self._value(line[1 + _SCORE :]), _score_of(line[1 : 1 + _SCORE])
+
+
+def _by_score(line: str) -> str:
+    """Return the second line of the member of a sorted set that has this first *line*."""
+    return _BY_SCORE + line[-_SCORE:] + line[_CHECKSUM : -_SCORE - len(TAB)]
+
+
+def _digits_of(score: float) -> str:
+    """Return the bits of *score*, flipped so that they sort as numbers do. Zero loses its sign."""
+    bits = int.from_bytes(struct.pack(">d", score + 0.0))
+    return f"{bits ^ (_ALL_BITS if bits & _SIGN else _SIGN):016x}"
+
+
+def _score_of(digits: str) -> float:
+    bits = int(digits, 16)
+    score: float = struct.unpack(">d", (bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(8))[
+        0
+    ]
+    return score

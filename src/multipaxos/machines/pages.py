@@ -1,0 +1,125 @@
+"""
+How a collection lies among the entries of a state: a *head* under its key, and hidden *pages*.
+
+A head is a short text, so it expires, is watched and is digested like any value. A page is an entry
+of a few kilobytes, so whatever saves or sends entries in slices does so with collections too. No
+client can spell either of them, because no bytes are packed like this. docs/explanation/
+collections.md gives the reasons, and :mod:`multipaxos.machines.tree` the use of pages.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple, TypeAlias
+
+from immutables import Map
+
+from multipaxos.machines.expiry import Entries, Entry, text_at
+from multipaxos.machines.state_machine import State
+from multipaxos.machines.texts import PACKED
+
+HEAD = f"{PACKED}§"
+"""Begins a head. It is not ASCII, so the keyspace's shortcut for plain texts passes it by."""
+PAGE = f"{PACKED}#"
+"""Begins the key of a page; its number follows."""
+ROLL = PAGE
+"""
+The key of the branch whose children belong to no collection any more, and wait to be freed.
+
+Its two counts are the next page's number, and how many pages there are. Without any, it is missing.
+"""
+HIDDEN = 0
+"""The end in a page's entry. It has always passed, so whatever lists keys skips pages."""
+CHILD_BYTES = 32
+"""What a branch counts against the quota for each child, beside its bound."""
+STRING = "string"
+
+Branch: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
+"""The keys of its children, how many lines lie under each, and the lower bound of those lines."""
+Page: TypeAlias = str | Branch
+"""A leaf, which is a text of one or more lines, or a branch."""
+
+
+class Head(NamedTuple):
+    """
+    What the key of a collection holds: its *kind*, and how many *lines* and *characters* it has.
+
+    A small collection is a single *leaf*, which is part of the head. Any other has the key of its
+    *root* page, and a *digest* of all its changes. So equal heads mean equal collections.
+    """
+
+    kind: str
+    lines: int = 0
+    characters: int = 0
+    digest: str = ""
+    root: str = ""
+    leaf: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> "Head":
+        """Invert :meth:`text`."""
+        kind, lines, characters, digest, root, leaf = text[len(HEAD) :].split(" ", 5)
+        return cls(kind, int(lines), int(characters), digest, root, leaf)
+
+    def text(self) -> str:
+        """Return the value that stands for this head."""
+        kind, lines, characters, digest, root, leaf = self
+        return f"{HEAD}{kind} {lines} {characters} {digest} {root} {leaf}"
+
+    @property
+    def elements(self) -> int:
+        """How many elements there are. A sorted set has two lines for each."""
+        return self.lines // 2 if self.kind == "zset" else self.lines
+
+
+def is_page(key: str, entry: State) -> bool:
+    """Tell whether *entry* is that of a page."""
+    return type(entry) is tuple and key.startswith(PAGE) and entry[1:] == (HIDDEN,)
+
+
+def size_of_page(page: Page) -> int:
+    """Return what the content of *page* counts against the quota."""
+    if isinstance(page, str):
+        return len(page)
+    return CHILD_BYTES * len(page[0]) + len("".join(page[2]))
+
+
+def key_count(state: State) -> int:
+    """Return how many keys *state* has, without its pages; 0 if it is not a Map."""
+    if not isinstance(state, Map):
+        return 0
+    roll = state.get(ROLL)
+    pages: int = 1 + roll[0][1][1] if is_page(ROLL, roll) else 0  # type: ignore[index]
+    return len(state) - pages
+
+
+def head_in(entry: Entry, time: int = 0) -> Head | None:
+    """Return the head that *entry* holds at *time*, if any."""
+    text = text_at(time, entry)
+    return Head.parse(text) if text and text.startswith(HEAD) else None
+
+
+def elements_at(entries: Entries, key: str, time: int) -> tuple[str | None, int]:
+    """Return the kind of *key* at *time*, or None if it is missing, and its number of elements."""
+    entry = entries.get(key)
+    if head := head_in(entry, time):
+        return head.kind, head.elements
+    return None if text_at(time, entry) is None else STRING, 0
+
+
+def changed_pages(then: Entries, now: Entries, keys: Iterable[str]) -> Iterator[str]:
+    """
+    Yield the keys of the pages that were added, changed or freed by commands that named *keys*.
+
+    A change replaces all branches above it, so there is none under a page that is the same object.
+    """
+    if ROLL not in then and ROLL not in now:
+        return
+    heads = [head_in(entries.get(key)) for key in keys for entries in (then, now)]
+    left, seen = [ROLL, *(head.root for head in heads if head and head.root)], set[str]()
+    while left:
+        key = left.pop()
+        old, new = then.get(key), now.get(key)
+        if old is not new and key not in seen:
+            seen.add(key)
+            yield key
+            for entry in (old, new):
+                left += entry[0][0] if entry and type(entry[0]) is tuple else ()
