@@ -8,7 +8,18 @@ from tests.chain.support import CHARTER, Hand, link_of, request, stored
 from multipaxos.chain import ledger
 from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.settings import Settings
-from multipaxos.machines import charter, keyspace, listing, state_machine, strings, syntax, units
+from multipaxos.machines import (
+    charter,
+    keyspace,
+    listing,
+    numbers,
+    selections,
+    sorted_sets,
+    state_machine,
+    strings,
+    syntax,
+    units,
+)
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
@@ -66,9 +77,9 @@ def test_no_server_setting_affects_the_state() -> None:
         (syntax, "PATTERN_CHARACTERS_MAX", 1024),
         (strings, "INTEGER_MAX", 2**63 - 1),
         (strings, "STRING_BYTES_MAX", 512 * 1024 * 1024),
-        (strings, "FLOAT_CHARACTERS_MAX", 5 * 1024),
-        (strings, "FLOAT_EXPONENT_MAX", 4932),
-        (strings, "FLOAT_DIGITS", 17),
+        (numbers, "FLOAT_CHARACTERS_MAX", 5 * 1024),
+        (numbers, "FLOAT_EXPONENT_MAX", 4932),
+        (numbers, "FLOAT_DIGITS", 17),
         (listing, "SCAN_COUNT", 10),
         (listing, "SCAN_STEPS_MAX", 64),
         (state_machine, "RESULT_DEPTH_MAX", 16),
@@ -79,7 +90,10 @@ def test_no_server_setting_affects_the_state() -> None:
         (keyspace, "KEY_WORK", 600),
         (keyspace, "FOUND_WORK", 500),
         (keyspace, "WIDE_WORK", 6),
-        (strings, "DIGIT_WORK", 30),
+        (numbers, "DIGIT_WORK", 30),
+        (selections, "DRAW_WORK", 2000),
+        (selections, "READ_TOGETHER", 256),
+        (sorted_sets, "SORT_WORK", 2000),
         (charter, "MEMBERS_MAX", 9),
     ],
 )

@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 from random import Random
 
+from multipaxos.machines import hashes, lists, ranges, sets, sorted_sets
 from multipaxos.machines.declarations import Commands
-from multipaxos.machines.syntax import Syntax, Time
+from multipaxos.machines.syntax import DRAW, NUMKEYS, Syntax, Time
 from multipaxos.machines.texts import PACKED
 
 Words = tuple[bytes, ...]
@@ -35,6 +36,38 @@ NUMBERS = (b"0", b"1", b"2", b"5", b"-1", b"-3", b"200")
 ODD = (b"", b"x", b"01", b"9223372036854775807", b"-9223372036854775808", b"NX", b"1e3")
 """What stands in for an argument now and then, or follows the last."""
 
+MEMBERS = (b"a", b"b", b"c", b"1", b"", b"a\t\n", b"\xff\x00", "é".encode(), MARK + b"/w==")
+SCORES = (b"0", b"1", b"1", b"2", b"-3", b"2.5", b"0.1", b"1e20", b"inf", b"-inf")
+BY_SCORE = (*SCORES, b"-inf", b"+inf", b"(1", b"(2.5")
+BY_BYTES = (b"-", b"-", b"+", b"+", *(sign + one for sign in (b"[", b"(") for one in MEMBERS))
+"""The ends of ranges."""
+
+_SCORED = [word for pair in zip(SCORES[1:], MEMBERS, strict=True) for word in pair]
+_FIELDS = [word for pair in zip(MEMBERS, VALUES[:6] + VALUES[-3:], strict=True) for word in pair]
+FILLINGS: list[Words] = [
+    (b"RPUSH", b"al", *MEMBERS, *MEMBERS[:4]),
+    (b"RPUSH", b"q\xffl", b"a"),
+    (b"HSET", b"ah", *_FIELDS),
+    (b"HSET", b"q\xffh", b"a", b"1"),
+    (b"SADD", b"as", *MEMBERS[2:]),
+    (b"SADD", b"q\xffs", *MEMBERS[:4]),
+    (b"ZADD", b"az", *_SCORED),
+    (b"ZADD", b"q\xffz", b"5", b"a", b"1", b"b"),
+]
+"""Each makes a collection. Its commands mostly draw these keys, and any command now and then."""
+_TABLES = (lists.COMMANDS, hashes.COMMANDS, sets.COMMANDS, sorted_sets.COMMANDS | ranges.COMMANDS)
+_FILLING_OF = {
+    name: [one for one in FILLINGS if one[0].decode() in table]
+    for table in _TABLES
+    for name in table
+}
+
+
+def fillings_for(name: str) -> list[Words]:
+    """Return the commands that make collections for *name*, or for the pop that it waits for."""
+    return _FILLING_OF.get(name) or _FILLING_OF.get(name.removeprefix("B"), [])
+
+
 BY_NAME: dict[str, Sequence[bytes]] = {
     "linekey": (b"q", b"q", b"q", b"b"),
     "ticketkey": (b"q/x:1", b"q/y:2"),
@@ -42,7 +75,9 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     "pattern": (b"*", b"?", b"q*", b"[ab]*", b"*:[^1]", b"??", b"\xc3*", MARK + b"*", b"*w=="),
     "prefix": (b"", b"q", b"q/", b"a", b"\xc3", MARK, MARK + b"Q"),
     "cursor": (b"0",),
-    "type": (b"string", b"list"),
+    "type": (b"string", b"list", b"zset"),
+    **dict.fromkeys(("element", "pivot", "member", "field"), MEMBERS),
+    **dict.fromkeys(("score", "weight"), SCORES),
     **dict.fromkeys(("value", "expected", "new"), VALUES),
 }
 """Arguments that mean more with certain words. Any other gets a number."""
@@ -57,6 +92,7 @@ class Drawing:
         self.now = 1_800_000_000_000
         self.longer = 0
         """Milliseconds that each relative time gets in addition."""
+        self._ends: Sequence[bytes] = NUMBERS
         # Deleting everything is rare, or nothing would be left to work on.
         self._weights = [1 if one.clears else 4 if one.reads else 8 for one in commands.values()]
 
@@ -65,23 +101,50 @@ class Drawing:
         rng = self.rng
         name = name or rng.choices(list(self.commands), self._weights)[0]
         syntax = self.commands[name].syntax
-        names = [*syntax.needed, *syntax.repeated * rng.randrange(3)]
-        for word in rng.sample(list(syntax.options), min(len(syntax.options), rng.randrange(3))):
-            names += filter(None, (word, syntax.options[word][1]))
-        names += ["draw"] * (syntax.supplied == "draw")
+        names = self._names(syntax)
+        if "LEX" in name + "".join(names):
+            self._ends = BY_BYTES
+        else:
+            self._ends = BY_SCORE if "BYSCORE" in names or "min" in names else NUMBERS
         words = [self._argument(syntax, each) for each in names]
+        # A server would draw a number of its own in place of one that is spoilt.
+        spoilable = names.index(DRAW) if DRAW in names else len(words) + 1
         if rng.random() < 0.05:
-            place = rng.randrange(len(words) + 1)
+            place = rng.randrange(spoilable)
             words[place : place + 1] = [rng.choice(ODD)]
         return (name.encode(), *words)
 
+    def _names(self, syntax: Syntax) -> list[str]:
+        """Return the names of a command's arguments. A number or a word in capitals stays."""
+        rng, numkeys = self.rng, self.rng.randint(1, 3) if NUMKEYS in syntax.needed else 0
+        repeated = syntax.repeated * rng.randrange(3)
+        is_given = syntax.optional and not syntax.supplied and rng.random() < 0.6
+        optional = [syntax.optional or ""] if is_given else []
+        words = [word for word in syntax.options if word != DRAW]
+        for word in rng.sample(words, min(len(words), rng.randrange(3))):
+            arguments = syntax.options[word][1].split()
+            optional += [word, *(arguments[:1] * numkeys if "..." in arguments else arguments)]
+        drawn = [DRAW] * (DRAW in syntax.options) + ["draw"] * syntax.draws
+        first, last = syntax.needed[: syntax.lead], syntax.needed[syntax.lead :]
+        return [
+            part
+            for one in (*first, *optional, *repeated, *last, *drawn)
+            for part in ([str(numkeys), *["key"] * numkeys] if one == NUMKEYS else [one])
+        ]
+
     def _argument(self, syntax: Syntax, name: str) -> bytes:
-        kind = syntax.kinds.get(name)
-        if name.isupper():
-            return name.encode()
+        rng, kind = self.rng, syntax.kinds.get(name)
+        if name.isupper() or name.isdigit():
+            return rng.choice(name.split("|")).encode()
         if isinstance(kind, Time):
-            milliseconds = self.milliseconds * self.rng.choice((-1, 1, 1, 2, 3, 9))
+            milliseconds = self.milliseconds * rng.choice((-1, 1, 1, 2, 3, 9))
             return b"%d" % (
                 (milliseconds + (self.now if kind.is_absolute else self.longer)) * 1000 // kind.unit
             )
-        return self.rng.choice(BY_NAME.get(name, KEYS if name.endswith("key") else NUMBERS))
+        if name in ("min", "max", "start", "stop"):
+            return rng.choice(self._ends)
+        if name in BY_NAME or not name.endswith("key"):
+            return rng.choice(BY_NAME.get(name, NUMBERS))
+        fillings = fillings_for(syntax.name) if rng.random() < 0.7 else []
+        fillings = fillings or (FILLINGS if rng.random() < 0.25 else [])
+        return rng.choice(fillings)[1] if fillings else rng.choice(KEYS)

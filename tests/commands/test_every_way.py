@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import FREE, HELD, KEYS, Drawing, Words
+from tests.commands.drawing import FILLINGS, FREE, HELD, KEYS, Drawing, Words, fillings_for
 from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
 from tests.scripting import servers
 
@@ -99,7 +99,7 @@ def drawn(seed: int, drawing: Drawing) -> Iterator[list[Words]]:
     rng, names = drawing.rng, list(SERVED)
     for name in names[seed % 4 :: 4] * 2:
         drawing.now += round(1000 * PAUSE_SECONDS)
-        group = [*rng.choice([*SETTINGS, [], []]), drawing.command(name)]
+        group = [*(fillings_for(name) or rng.choice([*SETTINGS, [], []])), drawing.command(name)]
         group += [drawing.command() for _ in range(rng.randrange(5))]
         # As in Redis, a wrong number of arguments aborts a transaction.
         yield [one for one in group if not has_wrong_number(one)] or [(b"DBSIZE",)]
@@ -320,6 +320,7 @@ STATES = [
     Map({"a": (HELD.decode(), 9 * SECOND), "q": "y:2 ", "q/y:2": ("waiting1", 9 * SECOND)}),
     Map({"a": FREE.decode(), "b": ("text", TIED, ("stamp",)), "c": ("1", 9 * SECOND, 10**12)}),
     Map({"a": LONG, "b": (LONG, 9 * SECOND), "c": LONG} | {str(n): "" for n in range(500)}),
+    Dictionary().apply_all(Map(), [tuple(map(text_of, one)) for one in FILLINGS])[0],
 ]
 
 
@@ -329,7 +330,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
     declared, drawing = SERVED[name], Drawing(Random(name), SERVED)
     machine, later = Dictionary().at(SECOND), Dictionary().at(3 * SECOND)
 
-    for state in STATES * 25:
+    for state in STATES * 16:
         command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
         size, keys = size_of(state), machine.keyspace_of(state)
 
@@ -343,7 +344,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         assert size + keys.growth == size_of(Map(dict(after))), command
         # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
         has_line = "linekey" in declared.syntax.needed
-        assert keys.spent < len(LONG) or has_line or not declared.is_light, command
+        assert keys.spent - keys.charged < len(LONG) or has_line or not declared.is_light, command
         assert declared.tells_time or not declared.reads or result == later.apply(state, command)[1]
 
 

@@ -74,7 +74,8 @@ class Store:
         self.began = server.replica.instance, server.replica.snapshot
         server.change_log.listen(self, self._note)
         server.driver.host = replace(server.driver.host, on_learned=self._learn)
-        self._transport, self._reader, self._sequence = Transport(), hiredis.Reader(), 0
+        self.reader: Any = hiredis.Reader()
+        self._transport, self._sequence = Transport(), 0
         connection: Any = server.port.buildProtocol(None)
         connection.makeConnection(self._transport)
         self._connection = connection
@@ -90,8 +91,8 @@ class Store:
         replies: list[Any] = []
 
         def has_all() -> bool:
-            self._reader.feed(self._transport.take())
-            while (reply := self._reader.gets()) is not False:
+            self.reader.feed(self._transport.take())
+            while (reply := self.reader.gets()) is not False:
                 replies.append(reply)
             return len(replies) == len(commands)
 

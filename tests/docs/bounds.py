@@ -53,8 +53,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         "Characters in a stamp: <machines.lifetimes.STAMP_CHARACTERS_MAX>.",
         "An integer for `INCR`: <machines.expiry.INTEGER_MAX>.",
         (
-            "A number for `INCRBYFLOAT`: <machines.strings.FLOAT_CHARACTERS_MAX> characters, "
-            "<machines.strings.FLOAT_EXPONENT_MAX> digits before the point."
+            "A number for `INCRBYFLOAT`: <machines.numbers.FLOAT_CHARACTERS_MAX> characters, "
+            "<machines.numbers.FLOAT_EXPONENT_MAX> digits before the point."
         ),
         "A string extended by `SETRANGE`: <machines.strings.STRING_BYTES_MAX> bytes.",
         "A result that is remembered for retries: <chain.ledger.RESULT_CHARACTERS_MAX> characters.",

@@ -1,22 +1,32 @@
-"""Drawn commands get the same replies from a real Redis: alone, in MULTI and in a script."""
+"""
+Drawn commands get the same replies from a real Redis: alone, in MULTI and in a script.
 
+For a long run, set ``LIKE_REDIS_ROUNDS``: each command has its turn so many times.
+"""
+
+import os
 import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Any
 
-import hiredis
 import pytest
-from tests.commands.drawing import HELD, Drawing, Words
+from tests.commands.drawing import HELD, Drawing, Words, fillings_for
 from tests.commands.test_every_way import SERVED, WAYS, has_wrong_number
-from tests.commands.ways import Store, encoded, plain
+from tests.commands.ways import Store, encoded, plain, script_of
 
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.shapes import MAP, SET
 from multipaxos.machines.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.texts import text_of
 
@@ -31,6 +41,67 @@ pytestmark = [
 DAY = 86_400_000
 OWN_REPLIES = (b"DBSIZE", b"MEMORY", b"RANDOMKEY", b"SCAN")
 """Their replies depend on how a server holds its keys, or when it removes expired ones."""
+LOOKING_FIRST = (b"GETEX", b"HSCAN", b"SSCAN", b"ZSCAN")
+"""Redis looks for their key before it checks their options."""
+NEWER = (b"ZRANK", b"ZREVRANK")
+"""Their option came with Redis 7.2."""
+ROUNDS = int(os.environ.get("LIKE_REDIS_ROUNDS", "1"))
+
+
+@dataclass
+class Typed:
+    """A reply that is not a bulk string, an integer, an array or an error, with its *sign*."""
+
+    sign: bytes
+    content: Any
+
+    def __bool__(self) -> bool:
+        """Tell whether it has any content."""
+        return bool(self.content)
+
+
+class Reader:
+    """Reads replies as hiredis does, but keeps all types of the protocol apart."""
+
+    def __init__(self) -> None:
+        """Begin with no bytes."""
+        self._buffer = b""
+
+    def feed(self, received: bytes) -> None:
+        """Take more bytes."""
+        self._buffer += received
+
+    def gets(self) -> Any:
+        """Return the next reply; False if it is incomplete."""
+        try:
+            reply, end = self._reply_at(0)
+        except IndexError:
+            return False
+        self._buffer = self._buffer[end:]
+        return reply
+
+    def _line_end(self, begin: int) -> int:
+        end = self._buffer.find(b"\r\n", begin)
+        if end < 0:
+            raise IndexError
+        return end
+
+    def _reply_at(self, begin: int) -> tuple[Any, int]:
+        end = self._line_end(begin)
+        sign, line, end = self._buffer[begin : begin + 1], self._buffer[begin + 1 : end], end + 2
+        if sign in b"$*" and line == b"-1":
+            return None if sign == b"$" else Typed(sign, None), end
+        if sign == b"$":
+            return self._buffer[end : end + int(line)], self._line_end(end + int(line)) + 2
+        if sign in b"*~%":
+            items = []
+            for _ in range(int(line) * (2 if sign == b"%" else 1)):
+                item, end = self._reply_at(end)
+                items.append(item)
+            return items if sign == b"*" else Typed(sign, items), end
+        if sign in b":-":
+            return int(line) if sign == b":" else Exception(line.decode(errors="replace")), end
+        return Typed(sign, float(line) if sign == b"," else line), end
 
 
 class Redis:
@@ -38,7 +109,7 @@ class Redis:
 
     def __init__(self, connection: socket.socket) -> None:
         """Use the open *connection*."""
-        self._connection, self._reader = connection, hiredis.Reader()
+        self._connection, self._reader = connection, Reader()
 
     def send(self, commands: Sequence[Words]) -> list[Any]:
         """Send *commands* at once, and return their replies."""
@@ -77,47 +148,126 @@ def redis() -> Iterator[Redis]:
             process.terminate()
 
 
-def comparable(command: Words, reply: Any) -> Any:
-    """Return *reply* without what may differ: the order of keys, the clock, an error's words."""
-    if isinstance(reply, str):
-        return reply.split()[0]
-    if SERVED[command[0].decode()].tells_time and reply >= 0:
-        milliseconds = reply if command[0].startswith(b"P") else 1000 * reply
-        return round(milliseconds / DAY)
-    return sorted(reply) if command[0] == b"KEYS" else reply
+# ------------------------------------------------------------------------------- what is compared
 
 
-def is_comparable(command: Words) -> bool:
-    """Tell whether Redis should agree. FLUSHDB spares held locks; servers add arguments."""
+def fault_of(command: Words) -> str | None:
+    """Return what is wrong with the form of *command*."""
     fault = Dictionary().refusal(tuple(map(text_of, command)))
-    if command[0] == b"GETEX" and fault not in (None, NO_TIME_OF_DAY):
-        return False  # Redis looks for the key before it checks the time.
-    syntax = SERVED[command[0].decode()].syntax
+    return None if fault == NO_TIME_OF_DAY else fault
+
+
+def for_both(command: Words) -> list[Words]:
+    """Return what to send for *command* so that Redis should agree, which may be nothing."""
+    declared = SERVED[command[0].decode()]
+    syntax, key = declared.syntax, command[1 + (command[0] == b"ZRANGESTORE") :][:1]
+    command = command[: command.index(b"DRAW")] if b"DRAW" in command else command
     has_supplied = syntax.supplied is not None and len(command) > 1 + len(syntax.needed)
-    return not (
-        has_wrong_number(command) or has_supplied or HELD in command or command[0] in OWN_REPLIES
-    )
+    # FLUSHDB spares held locks.
+    if has_wrong_number(command) or has_supplied or HELD in command or command[0] in OWN_REPLIES:
+        return []
+    if command[0] in NEWER and len(command) > 1 + len(syntax.needed):
+        return []
+    if fault_of(command) and command[0] in LOOKING_FIRST:
+        return []
+    if command[0].endswith(b"SCAN"):  # Cursors differ, so all is asked for at once.
+        options = dict(zip(command[3::2], command[4::2], strict=True)) | {b"COUNT": b"1000"}
+        return [(*command[:2], b"0", *chain.from_iterable(options.items()))]
+    if b"LEX" in b"".join(command):  # Only members with the same score have an order by bytes.
+        return [(b"ZUNIONSTORE", *key, b"1", *key, b"WEIGHTS", b"0"), command]
+    return [command, (b"DEL", *key)] if syntax.draws and not declared.reads else [command]
 
 
+def comparable(command: Words, reply: Any) -> Any:
+    """Return *reply* without what may differ: orders, draws, the clock, how a score is written."""
+    name, declared = command[0].decode(), SERVED[command[0].decode()]
+    if isinstance(reply, str):
+        # Of several faults in a command, each server may name another.
+        is_exact = fillings_for(name) and not fault_of(command)
+        return reply if is_exact else "WRONGTYPE or ERR" if fault_of(command) else reply.split()[0]
+    if declared.tells_time and reply >= 0:
+        return round((reply if name.startswith("P") else 1000 * reply) / DAY)
+    if declared.syntax.draws:
+        return each_leaf(type, reply)
+    if name.startswith(("Z", "BZ")):
+        reply = each_leaf(as_score, reply)
+    if name.endswith("SCAN"):
+        return reply[0], unordered(reply[1], together=1 if name == "SSCAN" else 2)
+    is_unordered = declared.shape in (SET, MAP) or name in ("KEYS", "HKEYS", "HVALS")
+    return unordered(reply, together=1 + (declared.shape is MAP)) if is_unordered else reply
+
+
+def each_leaf(change: Callable[[Any], Any], reply: Any) -> Any:
+    """Return *reply* with all changed that is not a list."""
+    if isinstance(reply, Typed):
+        return Typed(reply.sign, each_leaf(change, reply.content))
+    return [each_leaf(change, one) for one in reply] if isinstance(reply, list) else change(reply)
+
+
+def as_score(word: Any) -> Any:
+    """Return the number that *word* is, if any: before 7.2, Redis wrote all 17 digits."""
+    with suppress(ValueError):
+        return ("text", float(word)) if isinstance(word, bytes) else word
+    return word
+
+
+def unordered(reply: Any, together: int) -> Any:
+    """Return the items of *reply* in an order of their own, so many *together*."""
+    if isinstance(reply, Typed):
+        return Typed(reply.sign, unordered(reply.content, together))
+    return Counter(zip(*[iter(reply)] * together, strict=True))
+
+
+# ----------------------------------------------------------------------------------------- the test
+
+
+def in_newer_script(store: Any, commands: Sequence[Words]) -> list[Any]:
+    """Run *commands* in a script that gets their replies in RESP3."""
+    name, source, *arguments = script_of(commands)
+    source = source.replace(b"place + 1, last))", b"place + 1, last)) or {}")  # A nil ends a list.
+    replies: list[Any] = store.send([(name, b"redis.setresp(3)" + source, *arguments)])[0]
+    return replies
+
+
+@pytest.mark.parametrize("version", [2, 3])
 @pytest.mark.parametrize("way", ["alone", "transaction", "script"])
-def test_redis_gives_the_same_replies(redis: Redis, way: str) -> None:
+def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> None:
     """To every command that it has. Times are days apart, so that the clocks do not matter."""
+    redis.send([(b"HELLO", b"2"), (b"FLUSHALL",)])
     (known,) = redis.send([(b"COMMAND", b"INFO", *map(str.encode, SERVED))])
-    shared = {name: one for (name, one), info in zip(SERVED.items(), known, strict=True) if info}
-    drawing, ours = Drawing(Random(way), shared, milliseconds=DAY), Store()
+    shared = {
+        name: one
+        for (name, one), info in zip(SERVED.items(), known, strict=True)
+        # Without an element, these would wait.
+        if info and (way == "transaction" or Typed(b"+", b"blocking") not in info[2])
+    }
+    drawing, ours = Drawing(Random(f"{way} {version}"), shared, milliseconds=DAY), Store()
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.
     drawing.now = time.time_ns() // 10**9 * 1000 + DAY // 5
-    redis.send([(b"FLUSHALL",)])
+    ours.reader = Reader()
+    vars(ours.server).update(role=lambda: SimpleNamespace(master=None))  # HELLO asks for it.
+    for store in (ours, redis):
+        store.send([(b"HELLO", b"%d" % version)])
+    send = in_newer_script if (way, version) == ("script", 3) else WAYS[way]
+    seen: Counter[str] = Counter()
 
-    def draw() -> Words:
+    def draw(name: str | None) -> list[Words]:
         # Nor are two relative ones equal: the later is the longer, however the clocks run.
         drawing.longer += 1000
-        return drawing.command()
+        return for_both(drawing.command(name))
 
-    for _ in range(150):
-        group = [one for one in (draw() for _ in range(6)) if is_comparable(one)]
-        group.append((b"KEYS", b"*"))
+    for name in [*shared] * ROUNDS:
+        filling = [part for one in fillings_for(name) for part in ((b"DEL", one[1]), one)]
+        drawn = [one for each in (name, name, None, None) for one in draw(each)]
+        group = [*filling * (drawing.rng.random() < 0.7), *drawn, (b"KEYS", b"*")]
 
-        found, wanted = (WAYS[way](store, group) for store in (ours, redis))
+        found, wanted = (send(store, group) for store in (ours, redis))
 
-        assert [*map(comparable, group, found)] == [*map(comparable, group, wanted)], group
+        for command, one, other in zip(group, found, wanted, strict=True):
+            assert comparable(command, one) == comparable(command, other), (command, group)
+            if command in drawn and fillings_for(command[0].decode()):
+                seen[one.split()[0] if isinstance(one, str) else "found" if one else "nothing"] += 1
+        seen["all"] += len(group)
+
+    print(dict(seen))  # noqa: T201 - for long runs
+    assert min(seen["found"] / 5, seen["nothing"], seen["WRONGTYPE"], seen["ERR"]) > 5, seen

@@ -114,8 +114,8 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
             % NOT_THERE.encode(),
         ),
         (
-            ["LPUSH"],
-            b"-ERR unknown command 'LPUSH', with args beginning with: %b\r\n" % NOT_THERE.encode(),
+            ["XADD"],
+            b"-ERR unknown command 'XADD', with args beginning with: %b\r\n" % NOT_THERE.encode(),
         ),
         (
             ["f" * 200, "a" * 100, "b" * 100, "c"],

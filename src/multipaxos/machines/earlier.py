@@ -12,12 +12,24 @@ from functools import partial
 from itertools import repeat
 from typing import NamedTuple, NoReturn
 
-from multipaxos.machines import lifetimes, lines, listing, pipelines, strings
+from multipaxos.machines import (
+    hashes,
+    lifetimes,
+    lines,
+    listing,
+    lists,
+    pipelines,
+    ranges,
+    sets,
+    sorted_sets,
+    strings,
+)
 from multipaxos.machines.codings import BY_CHARACTER, ESCAPED, STRINGS_ONLY, TODAY, VERBATIM, Coding
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import MILLISECOND, TIED, TIME_MAX, Entries, Entry, Span, expiry_of
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.keyspace import Keyspace, Spared
+from multipaxos.machines.numbers import FLOAT_CHARACTERS_MAX
 from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.machines.state_machine import Command, Result
@@ -43,7 +55,8 @@ class Version(NamedTuple):
     coding: Coding
 
 
-_TODAY = Table(strings.COMMANDS | lifetimes.COMMANDS | listing.COMMANDS | lines.COMMANDS)
+_MODULES = (strings, lifetimes, listing, lines, lists, hashes, sets, sorted_sets, ranges)
+_TODAY = Table({name: one for module in _MODULES for name, one in module.COMMANDS.items()})
 VERSIONS = [Version(_TODAY, TODAY)]
 """All versions, the oldest first."""
 
@@ -190,7 +203,7 @@ def exceeds_by_padding(command: Command, room: float) -> bool:
         if one[0] == "SETRANGE" and len(one) > len(("SETRANGE", "key")):
             padding += min(max(0, integer(one[2]) or 0), COMMAND_BYTES_MAX)
         elif one[0] == "INCRBYFLOAT":
-            padding += strings.FLOAT_CHARACTERS_MAX
+            padding += FLOAT_CHARACTERS_MAX
     return padding > max(COMMAND_BYTES_MAX, room)
 
 

@@ -81,10 +81,10 @@ def _count(word: str) -> int:
     return int(word)
 
 
-@reads(
-    "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]",
-    kinds={"cursor": _cursor, "count": _count},
-)
+SCAN_KINDS = {"cursor": _cursor, "count": _count}
+
+
+@reads("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", kinds=SCAN_KINDS)
 def _scan(
     keys: Keyspace,
     cursor: int,

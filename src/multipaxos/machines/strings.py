@@ -1,8 +1,9 @@
 """Redis's commands on strings. `Its documentation <https://redis.io/commands>`_ has the details."""
 
-import re
-from decimal import ROUND_HALF_EVEN, Context, Decimal
+from decimal import Decimal
+from functools import partial
 
+from multipaxos.machines import numbers
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import INTEGER_MAX, Span
 from multipaxos.machines.keyspace import Keyspace
@@ -13,14 +14,6 @@ from multipaxos.machines.syntax import FailedError, integer, whole
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
 """The maximum size of a Redis string."""
-FLOAT_CHARACTERS_MAX = 5 * 1024
-FLOAT_EXPONENT_MAX = 4932
-FLOAT_DIGITS = 17
-"""The maximum number of decimal places in a sum."""
-DIGIT_WORK = 30
-
-_FLOAT = re.compile(r"[+-]?(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]{1,5})?")
-_INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
 
 WHEN = "EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds"
 
@@ -141,9 +134,7 @@ def _copy(
 @writes("INCR key", "INCRBY key increment", is_light=True)
 def _add(keys: Keyspace, key: str, increment: int = 1) -> Result:
     value = keys.get(key)
-    total = (0 if value is None else whole(value)) + increment
-    if not -INTEGER_MAX - 1 <= total <= INTEGER_MAX:
-        raise FailedError("ERR increment or decrement would overflow")
+    total = numbers.sum_of_integers(0 if value is None else whole(value), increment)
     keys.put(key, str(total), keys.expiry(key))
     return total
 
@@ -159,31 +150,16 @@ def _subtract(keys: Keyspace, key: str, decrement: int = 1) -> Result:
     return _add(keys, key, -decrement)
 
 
-def _decimal(text: str) -> Decimal:
-    is_number = len(text) < FLOAT_CHARACTERS_MAX and _FLOAT.fullmatch(text)
-    if not is_number or Decimal(text).adjusted() > FLOAT_EXPONENT_MAX:
-        raise FailedError("ERR value is not a valid float")
-    return Decimal(text)
-
-
-def _finite(word: str) -> Decimal:
-    if _INFINITE.fullmatch(word):
-        raise FailedError("ERR increment would produce NaN or Infinity")
-    return _decimal(word)
-
-
-@writes("INCRBYFLOAT key increment", kinds={"increment": _finite})
+@writes(
+    "INCRBYFLOAT key increment",
+    kinds={"increment": partial(numbers.finite, "ERR increment would produce NaN or Infinity")},
+)
 def _add_float(keys: Keyspace, key: str, increment: Decimal) -> Result:
     value = keys.get(key)
-    keys.spend(DIGIT_WORK * max(min(len(value or ""), FLOAT_CHARACTERS_MAX), increment.adjusted()))
-    # Decimal arithmetic, unlike floating point, gives the same sum on all machines.
-    context = Context(prec=FLOAT_CHARACTERS_MAX, rounding=ROUND_HALF_EVEN)
-    total = context.add(_decimal("0" if value is None else value), increment)
-    text = f"{total.quantize(Decimal(1).scaleb(-FLOAT_DIGITS), context=context):f}"
-    text = text.rstrip("0").rstrip(".")
-    text = "0" if text == "-0" else text
-    keys.put(key, text, keys.expiry(key))
-    return text
+    keys.spend(numbers.work_to_add(value, increment))
+    total = numbers.sum_of_decimals(numbers.decimal("0" if value is None else value), increment)
+    keys.put(key, total, keys.expiry(key))
+    return total
 
 
 # ---------------------------------------------------------------------------------- parts of values

@@ -23,7 +23,7 @@ from multipaxos.runtime.redis.commands.actions import (
 )
 
 SHOWN_CHARACTERS_MAX = 128
-NOT_THERE = "(there are no lists, hashes, sets or streams here)"
+NOT_THERE = "(there are no streams, geo indexes, bitmaps or HyperLogLogs here)"
 
 _OPTIONAL = re.compile(r"\[.*\]")
 _ALTERNATIVE = re.compile(r"\| \S+")

@@ -1,0 +1,139 @@
+"""Redis's commands on hashes."""
+
+from decimal import Decimal
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from multipaxos.machines import numbers
+from multipaxos.machines.collections import Hash
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.listing import SCAN_KINDS
+from multipaxos.machines.selections import SCAN, check_pairs, drawn, scanned, signed
+from multipaxos.machines.shapes import MAP, PAIRS
+from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
+from multipaxos.machines.state_machine import Result
+from multipaxos.machines.syntax import FailedError, integer
+
+COMMANDS = Table()
+reads, writes = COMMANDS.reads, COMMANDS.writes
+
+# ------------------------------------------------------------------------------------- named fields
+
+
+@writes("HSET key field value [field value ...]", is_light=True)
+def _set(keys: Keyspace, key: str, *pairs: str) -> Result:
+    return Hash(keys, key).update([*zip(pairs[::2], pairs[1::2], strict=True)])
+
+
+@writes("HMSET key field value [field value ...]", is_light=True)
+def _set_many(keys: Keyspace, key: str, *pairs: str) -> Result:
+    _set(keys, key, *pairs)
+    return True
+
+
+@writes("HSETNX key field value", is_light=True)
+def _set_if_new(keys: Keyspace, key: str, field: str, value: str) -> Result:
+    fields = Hash(keys, key)
+    return fields.update([(field, value)]) if fields.get(field) is None else 0
+
+
+@reads("HGET key field", is_light=True)
+def _get(keys: Keyspace, key: str, field: str) -> Result:
+    return Hash(keys, key).get(field)
+
+
+@reads("HMGET key field [field ...]", is_light=True)
+def _get_many(keys: Keyspace, key: str, *fields: str) -> Result:
+    values = tuple(map(Hash(keys, key).get, fields))
+    return values if sum(map(len, filter(None, values))) <= REPLY_CHARACTERS_MAX else TOO_LONG
+
+
+@reads("HEXISTS key field", is_light=True)
+def _exists(keys: Keyspace, key: str, field: str) -> Result:
+    return int(Hash(keys, key).get(field) is not None)
+
+
+@reads("HSTRLEN key field")
+def _length_of_value(keys: Keyspace, key: str, field: str) -> Result:
+    return keys.coding.length_of(Hash(keys, key).get(field) or "")
+
+
+@writes("HDEL key field [field ...]", is_light=True)
+def _delete(keys: Keyspace, key: str, *fields: str) -> Result:
+    return Hash(keys, key).remove(fields)
+
+
+@writes("HINCRBY key field increment", is_light=True)
+def _add(keys: Keyspace, key: str, field: str, increment: int) -> Result:
+    fields = Hash(keys, key)
+    value = fields.get(field)
+    number = 0 if value is None else integer(value)
+    if number is None:
+        raise FailedError("ERR hash value is not an integer")
+    total = numbers.sum_of_integers(number, increment)
+    fields.update([(field, str(total))])
+    return total
+
+
+@writes(
+    "HINCRBYFLOAT key field increment",
+    kinds={"increment": partial(numbers.finite, "ERR value is NaN or Infinity")},
+)
+def _add_float(keys: Keyspace, key: str, field: str, increment: Decimal) -> Result:
+    fields = Hash(keys, key)
+    value = fields.get(field)
+    keys.charge(numbers.work_to_add(value, increment))
+    number = numbers.decimal("0" if value is None else value, "ERR hash value is not a float")
+    total = numbers.sum_of_decimals(number, increment)
+    fields.update([(field, total)])
+    return total
+
+
+# --------------------------------------------------------------------------------------- all fields
+
+
+@reads("HLEN key", is_light=True)
+def _length(keys: Keyspace, key: str) -> Result:
+    return len(Hash(keys, key))
+
+
+@reads("HGETALL key", shape=MAP)
+def _get_all(keys: Keyspace, key: str) -> Result:
+    return tuple(chain.from_iterable(Hash(keys, key).all()))
+
+
+@reads("HKEYS key")
+def _fields(keys: Keyspace, key: str) -> Result:
+    return tuple([field for field, _ in Hash(keys, key).all()])
+
+
+@reads("HVALS key")
+def _values(keys: Keyspace, key: str) -> Result:
+    return tuple([value for _, value in Hash(keys, key).all()])
+
+
+@reads(
+    "HRANDFIELD key [count] [WITHVALUES] [DRAW draw]",
+    kinds={"count": signed},
+    shape_with={"WITHVALUES": PAIRS},
+)
+def _any_fields(
+    keys: Keyspace,
+    key: str,
+    count: int | None = None,
+    with_values: str | None = None,
+    draw: int | None = None,
+) -> Result:
+    if with_values:
+        check_pairs(count)
+    pairs = drawn(keys, Hash(keys, key), 1 if count is None else count, draw)
+    if count is None:
+        return pairs[0][0] if pairs else None
+    return tuple(chain.from_iterable(pairs) if with_values else (field for field, _ in pairs))
+
+
+@reads(f"HSCAN {SCAN}", kinds=SCAN_KINDS)
+def _scan(keys: Keyspace, key: str, *arguments: Any) -> Result:
+    return scanned(keys, Hash(keys, key).scan, tuple, *arguments)

@@ -1,0 +1,87 @@
+"""How Redis reads, adds and writes the numbers in strings, fields and scores."""
+
+import re
+from decimal import ROUND_HALF_EVEN, Context, Decimal
+from math import isinf
+
+from multipaxos.machines.expiry import INTEGER_MAX
+from multipaxos.machines.syntax import FailedError
+
+FLOAT_CHARACTERS_MAX = 5 * 1024
+FLOAT_EXPONENT_MAX = 4932
+FLOAT_DIGITS = 17
+"""The maximum number of decimal places in a sum."""
+DIGIT_WORK = 30
+NO_FLOAT = "ERR value is not a valid float"
+
+_FLOAT = re.compile(r"[+-]?(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]{1,5})?")
+_INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
+_ZEROS_MAX = 7
+"""Redis writes a score with an exponent rather than with so many zeros or decimal places ..."""
+_NEAR_ONE = 4
+"""... unless its order of magnitude is nearer than this to that of 1."""
+
+
+def sum_of_integers(number: int, increment: int) -> int:
+    """Return the sum, or raise FailedError if it does not fit 64 bits."""
+    if not -INTEGER_MAX - 1 <= number + increment <= INTEGER_MAX:
+        raise FailedError("ERR increment or decrement would overflow")
+    return number + increment
+
+
+def decimal(text: str, error: str = NO_FLOAT) -> Decimal:
+    """Parse *text* as a finite number, or fail with *error*."""
+    is_number = len(text) < FLOAT_CHARACTERS_MAX and _FLOAT.fullmatch(text)
+    if not is_number or Decimal(text).adjusted() > FLOAT_EXPONENT_MAX:
+        raise FailedError(error)
+    return Decimal(text)
+
+
+def finite(error: str, word: str) -> Decimal:
+    """Parse the increment *word*; an infinite one fails with *error*."""
+    if _INFINITE.fullmatch(word):
+        raise FailedError(error)
+    return decimal(word)
+
+
+def work_to_add(text: str | None, increment: Decimal) -> int:
+    """Return the work of adding *increment* to the number in *text*."""
+    return DIGIT_WORK * max(min(len(text or ""), FLOAT_CHARACTERS_MAX), increment.adjusted())
+
+
+def sum_of_decimals(number: Decimal, increment: Decimal) -> str:
+    """Return the sum as text. Decimal arithmetic gives the same on all machines."""
+    context = Context(prec=FLOAT_CHARACTERS_MAX, rounding=ROUND_HALF_EVEN)
+    total = context.add(number, increment)
+    text = f"{total.quantize(Decimal(1).scaleb(-FLOAT_DIGITS), context=context):f}"
+    text = text.rstrip("0").rstrip(".")
+    return "0" if text == "-0" else text
+
+
+def double(word: str, error: str = NO_FLOAT, *, may_round_off: bool = False) -> float:
+    """Parse a score, or fail with *error*. One that *may_round_off* can become infinite or 0."""
+    if _INFINITE.fullmatch(word):
+        return float(word)
+    if len(word) >= FLOAT_CHARACTERS_MAX or not _FLOAT.fullmatch(word):
+        raise FailedError(error)
+    number = float(word)
+    if not may_round_off and (isinf(number) or (not number and Decimal(word))):
+        raise FailedError(error)
+    return number
+
+
+def text_of_double(number: float) -> str:
+    """
+    Return the shortest text for a score, written as Redis 7.2 does.
+
+    >>> [*map(text_of_double, (3.0, 0.1, 1e-5, 1.5e-7, 1e20, float("-inf")))]
+    ['3', '0.1', '0.00001', '1.5e-7', '1e+20', '-inf']
+    """
+    if number.is_integer() and abs(number) <= (INTEGER_MAX + 1) // 2:
+        return str(int(number))
+    if isinf(number):
+        return str(number)
+    shortest = Decimal(repr(number).removesuffix(".0"))
+    exponent = int(shortest.as_tuple().exponent)
+    is_plain = -_ZEROS_MAX < exponent <= _ZEROS_MAX or abs(shortest.adjusted()) < _NEAR_ONE
+    return f"{shortest:f}" if is_plain else f"{shortest:e}"

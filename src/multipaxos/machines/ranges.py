@@ -1,0 +1,155 @@
+"""Redis's commands on ranges of sorted sets: by rank, by score, or by the members' bytes."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeAlias
+
+from multipaxos.machines.collections import SortedSet
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.numbers import double
+from multipaxos.machines.selections import between
+from multipaxos.machines.sorted_sets import WITH_SCORES, Scored, listed, replace
+from multipaxos.machines.state_machine import Result
+from multipaxos.machines.syntax import FailedError, whole
+from multipaxos.machines.texts import as_escaped, from_escaped
+
+Limit: TypeAlias = tuple[int, int] | None
+"""How many members of a range are skipped, and how many are taken; all, if that is negative."""
+_End: TypeAlias = Callable[[SortedSet], int]
+"""Finds the rank at which a range begins or ends."""
+
+COMMANDS = Table()
+reads, writes = COMMANDS.reads, COMMANDS.writes
+
+# ------------------------------------------------------------------------------------ finding ranks
+
+
+def _by_score(word: str, *, is_upper: bool) -> _End:
+    """Parse a score, which is left out of the range if ``(`` precedes it."""
+    number = word.removeprefix("(") or "0"
+    score = double(number, "ERR min or max is not a float", may_round_off=True)
+    return lambda members: members.below(score, inclusive=is_upper != word.startswith("("))
+
+
+def _by_bytes(word: str, *, is_upper: bool) -> _End:
+    """Parse ``-``, ``+``, ``[member`` or ``(member``. All members should have the same score."""
+    if word in ("-", "+"):
+        return len if word == "+" else lambda _: 0
+    if not word.startswith(("(", "[")):
+        raise FailedError("ERR min or max not valid string range item")
+    member, inclusive = from_escaped(as_escaped(word)[1:]), is_upper != word.startswith("(")
+    return lambda members: (
+        members.below(members.range(0, 1)[0][1], member, inclusive=inclusive) if members else 0
+    )
+
+
+def _ranks(
+    by: str | None, keys: Keyspace, key: str, low: str, high: str
+) -> tuple[SortedSet, range]:
+    """Return a sorted set, and its ranks from *low* to *high*, which are what *by* says."""
+    if by is None:
+        start, stop, members = whole(low), whole(high), SortedSet(keys, key)
+        return members, range(*between(start, stop, len(members)))
+    parse = _by_score if by == "BYSCORE" else _by_bytes
+    begin, end = parse(low, is_upper=False), parse(high, is_upper=True)
+    members = SortedSet(keys, key)
+    return members, range(begin(members), end(members))
+
+
+def _select(
+    keys: Keyspace,
+    key: str,
+    start: str,
+    stop: str,
+    by: str | None = None,
+    backwards: str | None = None,
+    limit: Limit = None,
+) -> list[Scored]:
+    offset, count = limit or (0, -1)
+    if by is None and count != -1:
+        raise FailedError(
+            "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
+        )
+    members, ranks = _ranks(by, keys, key, *((stop, start) if by and backwards else (start, stop)))
+    if by is None:
+        ranks = range(len(members))[:: -1 if backwards else 1][ranks.start : ranks.stop]
+    else:
+        ranks = ranks[:: -1 if backwards else 1][offset:][: None if count < 0 else count]
+    if not ranks or (by and offset < 0):
+        return []
+    lowest = min(ranks[0], ranks[-1])
+    return members.range(lowest, lowest + len(ranks))[:: ranks.step]
+
+
+# ----------------------------------------------------------------------------------------- commands
+
+_KINDS = {"start": str, "stop": str, "offset": whole, "count": whole}
+_LIMIT = "[LIMIT offset count]"
+_RANGE = f"start stop [BYSCORE | BYLEX] [REV] {_LIMIT}"
+
+
+@reads(f"ZRANGE key {_RANGE} [WITHSCORES]", kinds=_KINDS, shape_with=WITH_SCORES)
+def _range(
+    keys: Keyspace,
+    key: str,
+    start: str,
+    stop: str,
+    by: str | None = None,
+    backwards: str | None = None,
+    limit: Limit = None,
+    with_scores: str | None = None,
+) -> Result:
+    if with_scores and by == "BYLEX":
+        raise FailedError("ERR syntax error, WITHSCORES not supported in combination with BYLEX")
+    return listed(_select(keys, key, start, stop, by, backwards, limit), with_scores)
+
+
+def _range_by(
+    by: str | None,
+    backwards: str | None,
+    keys: Keyspace,
+    key: str,
+    start: str,
+    stop: str,
+    limit: Limit = None,
+    with_scores: str | None = None,
+) -> Result:
+    return _range(keys, key, start, stop, by, backwards, limit, with_scores)
+
+
+for _usage, _by, _backwards in (
+    ("ZREVRANGE key start stop", None, "REV"),
+    ("ZRANGEBYSCORE key min max", "BYSCORE", None),
+    ("ZREVRANGEBYSCORE key max min", "BYSCORE", "REV"),
+    ("ZRANGEBYLEX key min max", "BYLEX", None),
+    ("ZREVRANGEBYLEX key max min", "BYLEX", "REV"),
+):
+    reads(f"{_usage} {_LIMIT} [WITHSCORES]", kinds=_KINDS, shape_with=WITH_SCORES)(
+        partial(_range_by, _by, _backwards)
+    )
+
+
+@writes(f"ZRANGESTORE destinationkey sourcekey {_RANGE}", kinds=_KINDS)
+def _store(keys: Keyspace, destination: str, *arguments: Any) -> Result:
+    return replace(keys, destination, _select(keys, *arguments))
+
+
+def _count(by: str, keys: Keyspace, key: str, low: str, high: str) -> Result:
+    return len(_ranks(by, keys, key, low, high)[1])
+
+
+def _remove(by: str | None, keys: Keyspace, key: str, low: str, high: str) -> Result:
+    members, ranks = _ranks(by, keys, key, low, high)
+    if len(ranks) == len(members):
+        keys.delete(key)  # That takes no work, however many there are.
+    else:
+        members.remove(listed(members.range(ranks.start, ranks.stop), None))
+    return len(ranks)
+
+
+reads("ZCOUNT key min max", is_light=True)(partial(_count, "BYSCORE"))
+reads("ZLEXCOUNT key min max", is_light=True)(partial(_count, "BYLEX"))
+writes("ZREMRANGEBYRANK key start stop", kinds=_KINDS)(partial(_remove, None))
+writes("ZREMRANGEBYSCORE key min max")(partial(_remove, "BYSCORE"))
+writes("ZREMRANGEBYLEX key min max")(partial(_remove, "BYLEX"))

@@ -1,0 +1,114 @@
+"""The ways in which commands select from a collection of any kind: by index, at random, by scan."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import blake2b
+from itertools import compress
+from typing import Protocol, TypeVar
+
+from multipaxos.machines.collections import ELEMENT_WORK
+from multipaxos.machines.expiry import INTEGER_MAX
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.listing import SCAN_COUNT
+from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
+from multipaxos.machines.state_machine import Result
+from multipaxos.machines.syntax import SYNTAX, FailedError, at_least, whole
+
+T = TypeVar("T")
+
+DRAW_WORK = 2000
+"""The work of drawing a position."""
+POSITIVE = at_least(0, "ERR value is out of range, must be positive")
+"""The kind of the number of elements to pop from one key ..."""
+SOME = at_least(1, "ERR count should be greater than 0")
+"""... and from the first of several that has any."""
+LIMIT = at_least(0, "ERR LIMIT can't be negative")
+"""The kind of the number at which counting stops; 0 is none."""
+READ_TOGETHER = 256
+SCAN = "key cursor [MATCH pattern] [COUNT count]"
+"""The arguments of a scan."""
+
+
+class Positioned(Protocol[T]):
+    """A collection of any kind."""
+
+    def __len__(self) -> int: ...
+
+    def range(self, begin: int, end: int) -> list[T]:
+        """Return the elements from *begin* up to *end*."""
+
+
+def between(start: int, stop: int, length: int) -> tuple[int, int]:
+    """
+    Return Python's slice for Redis' indices: *stop* is included, and -1 is the last.
+
+    >>> between(1, -1, 5), between(-9, 9, 5), between(3, 1, 5)
+    ((1, 5), (0, 5), (3, 3))
+    """
+    begin = min(length, max(0, start + length if start < 0 else start))
+    return begin, max(begin, min(length, (stop + length if stop < 0 else stop) + 1))
+
+
+def each_of(collection: Positioned[T]) -> Iterator[T]:
+    """Yield the elements of *collection*; those that nobody takes cost no work."""
+    for begin in range(0, len(collection), READ_TOGETHER):
+        yield from collection.range(begin, begin + READ_TOGETHER)
+
+
+def signed(word: str) -> int:
+    """Parse an integer whose sign says in which way to count, so that it must have an opposite."""
+    if whole(word) < -INTEGER_MAX:
+        limits = f"{-INTEGER_MAX} and {INTEGER_MAX}"
+        raise FailedError(f"ERR value is out of range, value must between {limits}")
+    return int(word)
+
+
+def check_pairs(count: int | None) -> None:
+    """Fail unless *count* elements can be drawn with their values or scores."""
+    if count is None:
+        raise FailedError(SYNTAX)
+    if abs(count) > INTEGER_MAX // 2:
+        raise FailedError("ERR value is out of range")
+
+
+def drawn(keys: Keyspace, collection: Positioned[T], count: int, draw: int | None) -> list[T]:
+    """
+    Return up to *count* different elements, or exactly *-count* that may repeat.
+
+    They follow from the *draw* alone, on every server and in every version of Python.
+    """
+    length = len(collection)
+    if count >= length or not length:
+        return collection.range(0, length)
+    keys.charge((DRAW_WORK + ELEMENT_WORK) * abs(count))
+    found: list[T] = []
+    swapped: dict[int, int] = {}
+    for turn in range(abs(count)):
+        number = int.from_bytes(blake2b(b"%d %d" % (draw or 0, turn), digest_size=8).digest())
+        if count < 0:
+            place = number % length
+        else:
+            # The first steps of a Fisher-Yates shuffle of all positions.
+            other = turn + number % (length - turn)
+            place, swapped[other] = swapped.get(other, other), swapped.get(turn, turn)
+        found += collection.range(place, place + 1)
+    return found
+
+
+def scanned(
+    keys: Keyspace,
+    scan: Callable[[int, int], tuple[int, Sequence[T]]],
+    words_of: Callable[[T], Iterable[str]],
+    cursor: int,
+    pattern: str | None = None,
+    count: int | None = None,
+) -> Result:
+    """Return the reply to a step of a *scan*: the words of the elements whose first one matches."""
+    cursor, found = scan(cursor, count or SCAN_COUNT)
+    rows = [(*words_of(one),) for one in found]
+    if pattern is not None:
+        pattern, names = keys.coding.spelled(pattern), keys.spelled([row[0] for row in rows])
+        per_name, per_character = work_to_match(pattern)
+        work = per_name * len(names) + per_character * sum(map(len, names))
+        keys.charge(work_to_compile(pattern) + work)
+        rows = [*compress(rows, map(matcher(pattern), names))]
+    return str(cursor), tuple([word for row in rows for word in row])

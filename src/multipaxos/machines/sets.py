@@ -1,0 +1,127 @@
+"""Redis's commands on sets."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+from typing import Any, TypeAlias
+
+from multipaxos.machines.collections import Set
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.listing import SCAN_KINDS
+from multipaxos.machines.selections import LIMIT, POSITIVE, SCAN, drawn, each_of, scanned, signed
+from multipaxos.machines.shapes import SET
+from multipaxos.machines.state_machine import Result
+
+COMMANDS = Table()
+reads, writes = COMMANDS.reads, COMMANDS.writes
+
+# ------------------------------------------------------------------------------------------ one set
+
+
+@writes("SADD key member [member ...]", is_light=True)
+def _add(keys: Keyspace, key: str, *members: str) -> Result:
+    return Set(keys, key).add(members)
+
+
+@writes("SREM key member [member ...]", is_light=True)
+def _remove(keys: Keyspace, key: str, *members: str) -> Result:
+    return Set(keys, key).remove(members)
+
+
+@reads("SISMEMBER key member", is_light=True)
+def _has(keys: Keyspace, key: str, member: str) -> Result:
+    return int(member in Set(keys, key))
+
+
+@reads("SMISMEMBER key member [member ...]", is_light=True)
+def _has_each(keys: Keyspace, key: str, *members: str) -> Result:
+    found = Set(keys, key)
+    return tuple([int(member in found) for member in members])
+
+
+@reads("SCARD key", is_light=True)
+def _size(keys: Keyspace, key: str) -> Result:
+    return len(Set(keys, key))
+
+
+@reads("SMEMBERS key", shape=SET)
+def _members(keys: Keyspace, key: str) -> Result:
+    return tuple(Set(keys, key).all())
+
+
+@reads("SRANDMEMBER key [count] [DRAW draw]", kinds={"count": signed})
+def _any(keys: Keyspace, key: str, count: int | None = None, draw: int | None = None) -> Result:
+    members = drawn(keys, Set(keys, key), 1 if count is None else count, draw)
+    return next(iter(members), None) if count is None else tuple(members)
+
+
+@writes(
+    "SPOP key [count] [DRAW draw]",
+    kinds={"count": POSITIVE},
+    shape_with={"count": SET},
+    returns_old=True,
+)
+def _pop(keys: Keyspace, key: str, count: int | None = None, draw: int | None = None) -> Result:
+    found = Set(keys, key)
+    members = drawn(keys, found, 1 if count is None else count, draw)
+    found.remove(members)
+    return next(iter(members), None) if count is None else tuple(members)
+
+
+@reads(f"SSCAN {SCAN}", kinds=SCAN_KINDS)
+def _scan(keys: Keyspace, key: str, *arguments: Any) -> Result:
+    return scanned(keys, Set(keys, key).scan, lambda member: (member,), *arguments)
+
+
+# ------------------------------------------------------------------------------------- several sets
+
+
+@writes("SMOVE sourcekey destinationkey member", is_light=True)
+def _move(keys: Keyspace, source: str, destination: str, member: str) -> Result:
+    members = Set(keys, source)
+    if not members:
+        return 0
+    others = Set(keys, destination)
+    if source == destination or member not in members:
+        return int(member in members)
+    members.remove((member,))
+    others.add((member,))
+    return 1
+
+
+def _union(sets: Sequence[Set]) -> Iterable[str]:
+    return dict.fromkeys(chain.from_iterable(map(each_of, sets)))
+
+
+def _intersection(sets: Sequence[Set]) -> Iterator[str]:
+    smallest, *others = sorted(sets, key=len)
+    return (member for member in each_of(smallest) if all(member in one for one in others))
+
+
+def _difference(sets: Sequence[Set]) -> Iterator[str]:
+    first, *others = sets
+    return (member for member in each_of(first) if not any(member in one for one in others))
+
+
+_Combine: TypeAlias = Callable[[Sequence[Set]], Iterable[str]]
+
+
+def _combined(combine: _Combine, keys: Keyspace, *names: str) -> tuple[str, ...]:
+    return tuple(combine([Set(keys, key) for key in names]))
+
+
+def _store(combine: _Combine, keys: Keyspace, destination: str, *names: str) -> Result:
+    members = _combined(combine, keys, *names)
+    keys.delete(destination)
+    return Set(keys, destination).add(members)
+
+
+for _name, _combine in {"SUNION": _union, "SINTER": _intersection, "SDIFF": _difference}.items():
+    reads(f"{_name} key [key ...]", shape=SET)(partial(_combined, _combine))
+    writes(f"{_name}STORE destinationkey key [key ...]")(partial(_store, _combine))
+
+
+@reads("SINTERCARD numkeys key [key ...] [LIMIT limit]", kinds={"limit": LIMIT})
+def _count_common(keys: Keyspace, names: tuple[str, ...], limit: int | None) -> Result:
+    return len([*islice(_intersection([Set(keys, key) for key in names]), limit or None)])

@@ -1,0 +1,333 @@
+"""Redis's commands on sorted sets, but for those on ranges: :mod:`multipaxos.machines.ranges`."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from math import isnan
+from typing import Any, NamedTuple, TypeAlias
+
+from multipaxos.machines.collections import Set, SortedSet
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.listing import SCAN_KINDS
+from multipaxos.machines.numbers import double, text_of_double
+from multipaxos.machines.selections import (
+    LIMIT,
+    POSITIVE,
+    SCAN,
+    SOME,
+    check_pairs,
+    drawn,
+    each_of,
+    scanned,
+    signed,
+)
+from multipaxos.machines.shapes import DOUBLE, PLAIN, SCORED, SCORED_PAIRS, array
+from multipaxos.machines.state_machine import Result
+from multipaxos.machines.syntax import NUMKEYS, FailedError, whole
+
+Scored: TypeAlias = tuple[str, float]
+"""A member and its score."""
+
+SORT_WORK = 2000
+"""The work of putting a member in its place in a reply."""
+WITH_SCORES = {"WITHSCORES": SCORED_PAIRS}
+
+COMMANDS = Table()
+reads, writes = COMMANDS.reads, COMMANDS.writes
+
+
+def listed(pairs: Iterable[Scored], with_scores: str | None = "WITHSCORES") -> tuple[str, ...]:
+    """Return the members of *pairs* as a result, each followed by its score if that is wanted."""
+    if not with_scores:
+        return tuple([member for member, _ in pairs])
+    return tuple([word for member, score in pairs for word in (member, text_of_double(score))])
+
+
+def replace(keys: Keyspace, key: str, pairs: Sequence[Scored]) -> int:
+    """Replace whatever *key* holds with a sorted set of *pairs*; return its size."""
+    keys.delete(key)
+    return SortedSet(keys, key).update(pairs)
+
+
+# ------------------------------------------------------------------------------------ named members
+
+
+class _Conditions(NamedTuple):
+    """The options of ZADD; each is its word, or None."""
+
+    only_new: str | None = None
+    only_old: str | None = None
+    only_greater: str | None = None
+    only_less: str | None = None
+
+    def check(self) -> None:
+        if self.only_new and self.only_old:
+            raise FailedError("ERR XX and NX options at the same time are not compatible")
+        if sum(map(bool, (self.only_new, self.only_greater, self.only_less))) > 1:
+            raise FailedError("ERR GT, LT, and/or NX options at the same time are not compatible")
+
+    def allow(self, old: float | None, new: float) -> bool:
+        if old is None:
+            return not self.only_old
+        return not (
+            self.only_new or (self.only_greater and new <= old) or (self.only_less and new >= old)
+        )
+
+
+@writes(
+    "ZADD key [NX] [XX] [GT] [LT] [CH] [INCR] score member [score member ...]",
+    kinds={"score": double},
+    shape_with={"INCR": DOUBLE},
+    is_light=True,
+)
+def _add(keys: Keyspace, key: str, *arguments: Any) -> Result:
+    conditions, (counts_changes, increments, *pairs) = _Conditions(*arguments[:4]), arguments[4:]
+    conditions.check()
+    if increments and pairs[2:]:
+        raise FailedError("ERR INCR option supports a single increment-element pair")
+    if increments:
+        return _increment(keys, key, pairs[0], pairs[1], conditions)
+    members, scores, changed = SortedSet(keys, key), dict[str, float](), 0
+    for score, member in zip(pairs[::2], pairs[1::2], strict=True):
+        old = scores[member] if member in scores else members.score(member)
+        if score != old and conditions.allow(old, score):
+            scores[member] = score
+            changed += 1
+    added = members.update([*scores.items()])
+    return changed if counts_changes else added
+
+
+@writes("ZINCRBY key increment member", kinds={"increment": double}, shape=DOUBLE, is_light=True)
+def _increment(
+    keys: Keyspace, key: str, increment: float, member: str, conditions: _Conditions | None = None
+) -> Result:
+    members = SortedSet(keys, key)
+    old = members.score(member)
+    score = (old or 0.0) + increment
+    if conditions and not conditions.allow(old, score):
+        return None
+    if isnan(score):
+        raise FailedError("ERR resulting score is not a number (NaN)")
+    members.update([(member, score)])
+    return text_of_double(score)
+
+
+@writes("ZREM key member [member ...]", is_light=True)
+def _remove(keys: Keyspace, key: str, *members: str) -> Result:
+    return SortedSet(keys, key).remove(members)
+
+
+@reads("ZMSCORE key member [member ...]", shape=array(DOUBLE), is_light=True)
+def _scores(keys: Keyspace, key: str, *members: str) -> tuple[str | None, ...]:
+    scores = map(SortedSet(keys, key).score, members)
+    return tuple([None if score is None else text_of_double(score) for score in scores])
+
+
+@reads("ZSCORE key member", shape=DOUBLE, is_light=True)
+def _score(keys: Keyspace, key: str, member: str) -> Result:
+    return _scores(keys, key, member)[0]
+
+
+def _rank(side: str, keys: Keyspace, key: str, member: str, with_score: str = "") -> Result:
+    members = SortedSet(keys, key)
+    rank = members.rank(member)
+    if rank is None:
+        return None
+    rank = rank if side == "MIN" else len(members) - 1 - rank
+    return (rank, _score(keys, key, member)) if with_score else rank
+
+
+for _name, _side in {"ZRANK": "MIN", "ZREVRANK": "MAX"}.items():
+    reads(f"{_name} key member [WITHSCORE]", shape_with={"WITHSCORE": SCORED}, is_light=True)(
+        partial(_rank, _side)
+    )
+
+
+# -------------------------------------------------------------------------------------- any members
+
+
+@reads("ZCARD key", is_light=True)
+def _size(keys: Keyspace, key: str) -> Result:
+    return len(SortedSet(keys, key))
+
+
+def pop(keys: Keyspace, key: str, side: str, count: int) -> tuple[str, ...]:
+    """Remove up to *count* members from the MIN or MAX *side*; return them with their scores."""
+    members = SortedSet(keys, key)
+    if side == "MIN":
+        pairs = members.range(0, count)
+    else:
+        pairs = members.range(max(0, len(members) - count), len(members))[::-1]
+    members.remove(listed(pairs, None))
+    return listed(pairs)
+
+
+def _pop(side: str, keys: Keyspace, key: str, count: int = 1) -> Result:
+    return pop(keys, key, side, count)
+
+
+for _side in ("MIN", "MAX"):
+    writes(
+        f"ZPOP{_side} key [count]",
+        kinds={"count": POSITIVE},
+        shape=SCORED,
+        shape_with={"count": SCORED_PAIRS},
+        returns_old=True,
+    )(partial(_pop, _side))
+
+
+@writes(
+    "ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]",
+    kinds={"count": SOME},
+    shape=array(PLAIN, array(SCORED)),
+    returns_old=True,
+)
+def pop_first(keys: Keyspace, names: tuple[str, ...], side: str, count: int | None) -> Result:
+    """Pop from the first of these sorted sets that has any members; return its key and those."""
+    for key in names:
+        if words := pop(keys, key, side, count or 1):
+            return key, tuple(zip(words[::2], words[1::2], strict=True))
+    return None
+
+
+@reads(
+    "ZRANDMEMBER key [count] [WITHSCORES] [DRAW draw]",
+    kinds={"count": signed},
+    shape_with=WITH_SCORES,
+)
+def _any(
+    keys: Keyspace,
+    key: str,
+    count: int | None = None,
+    with_scores: str | None = None,
+    draw: int | None = None,
+) -> Result:
+    if with_scores:
+        check_pairs(count)
+    pairs = drawn(keys, SortedSet(keys, key), 1 if count is None else count, draw)
+    return next(iter(listed(pairs)), None) if count is None else listed(pairs, with_scores)
+
+
+@reads(f"ZSCAN {SCAN}", kinds=SCAN_KINDS)
+def _scan(keys: Keyspace, key: str, *arguments: Any) -> Result:
+    return scanned(keys, SortedSet(keys, key).scan, lambda pair: listed([pair]), *arguments)
+
+
+# ------------------------------------------------------------------------------ several sorted sets
+
+
+class _Operand:
+    """A sorted set, or a set whose members all have the score 1, with a *weight*."""
+
+    def __init__(self, keys: Keyspace, key: str, weight: float) -> None:
+        self.members = Set(keys, key) if keys.kind(key) == "set" else SortedSet(keys, key)
+        self.weight = weight
+
+    def __len__(self) -> int:
+        return len(self.members)
+
+    def __iter__(self) -> Iterator[Scored]:
+        if isinstance(self.members, Set):
+            return ((member, self.weight) for member in each_of(self.members))
+        return ((member, _or_zero(self.weight * score)) for member, score in each_of(self.members))
+
+    def score(self, member: str) -> float | None:
+        if isinstance(self.members, Set):
+            return self.weight if member in self.members else None
+        score = self.members.score(member)
+        return None if score is None else self.weight * score
+
+
+def _or_zero(score: float) -> float:
+    return 0.0 if isnan(score) else score
+
+
+_Aggregate: TypeAlias = Callable[[float, float], float]
+_AGGREGATES: dict[str, _Aggregate] = {
+    "SUM": lambda total, score: _or_zero(total + score),
+    "MIN": min,
+    "MAX": max,
+}
+
+
+def _union(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterable[Scored]:
+    totals: dict[str, float] = {}
+    # Sums depend on their order, and Redis begins with the smallest operand.
+    for operand in sorted(operands, key=len):
+        for member, score in operand:
+            totals[member] = aggregate(totals[member], score) if member in totals else score
+    return totals.items()
+
+
+def _intersection(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterator[Scored]:
+    smallest, *others = sorted(operands, key=len)
+    for member, first in smallest:
+        total = first
+        for operand in others:
+            if (score := operand.score(member)) is None:
+                break
+            total = aggregate(total, score)
+        else:
+            yield member, total
+
+
+def _difference(operands: Sequence[_Operand], _: _Aggregate) -> Iterator[Scored]:
+    first, *others = operands
+    return (pair for pair in first if all(one.score(pair[0]) is None for one in others))
+
+
+_Combine: TypeAlias = Callable[[Sequence[_Operand], _Aggregate], Iterable[Scored]]
+
+
+def _combined(
+    combine: _Combine,
+    keys: Keyspace,
+    names: tuple[str, ...],
+    weights: tuple[float, ...] | None = None,
+    aggregate: str | None = None,
+) -> Iterable[Scored]:
+    weighted = zip(names, weights or [1.0] * len(names), strict=True)
+    return combine([_Operand(keys, *one) for one in weighted], _AGGREGATES[aggregate or "SUM"])
+
+
+def _show(combine: _Combine, keys: Keyspace, *arguments: Any) -> Result:
+    pairs = [*_combined(combine, keys, *arguments[:-1])]
+    order = keys.spelled([member for member, _ in pairs])
+    keys.charge(SORT_WORK * len(pairs))
+    ranked = sorted(zip([score for _, score in pairs], order, pairs, strict=True))
+    return listed([pair for _, _, pair in ranked], arguments[-1])
+
+
+def _store(combine: _Combine, keys: Keyspace, destination: str, *arguments: Any) -> Result:
+    return replace(keys, destination, [*_combined(combine, keys, *arguments)])
+
+
+def _count_operands(name: str, word: str) -> int:
+    if whole(word) < 1:
+        raise FailedError(f"ERR at least 1 input key is needed for '{name.lower()}' command")
+    return int(word)
+
+
+def _kinds_of(name: str) -> dict[str, Callable[[str], Any]]:
+    weight = partial(double, error="ERR weight value is not a float")
+    return {NUMKEYS: partial(_count_operands, name), "weight": weight, "limit": LIMIT}
+
+
+_WEIGHTED = f"{NUMKEYS} [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]"
+for _name, _combine, _usage in (
+    ("ZUNION", _union, _WEIGHTED),
+    ("ZINTER", _intersection, _WEIGHTED),
+    ("ZDIFF", _difference, NUMKEYS),
+):
+    reads(f"{_name} {_usage} [WITHSCORES]", kinds=_kinds_of(_name), shape_with=WITH_SCORES)(
+        partial(_show, _combine)
+    )
+    writes(f"{_name}STORE destinationkey {_usage}", kinds=_kinds_of(f"{_name}STORE"))(
+        partial(_store, _combine)
+    )
+
+
+@reads("ZINTERCARD numkeys key [key ...] [LIMIT limit]", kinds=_kinds_of("ZINTERCARD"))
+def _count_common(keys: Keyspace, names: tuple[str, ...], limit: int | None) -> Result:
+    return len([*islice(_combined(_intersection, keys, names), limit or None)])
