@@ -150,6 +150,7 @@ class Million:
             uid: ("127.0.0.1", port + 1) for uid, port in zip(UIDS, places, strict=True)
         }
         self.program = (options.python, "-m", "multipaxos")
+        self.storage: str = options.storage
         self.processes: dict[str, ServerProcess] = {}
 
     def start(self, uid: str) -> None:
@@ -157,6 +158,7 @@ class Million:
         arguments = ["--config", str(self.directory / "cluster.toml")]
         arguments += ["--state-dir", str(self.directory / "state"), "--elect-master"]
         arguments += ["--quiet", "--brief", "--state-machine", "dictionary"]
+        arguments += ["--storage-format", self.storage]
         self.processes[uid] = ServerProcess(uid, arguments, program=self.program)
 
     def status(self, uid: str) -> Any:
@@ -367,6 +369,7 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=10**6, help="number of keys")
     parser.add_argument("--port", type=int, default=26_000, help="the first of nine ports")
     parser.add_argument("--python", default=sys.executable, help="another version's Python")
+    parser.add_argument("--storage", default="log", help="the servers' storage format")
     parser.add_argument("phases", nargs="*", choices=[*PHASES, []], help="default: all")
     options = parser.parse_args()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)

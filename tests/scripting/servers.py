@@ -238,8 +238,8 @@ class Cluster:
         """The server that holds the lease."""
         return next(uid for uid, server in self.servers.items() if server.replica.lease is not None)
 
-    def set_rules(self, **rules: int) -> None:
-        """Restart all servers as if their chain had always had these *rules*."""
+    def set_rules(self, value: object = None, /, **rules: int) -> None:
+        """Restart all servers as if their chain had always had these *rules*, and this *value*."""
         self.run(1)
         for uid, server in tuple(self.servers.items()):
             server.driver.stop()
@@ -247,7 +247,8 @@ class Cluster:
             charter = state.snapshot.charter
             assert charter is not None
             charter = replace(charter, rules=replace(charter.rules, **rules))
-            state = replace(state, snapshot=replace(state.snapshot, charter=charter))
+            snapshot = replace(state.snapshot, charter=charter, value=value or state.snapshot.value)
+            state = replace(state, snapshot=snapshot)
             self.servers[uid] = Server(self, uid, state)
 
     def connect(self, uid: str = "A") -> Client:

@@ -14,6 +14,7 @@ from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told
 from multipaxos.cli.parameters import FILE, json_option
 from multipaxos.machines import MACHINES
+from multipaxos.machines.pages import HIDDEN
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.backup_file import BackupError, BackupReader, open_backup
@@ -41,7 +42,9 @@ def inspect(path: Path, as_json: bool) -> None:
         ending = 0
         for entries in reader.entries():
             if is_built_in:
-                ending += sum(isinstance(item, list) for _, item in entries)
+                ending += sum(
+                    isinstance(item, list) and item[1:2] != [HIDDEN] for _, item in entries
+                )
         facts = {**plain(reader.header), "bytes": reader.bytes_read}
         if is_built_in:
             facts["ending"] = ending

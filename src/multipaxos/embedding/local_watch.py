@@ -8,12 +8,15 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.chain.effects import Changes
+from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.client import Change
 from multipaxos.client.calls import Text, as_texts
 from multipaxos.client.watching import check_link
 from multipaxos.client.wire import given, in_bytes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, Promise
+from multipaxos.machines.conversions import asked_of, told_by
+from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.texts import as_given, text_from
 from multipaxos.runtime.node.change_log import (
     ChangesMissingError,
@@ -126,7 +129,7 @@ def _plain(change: PlacedChange, *, is_in_bytes: bool) -> Change:
 
 def _missed(server: Server, key: str | None) -> Change:
     position = server.change_log.complete_after
-    value = _current(server.replica.snapshot.value, key)
+    value = _current(server.replica, key)
     return Change(
         link=position.link,
         index=position.place,
@@ -136,7 +139,12 @@ def _missed(server: Server, key: str | None) -> Change:
     )
 
 
-def _current(state: Any, key: str | None) -> Any:
+def _current(replica: BaseReplicatedValue, key: str | None) -> Any:
+    state = replica.snapshot.value
+    if replica.machine.is_built_in:
+        machine, read = replica.machine, ("GET",) if key is None else ("GET", key)
+        value = told_by(machine, apply_safely(machine, state, asked_of(machine, read))[1])
+        return value if isinstance(value, str) else None
     if key is not None:
         return state.get(key) if isinstance(state, Map) else None
     return state if isinstance(state, str) else None

@@ -10,7 +10,7 @@ from itertools import repeat
 from typing import Any, TypeVar
 
 from multipaxos.machines import escapes
-from multipaxos.machines.earlier import without_limits
+from multipaxos.machines.earlier import FIFTH, NEWEST_VERSION, VERSIONS, without_limits
 from multipaxos.machines.expiry import Entries, Entry, expiry_of, text_at
 from multipaxos.machines.quota import notable_in
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Failure, StateMachine
@@ -25,12 +25,26 @@ VISIT_SECONDS = 1e-6
 SWITCHED = Failure("REFUSED the chain has just switched to a new version: send this again")
 """The result of a command that was converted for version 3, and would be misread after it."""
 
+_NOT_YET = {
+    Failure(f"ERR unknown command '{name}'"): Failure(
+        f"ERR {name} is not available until the chain has switched to version {NEWEST_VERSION} of "
+        "its state machine: upgrade all servers, then run 'multipaxos upgrade finish'"
+    )
+    for name in VERSIONS[-1].commands.keys() - FIFTH.keys()
+}
+"""What clients are told instead of what the chain says, which older servers must say too."""
+
 # ------------------------------------------------------------------------------ before the switch
+
+
+def is_earlier(machine: StateMachine) -> bool:
+    """Tell whether *machine* is a built-in one whose results need :func:`told_by`."""
+    return machine.version < NEWEST_VERSION and machine.kind in ("dictionary", "register")
 
 
 def is_unpacked(machine: StateMachine) -> bool:
     """Tell whether *machine* is a built-in one that holds all bytes escaped."""
-    return machine.version < FOURTH_VERSION and machine.kind in ("dictionary", "register")
+    return machine.version < FOURTH_VERSION and is_earlier(machine)
 
 
 def asked_of(machine: StateMachine, command: Command) -> Command:
@@ -42,7 +56,10 @@ def asked_of(machine: StateMachine, command: Command) -> Command:
 
 def told_by(machine: StateMachine, told: T) -> T:
     """Return the results, changes or commands that *machine* has *told* with today's texts."""
-    return _from_escaped(told) if is_unpacked(machine) else told
+    if not is_earlier(machine):
+        return told
+    explained: T = _explained(_from_escaped(told) if is_unpacked(machine) else told)
+    return explained
 
 
 def is_too_late(machine: StateMachine, command: Command) -> bool:
@@ -57,6 +74,12 @@ def is_too_late(machine: StateMachine, command: Command) -> bool:
 def _is_escaped(text: str, form: Callable[[bytes], str] = text_of) -> bool:
     """Tell whether *text* only looks packed: no bytes have it as their key, or in that *form*."""
     return text.startswith(PACKED) and form(bytes_of(text)) != text
+
+
+def _explained(told: Any) -> Any:
+    if type(told) is tuple and Failure in map(type, told):
+        return tuple(map(_explained, told))
+    return _NOT_YET.get(told, told) if type(told) is Failure else told
 
 
 def _from_escaped(told: Any) -> Any:

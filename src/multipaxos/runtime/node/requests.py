@@ -10,7 +10,7 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.conversions import asked_of, is_unpacked, told_by
+from multipaxos.machines.conversions import asked_of, is_earlier, is_unpacked, told_by
 from multipaxos.machines.earlier import with_durations, without_bounds, without_limits
 from multipaxos.machines.keyed import HEAVY
 from multipaxos.machines.pipelines import NAMES, knows_fingerprints
@@ -285,7 +285,7 @@ class Requests:
         if self._costs or self._abandoned:
             self._note_end(answer.request_id)
         machine, outcome = self._replica.machine, answer.outcome
-        if is_unpacked(machine) and isinstance(outcome, Chosen):
+        if is_earlier(machine) and isinstance(outcome, Chosen):
             outcome = Chosen(link=outcome.link, result=told_by(machine, outcome.result))
         self._trace_return(answer.request_id, outcome)
         for source in self._sources:

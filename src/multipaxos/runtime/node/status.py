@@ -15,6 +15,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
+from multipaxos.machines.pages import HEAD
 from multipaxos.runtime.node.majority import link_at
 from multipaxos.runtime.node.operator_log import release
 from multipaxos.runtime.peers.arrivals import Refusal
@@ -183,7 +184,7 @@ def position(replica: BaseReplicatedValue) -> str:
 
 def _value(replica: BaseReplicatedValue) -> str:
     value = replica.snapshot.value
-    if value is None or isinstance(value, str):
+    if value is None or (isinstance(value, str) and not value.startswith(HEAD)):
         return quoted(value)
     return replica.machine.summary(value) or "nothing"
 

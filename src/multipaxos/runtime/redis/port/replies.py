@@ -13,11 +13,10 @@ from collections.abc import Collection, Sequence
 from operator import attrgetter
 from pathlib import Path
 
-from immutables import Map
-
 from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
+from multipaxos.machines.pages import key_count
 from multipaxos.machines.quota import MIB, size_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node import status
@@ -156,7 +155,7 @@ def info_of(server: Node, *, cached_scripts: int) -> Info:
     """Return the sections of INFO that are about *server*."""
     replica, role = server.replica, server.role()
     value = replica.snapshot.value
-    keys = len(value) if isinstance(value, Map) else 0
+    keys = key_count(value)
     return {
         "Server": {
             "redis_version": REDIS_VERSION,

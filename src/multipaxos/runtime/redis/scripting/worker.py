@@ -144,7 +144,7 @@ class Worker:
         command = self._parse(tuple(words)) if is_short else None
         if command is None:
             name = shown(words[0]).upper()
-            form = self._workspace.machine.forms.get(name)
+            form = self._rules.machine.forms.get(name)
             if name in TABLE or form is None:
                 is_status = name == "PING" and len(words) == 1
                 return self._result_without_state(name, words[1:]), STATUS if is_status else PLAIN

@@ -1,0 +1,317 @@
+"""Collections where they meet the rest: other commands, the quota, scripts, storage, old chains."""
+
+from contextlib import closing
+from functools import cache
+from hashlib import sha256
+from io import BufferedReader, BytesIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+from immutables import Map
+from tests.commands.test_pages import assert_no_page_is_lost, changed
+from tests.runtime import saves
+from tests.scripting.servers import Cluster
+
+from multipaxos.chain.links import DurableState, Snapshot
+from multipaxos.machines import find_machine, keyspace
+from multipaxos.machines.collections import Hash, List, Set, SortedSet
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.expiry import Entries
+from multipaxos.machines.keyspace import FREED_TOGETHER, TOO_MANY_ELEMENTS, WRONG_TYPE, Keyspace
+from multipaxos.machines.pages import PAGE, ROLL, changed_pages
+from multipaxos.machines.quota import is_over_quota
+from multipaxos.machines.state_machine import Failure, changes_of
+from multipaxos.machines.units import apply_within
+from multipaxos.machines.values import thaw
+from multipaxos.runtime.codec.parts import as_json
+from multipaxos.runtime.operations.restore import beginning_of
+from multipaxos.runtime.redis.port.backups import parts_of
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage.backup_file import BackupReader, end_line
+from multipaxos.runtime.storage.link_rows import Checkpoint
+from multipaxos.speed.transfer import OutgoingSnapshot
+
+MACHINE = Dictionary()
+MANY = 20_000
+"""Enough for two levels of branches, as a million elements have."""
+CHANGES = ["LPUSH list x", "RPOP list", "HSET hash 7 x", "SADD set x", "ZADD zset 3.5 7"]
+
+
+@cache
+def filled(count: int) -> Entries:
+    """Return a state with *count* elements of each kind, under the name of that kind."""
+    names = [*map(str, range(count))]
+
+    def fill(keys: Keyspace) -> None:
+        keys.charged = -(10**12)
+        List(keys, "list").splice(0, 0, names)
+        Hash(keys, "hash").update(zip(names, names, strict=True))
+        Set(keys, "set").add(names)
+        SortedSet(keys, "zset").update((name, float(name)) for name in names)
+
+    return changed(Map(), fill)
+
+
+def run(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tuple[Any, ...]]:
+    """Apply the commands in *lines*."""
+    return MACHINE.at(time).apply_all(state, [tuple(line.split()) for line in lines])
+
+
+@pytest.mark.parametrize("line", CHANGES)
+def test_a_change_among_many_touches_a_few_pages(line: str) -> None:
+    """Its work is at most twice that among a hundred, and a checkpoint has little to write."""
+    spent = []
+    for state in (filled(100), filled(MANY)):
+        keys = MACHINE.keyspace_of(state)
+        MACHINE.results_in(keys, [tuple(line.split())])
+        spent.append(keys.spent)
+    after = MACHINE.state_after(state, keys)
+
+    assert spent[1] <= 2 * spent[0]
+    assert 2 <= len([*changed_pages(state, after, line.split()[1:2])]) <= 10
+
+
+def test_pages_are_no_keys() -> None:
+    """Listings, the count, the summary and the expiry times know only the collections."""
+    state, _ = run(filled(300), "SET text 1", "PEXPIRE set 5")
+    names = ("hash", "list", "set", "text", "zset")
+
+    _, results = run(state, "KEYS *", "DBSIZE", "SCAN 0", "SCAN 0 TYPE list", "RANDOMKEY 1")
+
+    assert results[:4] == (names, 5, ("0", names), ("0", ("list",)))
+    assert results[4] in names
+    assert (MACHINE.summary(state), MACHINE.ends(state)) == ("5 keys", [(5000, "set")])
+
+
+@pytest.mark.parametrize("line", ["GET list", "APPEND set x", "INCR hash", "SET zset 1 GET"])
+def test_commands_on_strings_refuse_a_collection(line: str) -> None:
+    """They change nothing."""
+    assert run(filled(300), line) == (filled(300), (Failure(WRONG_TYPE),))
+
+
+def test_readers_of_many_strings_skip_collections() -> None:
+    """So the recipes, which read with these, never see one."""
+    state, _ = run(filled(10), "SET stone 1")
+
+    assert run(state, "MGET set stone", "GETPREFIX s")[1] == ((None, "1"), ("stone", "1"))
+
+
+def test_to_watchers_a_collection_is_a_missing_key() -> None:
+    """They hear only of a string that it replaces, or that replaces it."""
+    state, _ = run(filled(300), "SET text 1")
+    lines = [*CHANGES, "DEL hash", "RENAME list text", "SET set 2", "FLUSHDB"]
+
+    changes = changes_of([tuple(line.split()) for line in lines], state, MACHINE)
+
+    assert changes == (("text", None), ("set", "2"), ("set", None))
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["DEL list set hash zset"],
+        ["MSET list 1 set 1", "RENAME list hash", "COPY set zset REPLACE"],
+        ["PEXPIRE list -1", "EXPIRED set hash", "LPUSH zset x"],
+        ["FLUSHDB"],
+    ],
+)
+def test_a_collection_that_ends_leaves_no_page(lines: list[str]) -> None:
+    """It may be deleted, replaced, expired or flushed."""
+    state, _ = run(filled(300), *(f"PEXPIRE {key} 1" for key in ("set", "hash", "zset")))
+
+    state, _ = run(state, *lines, time=1000 * lines[0].startswith("PEXPIRE"))
+
+    assert not [key for key in state if key.startswith(PAGE)]
+
+
+def test_flushing_spares_no_collection() -> None:
+    """The lock of a revoked reader survives, but a head could not without its pages."""
+    held = '{"holder": "ann", "hold": "5f"}'
+    state, _ = MACHINE.apply(filled(300), ("SET", "list#readers/a", held, "EX", "5"))
+
+    assert [*run(state, "FLUSHDB")[0]] == ["list#readers/a"]
+
+
+def test_each_write_frees_a_bounded_number_of_pages() -> None:
+    """Later writes free the rest."""
+    count = 3 * FREED_TOGETHER // 2
+    state = changed(Map(), lambda keys: List(keys, "list").splice(0, 0, ["x" * 2100] * count))
+
+    after, results = run(state, "DEL list", "DBSIZE")
+
+    assert (results, len(state) - len(after)) == ((1, 0), 1 + FREED_TOGETHER)
+    assert run(after, "SET a 1")[0] == Map(a="1")
+
+
+def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
+    """The copy is independent of the original."""
+    lines = ["EXPIRE list 9", "COPY list a", "RENAME list b", "RPOP a", "TTL a", "TTL b", "LLEN b"]
+
+    state, results = run(filled(MANY), *lines, "MEMORY USAGE a")
+
+    assert results[3:] == (str(MANY - 1), 9, 9, MANY, 1 + len(" ".join(map(str, range(MANY)))) - 5)
+    assert_no_page_is_lost(state)
+
+
+def test_the_fingerprint_shows_each_change() -> None:
+    """That includes one which keeps the number of elements and of bytes, but not a copy's pages."""
+    _, (before, _, same, _, after) = run(
+        filled(MANY),
+        *["FINGERPRINT hash", "HSET hash 7 7", "FINGERPRINT hash", "HSET hash 7 8"],
+        "FINGERPRINT hash",
+    )
+
+    assert before == same != after
+
+
+@pytest.mark.parametrize(
+    "line", ["LRANGE list 0 -1", "HGETALL hash", "LTRIM list 0 0", "COPY zset a"]
+)
+def test_too_much_for_one_command_is_refused(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It stops at the limit and changes nothing, and the next command has its own allowance."""
+    state, limit = filled(MANY), 10**6
+    monkeypatch.setattr(keyspace, "CHARGE_MAX", limit)
+    keys = MACHINE.keyspace_of(state)
+
+    results = MACHINE.results_in(keys, [tuple(line.split()), ("LINDEX", "list", "5")])
+
+    assert results == [Failure(TOO_MANY_ELEMENTS), "5"]
+    assert (MACHINE.state_after(state, keys), keys.growth) == (state, 0)
+
+
+def test_a_full_state_gives_elements_but_takes_none() -> None:
+    """Pages count against the quota."""
+    state, machine = filled(MANY), find_machine("dictionary")
+
+    def result(line: str) -> object:
+        return apply_within(1, machine, state, tuple(line.split()))[1]
+
+    assert all(is_over_quota(result(line)) for line in ("LPUSH list x", "COPY set a"))
+    assert [*map(result, ("LPOP list", "ZREM zset 7", "DEL hash"))] == ["0", 1, 1]
+
+
+def with_state(state: Entries) -> Cluster:
+    """Return servers that have this *state*."""
+    cluster = Cluster()
+    cluster.set_rules(state)
+    return cluster
+
+
+def test_a_script_fetches_and_replicates_only_what_it_changes() -> None:
+    """A limit far below the size of a collection lets it pass."""
+    cluster = with_state(filled(MANY))
+    client = cluster.connect()
+    script = """
+        for _ = 1, 70 do redis.call('LPUSH', 'list', 'x') end
+        redis.call('ZADD', 'zset', -1, redis.call('RPOP', 'list'))
+        redis.call('DEL', 'hash')
+        return {redis.call('ZRANGE', 'zset', 0, 0)[1], redis.call('DBSIZE')}
+    """
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("multipaxos.runtime.redis.scripting.worker.DATA_BYTES_MAX", 2**19 + 2**17)
+        assert client.eval(script) == [str(MANY - 1), 3]
+
+    assert client.ask_all(["LLEN", "list"], ["ZRANK", "zset", MANY - 1]) == [MANY + 69, 0]
+    assert_no_page_is_lost(cluster.servers["A"].replica.snapshot.value)
+
+
+def test_a_command_that_fails_in_a_script_is_undone() -> None:
+    """The script goes on with the pages as they were."""
+    client = with_state(filled(300)).connect()
+    script = """
+        redis.pcall('LMOVE', 'list', 'set', 'LEFT', 'LEFT')
+        return redis.call('LINDEX', 'list', 0)
+    """
+
+    assert client.eval(script) == "0"
+
+
+@pytest.mark.parametrize("kind", [LogStorage, SqliteStorage, JsonStorage])
+def test_storages_keep_collections(
+    kind: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A checkpoint of SQLite finds the changed pages, although commands name only their keys."""
+    monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
+    settings = {"cluster": "main", "uid": "A", "sessions_max": 3, "history_max": 9}
+    begin = saves.command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=6", "A:b")
+    save = saves.after(DurableState(birth="b", snapshot=Snapshot(value=filled(300))), begin)
+    with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
+        storage.save(save)
+        for number, line in enumerate([*CHANGES, "COPY hash set REPLACE", "HSET set 7 y"], 2):
+            save = saves.after(save.state, saves.command(*line.split(), sequence=number))
+            storage.save(save)
+
+    with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
+        assert storage.load() == save.state
+    assert run(save.state.snapshot.value, "HGET set 7", "HGET hash 7")[1] == ("y", "x")
+
+
+def test_a_catch_up_sends_a_collection_in_small_parts() -> None:
+    """A part ends within a page of its size."""
+    outgoing = OutgoingSnapshot(1, Snapshot(value=filled(MANY)), 50_000)
+    received, number, is_last = Map[str, Any](), 0, False
+    while not is_last:
+        assert outgoing.prepare(number)
+        part, is_last = outgoing.part(number) or (Snapshot(), True)
+        assert len(as_json(thaw(part.value))) < 100_000
+        received, number = received.update(part.value), number + 1
+
+    assert received == filled(MANY)
+
+
+def test_a_backup_holds_a_collection_in_small_parts() -> None:
+    """It is restored whole."""
+    parts = [*parts_of(with_state(filled(MANY)).servers["A"].replica, 50_000)]
+    text = b"".join(parts)
+    file: Any = BytesIO(text + end_line(sha256(text).hexdigest()))
+
+    restored = beginning_of(BackupReader(BufferedReader(file)), MACHINE, 0)
+
+    assert max(map(len, parts)) < 100_000
+    assert restored.snapshot.value == filled(MANY)
+    assert ROLL in restored.snapshot.value
+
+
+@pytest.mark.parametrize("version", [3, 4, 5])
+def test_new_commands_wait_for_the_switch(version: int) -> None:
+    """Alone, in a pipeline, in a transaction and in a script, their refusal says what to do."""
+    cluster = Cluster()
+    cluster.cut_off = {"C"}
+    cluster.set_rules(machine_version=version)
+    client, push = cluster.connect(), ["LPUSH", "a", "1"]
+
+    replies = [
+        client.ask(*push),
+        *client.ask_all(["LLEN", "a"], push),
+        client.ask_all(["MULTI"], push, ["EXEC"])[-1],
+        client.eval("return redis.call('LPUSH', 'a', 1)"),
+    ]
+
+    for reply in replies:
+        assert "is not available until the chain has switched to version 6" in reply
+    cluster.cut_off = set()
+    cluster.run_until(
+        lambda: all(one.replica.machine.version > 5 for one in cluster.servers.values())
+    )
+    assert client.ask(*push) == 1
+
+
+def test_the_switch_converts_nothing() -> None:
+    """The state is the same object."""
+    state = Map({"a": "1", "b": ("2", 5)})
+
+    assert all(MACHINE.upgraded_from(version, state) is state for version in (4, 5))
+
+
+def test_a_register_holds_a_collection_under_the_empty_key() -> None:
+    """That is no value of the register."""
+    register = find_machine("register")
+    state, _ = register.apply(None, ("LPUSH", "", "x"))
+
+    assert (register.summary(state), register.apply(state, ("GET",))[1]) == (
+        "1 key",
+        Failure(WRONG_TYPE),
+    )
+    assert register.apply(state, ("RPOP", "")) == (None, "x")
