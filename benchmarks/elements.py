@@ -1,5 +1,5 @@
 """
-A collection of a million elements beside one of ten: ``python benchmarks/elements.py``.
+A collection of a million elements beside one of ten: ``python -m benchmarks.elements``.
 
 Three real servers hold a list, a hash, a set or a sorted set. It compares what a change costs at
 both sizes, and then finds the longest wait of another client while the large one is handled as a
@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from million import CONSOLE, UIDS, Connected, Million, probe
+from benchmarks.million import CONSOLE, UIDS, Connected, Million, probe
 
 from multipaxos.instruments.cli.processes import end_all
 
@@ -112,7 +112,7 @@ class Elements(Million):
         with self.waiting("backup"):
             file, config = self.directory / "backup", self.directory / "cluster.toml"
             backup = (*self.program, "backup", str(file), "--config", str(config))
-            subprocess.run(backup, check=True, capture_output=True)
+            subprocess.run(backup, check=True, capture_output=True)  # noqa: S603 - our own
         away = next(uid for uid in UIDS if uid != master)
         self.processes[away].kill()
         for file in (self.directory / "state").glob(f"{away}.*"):

@@ -1,6 +1,7 @@
 """Collections where they meet the rest: other commands, the quota, scripts, storage, old chains."""
 
 from contextlib import closing
+from dataclasses import replace
 from functools import cache
 from hashlib import sha256
 from io import BufferedReader, BytesIO
@@ -13,7 +14,8 @@ from tests.commands.test_pages import assert_no_page_is_lost, changed
 from tests.runtime import saves
 from tests.scripting.servers import Cluster
 
-from multipaxos.chain.links import DurableState, Snapshot
+from multipaxos.chain.effects import Save
+from multipaxos.chain.links import Snapshot
 from multipaxos.machines import find_machine, keyspace
 from multipaxos.machines.collections import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
@@ -60,15 +62,15 @@ def run(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tuple[Any,
 
 @pytest.mark.parametrize("line", CHANGES)
 def test_a_change_among_many_touches_a_few_pages(line: str) -> None:
-    """Its work is at most twice that among a hundred, and a checkpoint has little to write."""
-    spent = []
-    for state in (filled(100), filled(MANY)):
-        keys = MACHINE.keyspace_of(state)
-        MACHINE.results_in(keys, [tuple(line.split())])
-        spent.append(keys.spent)
-    after = MACHINE.state_after(state, keys)
+    """Its work is at most twice that among ten, and a checkpoint has little to write."""
+    state = filled(MANY)
+    few, many = MACHINE.keyspace_of(filled(10)), MACHINE.keyspace_of(state)
 
-    assert spent[1] <= 2 * spent[0]
+    for keys in (few, many):
+        MACHINE.results_in(keys, [tuple(line.split())])
+
+    after = MACHINE.state_after(state, many)
+    assert many.spent <= 2 * few.spent
     assert 2 <= len([*changed_pages(state, after, line.split()[1:2])]) <= 10
 
 
@@ -236,7 +238,8 @@ def test_storages_keep_collections(
     monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
     settings = {"cluster": "main", "uid": "A", "sessions_max": 3, "history_max": 9}
     begin = saves.command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=6", "A:b")
-    save = saves.after(DurableState(birth="b", snapshot=Snapshot(value=filled(300))), begin)
+    state = saves.after(saves.first(), begin).state
+    save = Save(state=replace(state, snapshot=replace(state.snapshot, value=filled(300))))
     with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
         storage.save(save)
         for number, line in enumerate([*CHANGES, "COPY hash set REPLACE", "HSET set 7 y"], 2):
@@ -267,7 +270,7 @@ def test_a_backup_holds_a_collection_in_small_parts() -> None:
     text = b"".join(parts)
     file: Any = BytesIO(text + end_line(sha256(text).hexdigest()))
 
-    restored = beginning_of(BackupReader(BufferedReader(file)), MACHINE, 0)
+    restored = beginning_of(BackupReader(BufferedReader(file)), find_machine("register"), 0)
 
     assert max(map(len, parts)) < 100_000
     assert restored.snapshot.value == filled(MANY)
