@@ -22,7 +22,7 @@ STEPS = ("_propose", "_vote", "_count")
     [
         pytest.param({"links": 3}, "register", 8_000, id="a write and a renewal"),
         pytest.param({"reads": 1}, "dictionary", 6_936, id="a read beside it"),
-        pytest.param({"crashes": 1}, "register", 16_088, id="a crash"),
+        pytest.param({"crashes": 1}, "register", 15_996, id="a crash"),
         pytest.param({"servers": 3, "proposers": 1}, "register", 71_384, id="three servers"),
     ],
 )

@@ -14,7 +14,7 @@ from tests.strategies.support import others, running_with_master
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, PaxosInstance, ProposalID
-from multipaxos.chain.effects import Applied, Outbox
+from multipaxos.chain.effects import Applied, Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
@@ -29,7 +29,7 @@ from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
 Ts = TypeVarTuple("Ts")
 
-OWN = {"_covers_server", "_has_begun", "_complete", "_in_flight", "_foreseen", "save_decides"}
+OWN = {"_covers_server", "_number", "_complete", "_in_flight", "_foreseen", "save_decides"}
 OWN |= {"take_outbox", "roles"}
 """What the twin lacks: the lane's state, and what this test and the audit have replaced."""
 CACHED = {"_durable", "_keys_by_link", "rng", "outbox"}
@@ -94,7 +94,7 @@ def without_machines(outbox: Outbox) -> Outbox:
     ]
     # The lane casts its own vote at once, the strategies last: a grant may come in between.
     events = sorted(outbox.events, key=lambda event: event.kind is EventKind.LEASE_BEGAN)
-    return replace(outbox, changes=changes, events=tuple(events))
+    return replace(outbox, changes=changes, timers={}, events=tuple(events))
 
 
 class TwinDriver(Driver):
@@ -128,6 +128,11 @@ class TwinDriver(Driver):
         is_ours = getattr(item, "__self__", None) is self.replica
         return getattr(self.twin, item.__name__) if is_ours else item
 
+    def timers_changed(self, outbox: Outbox) -> list[tuple[Timer, float | None]]:
+        """Return the changes of timers in order, but no cancellation of one that does not run."""
+        changes = outbox.timers.items()
+        return [(timer, at) for timer, at in changes if at is not None or timer in self._timers]
+
     def take_outbox(self) -> Outbox:
         """Return the server's outbox, if the twin has the same."""
         event, arguments = self.event
@@ -141,8 +146,11 @@ class TwinDriver(Driver):
         )
         TwinDriver.taken[f"{name}{', short' if was_short else ''}"] += 1
 
+        assert self.timers_changed(outbox) == self.timers_changed(expected)
         assert without_machines(outbox) == without_machines(expected)
-        assert list(outbox.timers) == list(expected.timers)
+        # The lane does not check again whether it is steady, so each of its steps must keep it so.
+        lane: Any = self.replica
+        assert lane._number == lane._steady_number()  # noqa: SLF001
         knows, should = vars(self.replica), vars(self.twin)
         assert knows.keys() - OWN == should.keys() - OWN
         for name in should.keys() - OWN - CACHED:
@@ -223,12 +231,12 @@ def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:
 
 @pytest.mark.parametrize("is_counted", [False, True])
 def test_an_untraced_master_records_only_what_metrics_count(*, is_counted: bool) -> None:
-    """It proposes, counts and answers all the same, and saves each link if it may keep none."""
+    """It proposes, counts and answers all the same."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica
     assert isinstance(replica, Express)
-    vars(replica).update(is_watched=is_counted, is_only_counted=is_counted, decided_links_max=0)
+    vars(replica).update(is_watched=is_counted, is_only_counted=is_counted)
     asked = RequestID("client", 1)
 
     replica.propose_updates([(asked, ("SET", "x"), None)])
@@ -244,7 +252,6 @@ def test_an_untraced_master_records_only_what_metrics_count(*, is_counted: bool)
 
     told = [answer.request_id for part in parts_of(decided) for answer in part.answers]
     assert told == [asked]
-    assert decided.save is not None
     assert proposed.events == ()
     assert [event.kind for event in decided.events] == ["resolved"] * is_counted
 

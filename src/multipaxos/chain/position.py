@@ -208,12 +208,12 @@ class ChainPosition:
 
     def send(self, receiver: PeerID, message: Message | ChainMessage) -> None:
         """Send *message* about the instance in progress; to oneself, at the end of this event."""
-        if receiver == self.uid and isinstance(message, Message):
-            self._to_self.append((self.instance, message))
-        elif receiver == self.uid:
-            self._to_self.append((self.instance, self.envelope_to(receiver, message)))
-        else:
+        if receiver != self.uid:
             self.outbox.send += (self.envelope_to(receiver, message),)
+        elif isinstance(message, Message):
+            self._to_self.append((self.instance, message))
+        else:
+            self._to_self.append((self.instance, self.envelope_to(receiver, message)))
 
     def envelope_to(self, receiver: PeerID, message: Message | ChainMessage) -> Envelope:
         """Return *message* in an envelope that says where this server is."""

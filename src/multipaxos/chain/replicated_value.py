@@ -305,31 +305,33 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
             # The link is not applied. After an upgrade, the server learns it again.
             self.halt(f"At link {number}, {error}")
             return
-        self.unsaved_links.append(DecidedLink(number=number, link=link))
-        self.outbox.learned += (link,)
         if isinstance(link, Founding):
             self.founding = link
-        if effect.applied:
-            self.outbox.changes += (self._applied_in(effect),)
-        for request_id, outcome in effect.outcomes:
-            self.queue.pop(request_id, None)
-            self.answer(request_id, outcome)
+        self._report_link(link, effect)
         self.advance_instance(number + 1, effect.snapshot, learned=link)
 
     def _effect_of(self, link: Link) -> Effect:
         machine, most = self.newest_machine, self.sessions_max
         return apply_link(self.snapshot, self.instance, link, machine=machine, sessions_max=most)
 
-    def _applied_in(self, effect: Effect) -> Applied:
-        before, after = self.snapshot, effect.snapshot
-        return Applied(
-            link=self.instance,
-            commands=effect.applied,
-            before=before.value,
-            machine=effect.machine or self.machine,
-            # New rules may have converted the state.
-            after=after.value if after.charter is before.charter else None,
-        )
+    def _report_link(self, link: Link, effect: Effect) -> None:
+        """Pass the decided *link* on to the disk, and its *effect* to watchers and clients."""
+        self.unsaved_links.append(DecidedLink(number=self.instance, link=link))
+        self.outbox.learned += (link,)
+        if effect.applied:
+            before, after = self.snapshot, effect.snapshot
+            applied = Applied(
+                link=self.instance,
+                commands=effect.applied,
+                before=before.value,
+                machine=effect.machine or self.machine,
+                # New rules may have converted the state.
+                after=after.value if after.charter is before.charter else None,
+            )
+            self.outbox.changes += (applied,)
+        for request_id, outcome in effect.outcomes:
+            self.queue.pop(request_id, None)
+            self.answer(request_id, outcome)
 
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
         """Take over the state before a later *instance*, without the links that led to it."""

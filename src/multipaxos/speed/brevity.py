@@ -94,17 +94,26 @@ class DistinguishedLearner(SpeedHooks):
     @override
     def resolve(self, resolution: Resolution) -> None:
         number, link = self.instance, resolution.value
-        others_wait = any(update.request_id in self._of_others for update in updates_in(link))
+        others_wait = self._others_wait_for(link)
         self._resolved_by = resolution.proposal_id
         super().resolve(resolution)
         self._resolved_by = None
-        is_ours = resolution.proposal_id.uid == self.uid
-        if is_ours and self.instance == number + 1 and not self.paxos.asked_to_accept:
+        if resolution.proposal_id.uid == self.uid and self.instance == number + 1:
+            self._announce(link, at_once=others_wait)
+
+    def _others_wait_for(self, link: Link) -> bool:
+        waiting = self._of_others
+        return bool(waiting) and any(update.request_id in waiting for update in updates_in(link))
+
+    def _announce(self, link: Link, *, at_once: bool) -> None:
+        """Tell the others that *link* is decided, unless the next Accept has done that."""
+        if self.paxos.asked_to_accept:
+            return
+        if at_once:
+            self._tell_all()
+        else:
             self._to_tell = self.instance
-            if others_wait:
-                self._tell_all()
-            else:
-                self.set_timer(Timer.TELL, self.seconds_to_tell(link))
+            self.set_timer(Timer.TELL, self.seconds_to_tell(link))
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:

@@ -1,17 +1,17 @@
 """
 The express lane: a straight-line fast path for what a busy cluster does nearly all the time.
 
-A master proposes its clients' updates, the others vote for them, the master counts the votes.
-Through the strategies each of these steps takes a hundred calls and more, most of which find that
-there is nothing to do. Here each step first checks for the common case. If so, it does the
-remaining work; if not, it touches nothing, and the strategies handle the event.
+Updates reach the master, it proposes them, the others vote, and all learn the link. Through the
+strategies each of these steps takes a hundred calls and more, most of which find that there is
+nothing to do. So the lane checks once, after each event of the strategies, whether the server is
+*steady*. Its own steps keep it so, and need to look only at their message.
 
 A step leaves the same state, and the same effects, as the strategies would.
 tests/strategies/test_express.py shows that by feeding the same events to servers with and without
 this file.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from types import FunctionType
 from typing import Any, TypeVar
@@ -23,8 +23,6 @@ from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.ledger import Effect, outcome_so_far
 from multipaxos.chain.links import (
-    DecidedLink,
-    DurableState,
     Link,
     RequestID,
     Snapshot,
@@ -33,7 +31,8 @@ from multipaxos.chain.links import (
     keep_charter,
     updates_in,
 )
-from multipaxos.chain.messages import Envelope
+from multipaxos.chain.messages import Envelope, Forward, Sync
+from multipaxos.chain.position import ChainPosition
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.state_machine import Command, Result
@@ -99,11 +98,8 @@ class Express(
 
     State:
 
-    - *_covers_server*: true if the server has no strategies but these base classes.
-    - *_has_begun*: true once the current event has handled anything. Of several messages in one
-      event, the fast path takes only the first and any late votes.
-    - *_complete*: the rest of the fast path's step, which completes the outbox; None if the
-      strategies do that.
+    - *_number*: the master's proposal number while this server is steady; otherwise None.
+    - *_complete*: what completes the outbox of this event; None if the strategies do that.
     - *_foreseen*: an instance, its snapshot, the accepted link, and what that link would do.
     """
 
@@ -124,18 +120,35 @@ class Express(
     """Set by a server whose events reach only its metrics, which need no details, and no votes."""
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with nothing done."""
         super().__init__(**arguments)
         server: type = type(self)
         self._covers_server = _is_covered(server)
-        self._has_begun = False
-        self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
+        self._number: ProposalID | None = None
         self._complete: Callable[[], None] | None = None
         self._foreseen: tuple[int, Snapshot, Link, Effect] | None = None
+        self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
 
     # -- recognizing the common case ---------------------------------------------------------------
 
-    def _is_steady(self) -> bool:
+    def _steady_number(self) -> ProposalID | None:
+        """Return the master's number if this server is steady: at rest, or in a routine link."""
+        master, paxos = self.master, self.paxos
+        if master is None or self.window or self.early_votes or not self._is_untroubled():
+            return None
+        number, has_voted = ProposalID(MASTERS_NUMBER, master), not self.is_untouched
+        if master == self.uid:
+            is_routine = (
+                self._holds_lease()
+                and not (self.wanted or self.bid or paxos.resolution)
+                and paxos.wish is paxos.state.accepted_value
+                and (self.driving, paxos.proposal_id) in ((False, LOWEST), (True, number))
+            )
+        else:
+            has_led = self._of_others or self._to_tell
+            is_routine = self.respected and paxos.wish is None and not has_led
+        return number if is_routine and (not has_voted or self._has_saved_vote(number)) else None
+
+    def _is_untroubled(self) -> bool:
         """Return whether this server votes, is up to date, and is handling only updates."""
         return (
             self._covers_server
@@ -146,132 +159,111 @@ class Express(
             # The chain names its members, and all of them take shortcuts, as far as is known.
             and self.snapshot.charter is not None
             and not self._plain
-            # It waits for no help, and gives none.
-            and not self.asked
-            and not self._relays
-            # What was saved holds all its votes.
-            and not self.has_unsaved_vote
-            and not self._wait_is_over
+            # It waits for no help, gives none, and has no doubts about its chain.
+            and not (self.asked or self._relays or self.rivals)
+            and not (self._alone_at or self._is_checking_chain or self._rescued)
+            # What was saved holds all its votes, and a decided link need not be saved at once.
+            and not (self.has_unsaved_vote or self._wait_is_over)
+            and self.decided_links_max > 0
         )
 
-    def _is_steady_master(self) -> bool:
-        """Return whether this server is master, and its lease runs."""
-        holds_lease = self.in_office and self.lease is not None
-        return holds_lease and not self.is_handing_over and self._is_steady()
+    def _holds_lease(self) -> bool:
+        return self.in_office and self.lease is not None and not self.is_handing_over
 
-    def _has_updates_only(self) -> bool:
-        """Return whether a link is due, and can hold only clients' updates."""
+    def _has_saved_vote(self, number: ProposalID) -> bool:
+        """Return whether its newest vote is for ordinary updates under *number*, and is saved."""
+        saved, state = self.saved, self.paxos.state
         return (
-            bool(self.queue)
-            and self.paxos.wish is None
-            and self.is_untouched
-            and not self.wanted
-            and self.bid is None
-            and keep_charter(self.queue.values())
+            state.promised_id == state.accepted_id == number
+            and _is_routine(state.accepted_value)
+            and saved is not None
+            and saved.instance == self.instance
+            and saved.acceptor is state
         )
 
-    def _is_routine_accept(self, envelope: Envelope, message: Accept) -> bool:
-        """Return whether the master asks for a vote on the next link for the first time."""
-        master, last = self.snapshot.master, self.paxos.state
-        return (
-            master is not None
-            and message.proposal_id == (MASTERS_NUMBER, master.uid)
-            and self.respected
-            and self.paxos.wish is None
-            and envelope.chain_id == self.chain_id
-            and isinstance(message.value, Updates)
-            and (
-                # The link before is known already, ...
-                last.promised_id == LOWEST
-                if envelope.instance == self.instance
-                # ... or it is the one that this server voted for, as the master's hint says.
-                else envelope.instance == self.instance + 1
-                and last.accepted_id == envelope.decided_by
-                and self._is_routine_link(last.accepted_value)
-            )
-            and self._is_steady()
-        )
-
-    def _is_routine_link(self, link: Link | None) -> bool:
-        """Return whether *link*, for which it voted, holds updates, and the vote is saved."""
-        return (
-            isinstance(link, Updates)
-            and keep_charter(link.updates)
-            and self.saved is not None
-            and self.saved.instance == self.instance
-            and self.saved.acceptor is self.paxos.state
-        )
-
-    def _is_routine_vote(self, envelope: Envelope, message: Accepted) -> bool:
-        """Return whether *message* is a vote for the link that this master proposed."""
-        paxos = self.paxos
-        return (
-            envelope.instance == self.instance
-            and envelope.chain_id == self.chain_id
-            and message.value is None
-            and message.proposal_id == paxos.proposal_id == (MASTERS_NUMBER, self.uid)
-            and paxos.resolution is None
-            and self._is_routine_link(paxos.wish)
-            and self._is_steady_master()
-        )
-
-    def _is_late_vote(self, envelope: Envelope, message: Accepted) -> bool:
-        """Return whether *message* is a vote for a link that was decided without it."""
-        return (
-            envelope.instance < self.instance
-            and envelope.chain_id == self.chain_id
-            and message.value is None
-            and self._is_steady_master()
-        )
+    def _step_aside(self) -> None:
+        """Leave the rest of this event to the strategies."""
+        self._number = self._complete = None
 
     # -- the events --------------------------------------------------------------------------------
 
     @override
     def propose_updates(self, requests: Iterable[tuple[RequestID, Command, int | None]]) -> None:
-        """Propose a link with *requests*, or keep them for the next one."""
-        if not (self._is_first() and self._is_steady_master()):
+        """Propose new writes, keep them for the next link, or forward them to the master."""
+        number, requests = self._number, tuple(requests)
+        if number is None or not self._queue_writes(updates := self._updates_of(requests)):
+            self._step_aside()
             super().propose_updates(requests)
             return
-        for request_id, command, since in requests:
-            self._waiting.add(request_id)
-            first_asked = self.instance if since is None else since
-            update = Update(request_id=request_id, command=command, since=first_asked)
-            if self._is_new_write(update) and len(self.queue) < self.queue_max:
-                self.queue[request_id] = update
-            else:
-                self.take_update(update, origin=self.uid)
-        if self._has_updates_only():
-            if self._lingers():
-                self._complete = _do_nothing
-            else:
-                self._propose()
-        elif self.has_open_window or not self.driving:
-            self.propose_next()
+        self._complete = _do_nothing
+        if number.uid == self.uid:
+            self._propose_if_due(number)
+        else:
+            self._send_to_leader(number.uid, updates)
 
     @override
     def receive(self, envelope: Envelope) -> None:
-        """Vote for the master's link, or count a vote for one's own."""
+        """Take a step in the lane if *envelope* is routine; otherwise call super()."""
+        number = self._number
+        if number is not None and envelope.chain_id == self.chain_id:
+            self._complete = self._complete or _do_nothing
+            take = self._take_as_master if number.uid == self.uid else self._take_as_follower
+            if take(envelope, number):
+                return
+        self._step_aside()
+        super().receive(envelope)
+
+    def _take_as_master(self, envelope: Envelope, number: ProposalID) -> bool:
+        """Count a vote, or take forwarded writes; return false for anything else."""
         message = envelope.message
-        if isinstance(message, Accepted) and self._is_late_vote(envelope, message):
-            # It has no effects, so it may stand anywhere in an event.
-            if not self._has_begun:
-                self._complete = _do_nothing
-        elif not self._is_first():
-            super().receive(envelope)
-        elif isinstance(message, Accept) and self._is_routine_accept(envelope, message):
-            self._vote(envelope, message)
-        elif isinstance(message, Accepted) and self._is_routine_vote(envelope, message):
-            self._count(message)
-        else:
-            super().receive(envelope)
+        if type(message) is Accepted and message.value is None:
+            if envelope.instance < self.instance:
+                return True  # The link was decided without this vote.
+            is_current = envelope.instance == self.instance and message.proposal_id == number
+            if is_current and self.driving and not self.outbox.send:
+                self._count(message)
+                return True
+        elif (
+            type(message) is Forward
+            and not self.outbox.send
+            and keep_charter(message.updates)
+            and self._queue_writes(message.updates)
+        ):
+            self._of_others.update([update.request_id for update in message.updates])
+            self._propose_if_due(number)
+            return True
+        return False
+
+    def _take_as_follower(self, envelope: Envelope, number: ProposalID) -> bool:
+        """Learn the link in flight, or vote for the next, or both; return false if neither."""
+        message, voted = envelope.message, self.paxos.state.accepted_id
+        learns = envelope.instance == self.instance + 1 and envelope.decided_by == voted == number
+        if self.outbox.send:
+            return False  # It has voted in this event, and that vote is not saved yet.
+        if type(message) is Accept:
+            is_next = learns or (envelope.instance == self.instance and voted == LOWEST)
+            if not (is_next and message.proposal_id == number and _is_routine(message.value)):
+                return False
+            if learns:
+                self._learn(number, first_seen_at=self._accepted_at)
+            self._vote(message)
+            return True
+        if learns and type(message) is Sync and message.digest is None:
+            self._learn(number, first_seen_at=self._accepted_at)
+            self._complete = self._save_later
+            return True
+        return False
 
     @override
     def take_outbox(self) -> Outbox:
-        complete, self._complete, self._has_begun = self._complete, None, False
+        complete, self._complete = self._complete, None
         if complete is None:
-            return super().take_outbox()
-        complete()
-        outbox, self.outbox = self.outbox, Outbox()
+            self._step_aside()
+            outbox = super().take_outbox()
+            self._number = self._steady_number()
+        else:
+            complete()
+            outbox, self.outbox = self.outbox, Outbox()
         return outbox
 
     @override
@@ -290,8 +282,8 @@ class Express(
         (ResolvedMeansChosen). A user's own machine is left alone: it may be slow, or print.
         """
         link = self.paxos.state.accepted_value
-        if self.machine.is_built_in and self._is_routine_link(link) and self._is_steady():
-            self._foreseen = self.instance, self.snapshot, link, self._effect_of(link)
+        if self._number and link and self.machine.is_built_in:
+            self._foreseen = self.instance, self.snapshot, link, super()._effect_of(link)
 
     @override
     def _effect_of(self, link: Link) -> Effect:
@@ -315,7 +307,7 @@ class Express(
         """
         machine = self.machine
         reads = {key: command for key, command in commands.items() if machine.is_read(command)}
-        if not (reads and self._is_steady_master()):
+        if not (reads and self._holds_lease() and self._is_untroubled()):
             return {}
         now, first_end = self.snapshot.time + self._passed(), self._first_end()
         if first_end is not None and first_end <= now:
@@ -340,157 +332,125 @@ class Express(
             self._in_flight = updates, self.keys_changed_by(updates)
         return self._in_flight[1]
 
-    # -- the three steps ---------------------------------------------------------------------------
+    # -- the steps ---------------------------------------------------------------------------------
 
-    def _propose(self) -> None:
+    def _updates_of(
+        self, requests: Iterable[tuple[RequestID, Command, int | None]]
+    ) -> list[Update]:
+        updates = []
+        for request_id, command, since in requests:
+            self._waiting.add(request_id)
+            first_asked = self.instance if since is None else since
+            updates.append(Update(request_id=request_id, command=command, since=first_asked))
+        return updates
+
+    def _queue_writes(self, updates: Sequence[Update]) -> bool:
+        """Queue *updates* if they are all new writes, and have room; return whether they are."""
+        snapshot = self.snapshot
+        if len(self.queue) + len(updates) > self.queue_max:
+            return False
+        for update in updates:
+            if (
+                self.machine.is_read(update.command)
+                or not self.fits_link(update)
+                or outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
+            ):
+                return False
+        for update in updates:
+            self.queue[update.request_id] = update
+        return True
+
+    def _propose_if_due(self, number: ProposalID) -> None:
+        """Do what ``propose_next`` does at a steady master."""
+        if self.has_open_window if self.driving else not keep_charter(self.queue.values()):
+            self._step_aside()
+            self.propose_next()
+        elif not (self.driving or self._lingers()):
+            self._propose(number)
+
+    def _propose(self, number: ProposalID) -> None:
         """Ask all to accept a link with the updates that wait, and accept it."""
+        assert self.is_untouched, "OneValuePerNumber: the master's number is used once"
         passed = self._passed() if self.machine.keeps_time else 0
         updates = tuple(self._first_that_fit(self.queue.values()))
         link = Updates(updates=updates, passed=passed, tag=self.draw_tag())
         self._proposed_at = self.now
         self.driving = True
-        self.cancel_timer(Timer.TAKEOVER)
         self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
-        accept = self.paxos.skip_prepare(ProposalID(MASTERS_NUMBER, self.uid), link)
+        accept = self.paxos.skip_prepare(number, link)
         self._stop_waiting()
         for uid in self.peers:
             self.send(uid, accept)
         self._accept(accept)
-        self._complete = self._save_vote
 
-    def _vote(self, envelope: Envelope, message: Accept) -> None:
+    def _vote(self, message: Accept) -> None:
         """Accept the master's link, and tell the master."""
-        if envelope.instance > self.instance:
-            last = self.paxos.state
-            known = Resolution(
-                proposal_id=last.accepted_id, value=last.accepted_value, acceptors=frozenset()
-            )
-            self._learn(known, first_seen_at=self._accepted_at)
         self._accept(message)
         self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
         number = message.proposal_id
         self.send(number.uid, Accepted(acceptor=self.uid, proposal_id=number, value=None))
-        self._complete = self._save_vote
-
-    def _count(self, message: Accepted) -> None:
-        """Count a vote; if it decides the link, apply that, and propose the next one."""
-        number, link = message.proposal_id, self.paxos.wish
-        resolution = self.paxos.receive_accepted(
-            Accepted(acceptor=message.acceptor, proposal_id=number, value=link)
-        )
-        if resolution is None:
-            self._complete = _do_nothing
-            return
-        others_wait = any(update.request_id in self._of_others for update in link.updates)
-        self._learn(resolution, first_seen_at=self._proposed_at)
-        if self.reads:
-            self._read_all()
-        has_updates_only = self._has_updates_only()
-        if has_updates_only and not self._lingers():
-            self._propose()
-            return
-        if not has_updates_only and (self.queue or self.wanted):
-            self.propose_next()
-        elif self.decided_links_max:
-            self._complete = self._save_later
-        if not self.paxos.asked_to_accept:
-            self._to_tell = self.instance
-            if others_wait:
-                self._tell_all()
-            else:
-                self.set_timer(Timer.TELL, self.seconds_to_tell(link))
-
-    # -- what they have in common ------------------------------------------------------------------
-
-    def _is_first(self) -> bool:
-        """
-        Return whether this begins an event; if not, the strategies complete the event.
-
-        They also handle all events while several links are in flight.
-        """
-        is_first, self._has_begun, self._complete = not self._has_begun, True, None
-        return is_first and not (self.window or self.early_votes)
-
-    def _is_new_write(self, update: Update) -> bool:
-        snapshot = self.snapshot
-        return (
-            not self.machine.is_read(update.command)
-            and self.fits_link(update)
-            and outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before) is None
-        )
 
     def _accept(self, accept: Accept) -> None:
-        """Accept a link, and count this server's own vote."""
+        """Accept a link, count this server's own vote, and have it saved."""
         self._accepted_at = self.now
         accepted = self.paxos.receive_accept(accept)
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
         self.paxos.receive_accepted(accepted)
         if self.is_watched and not self.is_only_counted:
             self._note_vote(accept, accepted)
+        self._complete = self._save_vote
 
-    def _learn(self, resolution: Resolution, *, first_seen_at: float) -> None:
-        """Apply the link that was decided, and move on to the next instance."""
+    def _count(self, message: Accepted) -> None:
+        """Count a vote; if it decides the link, apply that, and propose the next one."""
+        number, link = message.proposal_id, self.paxos.wish
+        vote = Accepted(acceptor=message.acceptor, proposal_id=number, value=link)
+        if self.paxos.receive_accepted(vote) is None:
+            return
+        others_wait = self._others_wait_for(link)
+        if link.tag:
+            self.tag_decided(link.tag)
+        self._learn(number, first_seen_at=self._proposed_at)
+        self._complete = self._save_later
+        self.driving = self._is_clients_turn = False
+        self._of_others.intersection_update(self.queue)
+        if self.reads:
+            self._read_all()
+        if self.queue:
+            self._propose_if_due(number)
+        self._announce(link, at_once=others_wait)
+
+    def _learn(self, number: ProposalID, *, first_seen_at: float) -> None:
+        """Apply the link that this server voted for, which is decided, and move on."""
+        link = self.paxos.state.accepted_value
         if self.is_only_counted:
             self.outbox.events += (_RESOLVED,)
         elif self.is_watched:
-            self._note_resolution(resolution)
-        number, link = self.instance, resolution.value
+            told = Resolution(proposal_id=number, value=link, acceptors=frozenset())
+            self._note_resolution(self.paxos.resolution or told)
         effect = self._effect_of(link)
-        after, outbox = effect.snapshot, self.outbox
-        self._last_at = first_seen_at
-        if link.tag:
-            self.tag_decided(link.tag)
-        decided = DecidedLink(number=number, link=link)
-        self._keep(decided)
-        self.unsaved_links.append(decided)
-        outbox.learned += (link,)
-        if effect.applied:
-            outbox.changes += (self._applied_in(effect),)
-        for request_id, outcome in effect.outcomes:
-            self.queue.pop(request_id, None)
-            self.answer(request_id, outcome)
-        for timer in (Timer.RETRANSMIT, Timer.BACKOFF, Timer.TAKEOVER):
-            outbox.timers[timer] = None
-        self.driving = False
-        self.backoff_seconds = self.settings.backoff_seconds_min
-        self.decided_by = resolution.proposal_id
-        self._stop_waiting()
-        self.instance, self.snapshot = number + 1, after
+        self._report_link(link, effect)
+        self._keep(self.unsaved_links[-1])
+        self.cancel_timer(Timer.RETRANSMIT if self.driving else Timer.TAKEOVER)
+        self._last_at, self.decided_by = first_seen_at, number
+        self.instance, self.snapshot = self.instance + 1, effect.snapshot
         self.paxos = self._new_paxos(_NO_VOTES)
         self._follow_ends(link)
-        self._is_clients_turn = self._is_checking_chain = False
-        self.rivals = {}
-        self.digests.append(after.digest)
-        self._of_others.intersection_update(self.queue)
-
-    def _save_later(self) -> None:
-        """Complete the outbox without a save: a decided link is saved with the next vote."""
-        if not self._is_settling:
-            self._is_settling = True
-            self.set_timer(Timer.SETTLE, self.settings.settle_seconds)
+        self.digests.append(self.snapshot.digest)
 
     def _save_vote(self) -> None:
         """Complete the outbox with the save of a vote, for which only votes have to wait."""
         outbox = self.outbox
-        state = DurableState(
-            birth=self.birth,
-            founders=self.founders,
-            founding=self.founding,
-            instance=self.instance,
-            votes_from=self.votes_from,
-            acceptor=self.paxos.state,
-            snapshot=self.snapshot,
-        )
-        self.saved = self._durable = state
-        self.save_decides = False
-        outbox.save = Save(state=state, decided=tuple(self.unsaved_links))
-        self.unsaved_links = []
-        requests: tuple[Envelope, ...] = ()
+        outbox.save, self.save_decides = ChainPosition.take_save(self), False
         if self.driving:
-            requests, outbox.send = outbox.send, ()
-        if requests or outbox.answers:
-            outbox.early = Outbox(send=requests, answers=outbox.answers)
-            outbox.answers = ()
+            outbox.early = Outbox(send=outbox.send, answers=outbox.answers)
+            outbox.send = outbox.answers = ()
+        elif outbox.answers:
+            outbox.early, outbox.answers = Outbox(answers=outbox.answers), ()
+
+
+def _is_routine(link: Link | None) -> bool:
+    """Return whether *link* holds updates that leave the members and rules as they are."""
+    return type(link) is Updates and keep_charter(link.updates)
 
 
 def _do_nothing() -> None:

@@ -68,10 +68,14 @@ class GroupCommit(SpeedHooks):
         ):
             self._wait_is_over = self.has_unsaved_vote = False
             return False
+        self._save_later()
+        return True
+
+    def _save_later(self) -> None:
+        """See to it that the decided links are saved even if no vote follows."""
         if not self._is_settling:
             self._is_settling = True
             self.set_timer(Timer.SETTLE, self.settings.settle_seconds)
-        return True
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:

@@ -143,8 +143,10 @@ class Forwarding(BaseReplicatedValue):
 
     def _forward(self, updates: Sequence[Update]) -> None:
         leader = self.leader()
-        if leader is None or leader == self.uid or self.may_propose():
-            return
+        if leader is not None and leader != self.uid and not self.may_propose():
+            self._send_to_leader(leader, updates)
+
+    def _send_to_leader(self, leader: PeerID, updates: Sequence[Update]) -> None:
         for update in updates:
             text, request_id = "request {request_id} goes to {master}", update.request_id
             self.note(EventKind.FORWARDED, text, request_id=request_id, master=leader)

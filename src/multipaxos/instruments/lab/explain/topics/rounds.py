@@ -150,7 +150,7 @@ RULES = (
         "chain: the request's id keeps it from being applied twice.",
         invariant=PROGRESS,
         paper="Paxos Made Simple, 3",
-        function="multipaxos.strategies.forwarding:Forwarding._forward",
+        function="multipaxos.strategies.forwarding:Forwarding._send_to_leader",
         mark="Forward(updates=together)",
     ),
 )
