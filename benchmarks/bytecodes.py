@@ -71,11 +71,13 @@ class Turn(NamedTuple):
 class Tally:
     """Counts the bytecodes of this thread from now on, until :meth:`end`."""
 
-    def __init__(self) -> None:
-        """Begin."""
+    def __init__(self, reactor: Any) -> None:
+        """Begin. The frame of the *reactor* and its caller's are running already."""
         self._calls: list[tuple[int, str, str]] = []
         self._steps: list[int] = []
         self._depth = self._sent_at = 0
+        for frame in (reactor.f_back, reactor):
+            frame.f_trace = self._enter(frame)
         sys.setprofile(self._note_send)
         sys.settrace(self._enter)
 
@@ -84,7 +86,7 @@ class Tally:
         sys.settrace(None)
         sys.setprofile(None)
         steps, before = Counter(self._steps), Counter(self._steps[: self._sent_at])
-        return [Call(*call, steps[place], before[place]) for place, call in enumerate(self._calls)]
+        return [Call(*self._calls[place], steps[place], before[place]) for place in sorted(steps)]
 
     def _enter(self, frame: FrameType, *_: object) -> Any:
         file, function, place = frame.f_code.co_filename, frame.f_code.co_qualname, len(self._calls)
@@ -144,7 +146,7 @@ class TakingTurns:
             calls = [] if self._tally is None else self._tally.end()
             self._told.send([tuple(call) for call in calls] if self._has_worked else None)
             self._has_worked = False
-            self._tally = Tally() if self._told.recv() else None
+            self._tally = Tally(sys._getframe(1)) if self._told.recv() else None  # noqa: SLF001
         self._has_worked = True
         return events
 
