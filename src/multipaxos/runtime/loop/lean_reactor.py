@@ -8,6 +8,8 @@ from typing_extensions import override
 
 TLS = "OpenSSL"
 REACTOR = "twisted.internet.reactor"
+WAIT_SECONDS_MAX = 86_400
+"""Twisted shortens a longer wait to one that epoll takes."""
 
 
 def import_reactor() -> Any:
@@ -36,15 +38,28 @@ def _install_lean_reactor() -> None:
     from twisted.internet.main import installReactor  # noqa: PLC0415
 
     class LeanReactor(EPollReactor):
-        """Serves sockets without naming each in a logging context, which takes seven calls."""
+        """
+        Goes from one socket to the next without a look at its other work, while there is none.
+
+        An exception from a socket's reader reaches the main loop, which logs it.
+        """
 
         @override
         def doIteration(self, timeout: float | None) -> None:
-            """Wait for sockets, at most *timeout* seconds, and serve them."""
-            sockets = self._selectables
-            for descriptor, event in self._poller.poll(timeout, len(sockets)):
-                # Serving one socket may close another. Errors are caught and logged below.
-                if descriptor in sockets:
-                    self._doReadOrWrite(sockets[descriptor], descriptor, event)  # type: ignore[no-untyped-call]
+            """Serve sockets for *timeout* seconds, or until something else is to be done."""
+            sockets, calls = self._selectables, self._pendingTimedCalls
+            while True:
+                for descriptor, event in self._poller.poll(timeout, len(sockets)):
+                    if descriptor not in sockets:
+                        continue  # Serving one socket may close another.
+                    if event != select.EPOLLIN:
+                        self._doReadOrWrite(sockets[descriptor], descriptor, event)  # type: ignore[no-untyped-call]
+                    elif why := (reader := sockets[descriptor]).doRead():
+                        self._disconnectSelectable(reader, why, isRead=True)  # type: ignore[no-untyped-call]
+                if self._newTimedCalls or self.threadCallQueue or self._justStopped or not calls:
+                    return
+                timeout = calls[0].time - self.seconds()
+                if not 0 < timeout < WAIT_SECONDS_MAX:
+                    return
 
     installReactor(LeanReactor())  # type: ignore[no-untyped-call]
