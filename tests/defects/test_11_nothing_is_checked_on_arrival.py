@@ -58,7 +58,7 @@ def test_a_message_of_a_known_sender_from_its_address_is_taken() -> None:
     """The checks let through what belongs here."""
     taken: list[Envelope] = []
 
-    messenger("B", taken.extend).udp.datagramReceived(encode_envelope(GREETING), ADDRESS["A"])
+    messenger("B", taken.extend).receive([(encode_envelope(GREETING), ADDRESS["A"])])
 
     assert taken == [GREETING]
 
@@ -98,7 +98,7 @@ def test_a_message_that_does_not_belong_here_is_refused(
     reasons: list[str] = []
     receiver = messenger("B", taken.extend, reasons)
 
-    receiver.udp.datagramReceived(encode_envelope(envelope), address)
+    receiver.receive([(encode_envelope(envelope), address)])
 
     assert taken == []
     assert receiver.refused == {refusal: 1}
@@ -123,7 +123,7 @@ def test_a_number_out_of_range_is_no_message(written: bytes, forged: bytes) -> N
     taken: list[Envelope] = []
     receiver = messenger("B", taken.extend)
 
-    receiver.udp.datagramReceived(datagram.replace(written, forged), ADDRESS["A"])
+    receiver.receive([(datagram.replace(written, forged), ADDRESS["A"])])
 
     assert written in datagram
     assert taken == []
@@ -155,8 +155,8 @@ def test_a_forged_catch_up_moves_no_server(forger: tuple[str, int]) -> None:
         driver = cluster.servers[uid].driver
         assert driver is not None
         taken: list[Envelope] = []
-        messenger(uid, taken.extend).udp.datagramReceived(
-            encode_envelope(replace(forged, receiver=uid)), forger
+        messenger(uid, taken.extend).receive(
+            [(encode_envelope(replace(forged, receiver=uid)), forger)]
         )
         driver.receive(*taken)
     cluster.run_for(60)

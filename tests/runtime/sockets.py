@@ -144,7 +144,7 @@ class FakeReactor(Clock):
     def __init__(self) -> None:
         super().__init__()
         self.interface: tuple[str, int] | None = None
-        self.packet_bytes_max = 0
+        self.doRead: Callable[[], None] = lambda: None
         self.written: list[tuple[bytes, tuple[str, int]]] = []
         self.error: Exception | None = None
         self.tcp_error: Exception | None = None
@@ -156,14 +156,11 @@ class FakeReactor(Clock):
         self.threads: list[Callable[[], None]] = []
 
     # ruff: disable[N802, N803]
-    def listenUDP(
-        self, port: int, protocol: Any, interface: str = "", maxPacketSize: int = 8192
-    ) -> Any:
+    def listenUDP(self, port: int, protocol: Any, interface: str = "") -> Any:
         """Open the UDP port."""
         if self.error is not None:
             raise self.error
         self.interface = (interface, port)
-        self.packet_bytes_max = maxPacketSize
         self.is_open = True
         protocol.makeConnection(self)
         return self
@@ -258,7 +255,7 @@ class Server:
 
     def arrive(self, envelope: Envelope, address: tuple[str, int] = B_ADDRESS) -> None:
         """Let a datagram arrive."""
-        self.messenger.udp.datagramReceived(encode_envelope(envelope), address)
+        self.messenger.receive([(encode_envelope(envelope), address)])
 
     @property
     def port(self) -> FakePort:

@@ -49,7 +49,7 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.composition import MESSAGES
 from multipaxos.runtime import codec
-from multipaxos.runtime.codec import MalformedDatagramError, templates
+from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.codec.parts import REREAD_BYTES_MAX
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
@@ -575,37 +575,3 @@ def test_names_are_validated_by_one_rule(is_valid: Any, good: Any, bad: Any) -> 
     """The same rule holds in the configuration, at the client's port and on the wire."""
     assert all(is_valid(name) for name in good)
     assert not any(is_valid(name) for name in bad)
-
-
-def outcome_of(function: Any, argument: object) -> object:
-    """Return what *function* makes of *argument*, or the words of its refusal."""
-    try:
-        return function(argument)
-    except MalformedDatagramError as error:
-        return str(error)
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        Accept(proposal_id=TWO_A, value=HELLO),
-        Accepted(acceptor="A", proposal_id=TWO_A, value=None),
-        Accepted(acceptor="A", proposal_id=TWO_A, value=HELLO),
-        Prepare(proposal_id=TWO_A),
-    ],
-)
-def test_templates_write_and_read_as_the_codec_does(message: object) -> None:
-    """They do for wrong envelopes, and for texts that are damaged at any byte."""
-    envelope = replace(carry(message), decided_by=THREE_C)
-    text = codec.encode_envelope(envelope)
-    texts = [text, text.replace(b'"to"', b'"link":9,"to"')]
-    texts += [
-        text[:at] + byte + text[at + 1 :] for at in range(len(text)) for byte in (b"", b"7", b"}")
-    ]
-
-    for each in (envelope, replace(envelope, instance=-1), replace(envelope, sender="?")):
-        assert outcome_of(templates.encode_envelope, each) == outcome_of(
-            codec.encode_envelope, each
-        )
-    for one in texts:
-        assert outcome_of(templates.decode_envelope, one) == outcome_of(codec.decode_envelope, one)

@@ -22,7 +22,7 @@ from multipaxos.instruments.simulation.disks.disk import Copy, Cut
 from multipaxos.instruments.simulation.network import NONE
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.instruments.simulation.stage import Stage
-from multipaxos.runtime.codec import envelopes, templates
+from multipaxos.runtime.codec import envelopes
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.old_copies import RUNS_KEPT, SaveCount
 
@@ -274,17 +274,15 @@ def test_a_peer_remembers_only_the_last_runs() -> None:
     ],
     ids=type,
 )
-def test_save_counts_survive_the_codec_and_its_templates(
+def test_save_counts_survive_the_codec(
     message: Accept | Accepted | IAmAt, decided_by: ProposalID | None, count: SaveCount | None
 ) -> None:
-    """Both write the same text."""
+    """Envelopes are equal whatever their counts, so these are compared apart."""
     envelope = replace(to_a(message), save_count=count, decided_by=decided_by)
 
-    text = templates.encode_envelope(envelope)
+    decoded = envelopes.decode_envelope(envelopes.encode_envelope(envelope))
 
-    assert text == envelopes.encode_envelope(envelope)
-    for decoded in (templates.decode_envelope(text), envelopes.decode_envelope(text)):
-        assert (decoded, decoded.save_count) == (envelope, count)
+    assert (decoded, decoded.save_count) == (envelope, count)
 
 
 def test_save_counts_go_only_to_a_peer_that_has_announced_them() -> None:

@@ -15,9 +15,9 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, Keys
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers import cipher
-from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.arrivals import Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
-from multipaxos.runtime.peers.seals import SEAL_BYTES, SealError, Seals
+from multipaxos.runtime.peers.seals import SEAL_BYTES, Seals
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 
@@ -30,7 +30,7 @@ def sealed_by_b(*keys: ClusterKey, cluster: str = "main", receiver: str = "A") -
 def arrive(message: bytes, *keys: ClusterKey | None) -> Server:
     """Return server A with *keys*, where *message* has arrived."""
     server = Server(keys=keys)
-    server.messenger.udp.datagramReceived(message, B_ADDRESS)
+    server.messenger.receive([(message, B_ADDRESS)])
     return server
 
 
@@ -87,7 +87,7 @@ def test_a_change_of_any_bit_breaks_the_seal(data: Any) -> None:
     place = data.draw(st.integers(0, len(message) - 1))
     message[place] ^= 1 << data.draw(st.integers(0, 7))
 
-    with pytest.raises(SealError):
+    with pytest.raises(RefusedError):
         Seals("main", "A", (NEW,)).open(bytes(message))
 
 
@@ -184,7 +184,7 @@ class Sealing:
         (receiver,) = self.seals.keys() - {sender}
         arrived = 0
         for message in self.seals[sender].seal(b"{}", receiver):
-            with suppress(SealError):
+            with suppress(RefusedError):
                 text, key = self.seals[receiver].open(message)
                 assert text == b"{}"
                 self.seals[receiver].note(sender, key)
@@ -259,7 +259,7 @@ def test_copies_for_both_keys_travel_over_either_transport() -> None:
             if tcp_only
             else [datagram for datagram, _ in server.reactor.written]
         )
-        server.messenger.udp.datagramReceived(sealed_by_b(NEW), B_ADDRESS)
+        server.messenger.receive([(sealed_by_b(NEW), B_ADDRESS)])
 
         assert [open_at_b(each, (OLD, NEW)) for each in sent] == [encode_envelope(from_a())] * 2
         assert len(server.messenger.seal(b"{}", "B")) == 1

@@ -130,7 +130,7 @@ def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
     """Whatever arrives: the server serves the next datagram."""
     server = Server()
 
-    server.messenger.udp.datagramReceived(datagram, B_ADDRESS)
+    server.messenger.receive([(datagram, B_ADDRESS)])
     server.arrive(to_a())
 
     if datagram.startswith(MARK):
@@ -145,21 +145,22 @@ def test_datagrams_that_arrive_together_are_delivered_as_a_batch() -> None:
     """A busy server saves once for all of them. The size of a batch is bounded."""
     server = Server()
     datagram = (encode_envelope(to_a()), B_ADDRESS)
-    server.reactor.handle.waiting.extend([datagram] * AT_ONCE_MAX)
+    server.reactor.handle.waiting.extend([datagram] * (AT_ONCE_MAX + 1))
     at_once: list[int] = []
     server.messenger._on_envelopes = lambda taken: at_once.append(len(taken))  # noqa: SLF001 - the driver's part
 
-    server.messenger.udp.datagramReceived(*datagram)
-    server.messenger.udp.datagramReceived(*server.reactor.handle.waiting.popleft())
+    server.reactor.doRead()
+    server.reactor.doRead()
 
     assert at_once == [AT_ONCE_MAX, 1]
 
 
 def test_an_oversized_datagram_is_refused() -> None:
-    """IPv6 could carry more, but no server sends it."""
+    """IPv6 could carry more, but no server sends it. It is not cut to one that fits."""
     server = Server()
 
-    server.messenger.udp.datagramReceived(b" " * (DATAGRAM_BYTES_MAX + 1), B_ADDRESS)
+    server.reactor.handle.waiting.append((b" " * (DATAGRAM_BYTES_MAX + 1), B_ADDRESS))
+    server.reactor.doRead()
 
     assert server.refused == [
         ("malformed datagram: 65508 bytes, more than 65507", "127.0.0.1:7102"),
@@ -171,7 +172,7 @@ def test_an_ipv6_address_is_logged_in_brackets() -> None:
     """As a configuration writes it."""
     server = Server()
 
-    server.messenger.udp.datagramReceived(b"", ("::1", 9))
+    server.messenger.receive([(b"", ("::1", 9))])
 
     assert server.refused[0][1] == "[::1]:9"
 
@@ -217,10 +218,10 @@ def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(
 
 
 def test_a_message_that_cannot_be_encoded_is_counted() -> None:
-    """A name, for example, that no peer would read."""
+    """A name, for example, that UTF-8 cannot hold."""
     server = Server()
 
-    server.messenger.send(from_a(cluster="two words"))
+    server.messenger.send(from_a(cluster="\ud800"))
 
     assert server.messenger.refused == {Refusal.UNSENDABLE: 1}
     assert server.refused[0][0].startswith("cannot be sent: ")
@@ -251,12 +252,11 @@ def test_after_closing_nothing_is_sent_and_nothing_raises() -> None:
 # ---------------------------------------------------------------------------------------- listening
 
 
-def test_it_listens_at_the_configured_address_only_and_reads_whole_datagrams() -> None:
-    """Not at every interface; and a datagram that is too long is not cut to one that is not."""
+def test_it_listens_at_the_configured_address_only() -> None:
+    """Not at every interface."""
     server = Server()
 
     assert server.reactor.interface == ("127.0.0.1", 7101)
-    assert server.reactor.packet_bytes_max > 65_507
     assert server.reactor.handle.options == [
         (socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * 2**20),
         (socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * 2**20),

@@ -75,12 +75,6 @@ class GuestReactor(PosixReactorBase):
         self._host.soon(partial(self._guarded, f, *args, **kwargs))
 
     @override
-    def listenUDP(self, port: int, protocol: Any, *args: Any, **kwargs: Any) -> Any:
-        # Twisted's port would catch the exception first.
-        protocol.datagramReceived = partial(self._guarded, protocol.datagramReceived)
-        return super().listenUDP(port, protocol, *args, **kwargs)  # type: ignore[no-untyped-call]
-
-    @override
     def addReader(self, reader: Any) -> None:
         self._host.reactor.addReader(_Socket(reader, self._guarded))
 

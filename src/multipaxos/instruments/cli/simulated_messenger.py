@@ -13,7 +13,6 @@ from multipaxos.instruments.simulation.servers.addresses import Ask, Configurati
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.resolver import SocketAddress
 from multipaxos.runtime.peers.stream_sender import Message
-from multipaxos.speed.express import Express
 
 ENVELOPE_BYTES = 400
 """Room for what surrounds a link or a result in a message."""
@@ -54,7 +53,6 @@ class SocketlessMessenger(PeerMessenger):
             lambda _reason, _address: None,
             position=lambda: (replica.chain_id, replica.instance),
             ask=ask,
-            uses_templates=isinstance(replica, Express),
             own_messages=own_messages(replica),
         )
         self._bytes_max = replica.link_bytes_max + ENVELOPE_BYTES

@@ -43,7 +43,6 @@ from multipaxos.configuration.limits import (
 )
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import envelopes, parts, wire
-from multipaxos.runtime.codec.envelopes import encode_envelope
 from multipaxos.runtime.codec.parts import (
     MalformedDatagramError,
     decode,
@@ -129,6 +128,13 @@ def value_bytes(value: str) -> int:
 def is_client_id(text: str) -> bool:
     """Return whether *text* can name a client: 1 to 40 letters, digits, ``_-.:``."""
     return re.search(CLIENT_PATTERN, text) is not None
+
+
+def encode_envelope(envelope: Envelope) -> bytes:
+    """Return *envelope* as JSON; MalformedDatagramError if no server would read it."""
+    text = envelopes.encode_envelope(envelope)
+    envelopes.decode_envelope(text, (type(envelope.message),))
+    return text
 
 
 def decode_envelope(datagram: bytes = b"", *, text: bytes | None = None) -> Envelope:

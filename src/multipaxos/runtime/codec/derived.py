@@ -24,19 +24,14 @@ from multipaxos.machines.values import result_to_plain
 from multipaxos.runtime.codec import parts, wire
 
 _ENVELOPE = {"type", *wire.Datagram.__struct_fields__, *wire.Datagram.__struct_encode_fields__}
-_NULL = b"null"
-
-
-def _same(value: Any) -> Any:
-    return value
 
 
 class _Form(NamedTuple):
     """A field's type on the wire, and the conversions to and from it."""
 
     hint: Any
-    to_wire: Callable[[Any], Any] = _same
-    from_wire: Callable[[Any], Any] = _same
+    to_wire: Callable[[Any], Any] = parts.same
+    from_wire: Callable[[Any], Any] = parts.same
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,23 +45,30 @@ class Answered:
 
 
 class Format:
-    """The *structure* that carries one class of message, and a *decoder* for it alone."""
+    """
+    How one *kind* of message travels: in a *structure* with the envelope's fields, then its own.
+
+    For each own field, there are its *names* in the message, its *attributes* in the structure,
+    and the functions that convert it *to_wire* and *from_wire*.
+    """
 
     def __init__(self, kind: type[ChainMessage]) -> None:
         """Derive the format of *kind*, whose fields must have allowed types."""
-        self._kind = kind
-        self._fields: list[tuple[str, str, _Form]] = []
-        described = []
-        for field in fields(kind):
+        self.kind = kind
+        self.names = [field.name for field in fields(kind)]
+        # They must not hide those of the envelope.
+        self.attributes = [f"own_{name}" for name in self.names]
+        self.to_wire, self.from_wire, described = [], [], []
+        for field, attribute in zip(fields(kind), self.attributes, strict=True):
             name, form = _OLDEST.get(kind, {}).get(field.name) or (
                 field.metadata.get("wire", field.name),
                 _form_of(hints_of(kind)[field.name]),
             )
             default = msgspec.NODEFAULT if field.default is MISSING else form.to_wire(field.default)
             details = msgspec.field(name=name + "_" * (name in _ENVELOPE), default=default)
-            attribute = f"own_{field.name}"  # It must not hide one of the envelope.
             described.append((attribute, form.hint, details))
-            self._fields.append((field.name, attribute, form))
+            self.to_wire.append(form.to_wire)
+            self.from_wire.append(form.from_wire)
         self.structure: Any = msgspec.defstruct(
             kind.__name__,
             described,
@@ -75,26 +77,6 @@ class Format:
             kw_only=True,
             namespace={"format": self},
         )
-        self.decoder = msgspec.json.Decoder(self.structure)
-
-    def to_wire(self, message: object, head: Mapping[str, Any]) -> Any:
-        """Convert *message* to a structure with the envelope's fields *head*."""
-        own = {}
-        for name, attribute, form in self._fields:
-            value = getattr(message, name)
-            own[attribute] = value if form.to_wire is _same else form.to_wire(value)
-        return self.structure(**head, **own)
-
-    def from_wire(self, datagram: wire.Datagram) -> ChainMessage:
-        """Convert *datagram* back to a message."""
-        own = {}
-        for name, attribute, form in self._fields:
-            value = getattr(datagram, attribute)
-            own[name] = value if form.from_wire is _same else form.from_wire(value)
-        try:
-            return self._kind(**own)
-        except (AssertionError, ValueError) as error:  # The class checks its own fields.
-            raise parts.MalformedDatagramError(str(error)) from error
 
 
 format_of = lru_cache(Format)
@@ -170,18 +152,12 @@ _FORMS: Mapping[Any, _Form] = {
         lambda pair: links.DecidedLink(number=pair[0], link=parts.link_from_wire(pair[1])),
     ),
     # A link is encoded once, however many servers it goes to. Raw text cannot be in a union.
-    links.Link: _Form(
-        Raw, lambda link: Raw(parts.encode_link(link)), lambda raw: parts.decode_link(bytes(raw))
-    ),
-    links.Link | None: _Form(
-        Raw,
-        lambda link: Raw(_NULL if link is None else parts.encode_link(link)),
-        lambda raw: None if bytes(raw) == _NULL else parts.decode_link(bytes(raw)),
-    ),
+    links.Link: _Form(Raw, parts.link_to_raw, parts.link_from_raw),
+    links.Link | None: _Form(Raw, parts.link_or_none_to_raw, parts.link_or_none_from_raw),
 }
 
 _NAME, _INTEGER = _Form(wire.Name), _Form(wire.Integer)
-_PROPOSAL = _Form(wire.Proposal, from_wire=ProposalID._make)
+_PROPOSAL = _Form(wire.Proposal, from_wire=parts.as_proposal)
 _PROPOSAL_OR_NULL = _Form(
     wire.Proposal | None, parts.proposal_or_none_to_wire, parts.proposal_id_from_wire
 )

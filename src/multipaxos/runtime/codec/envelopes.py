@@ -2,17 +2,24 @@
 
 from dataclasses import replace
 from functools import cache, lru_cache, reduce
-from operator import or_
+from operator import attrgetter, call, or_
 from typing import Any
 
 import msgspec
+from msgspec.structs import astuple
 
-from composable_paxos import Promise, ProposalID
+from composable_paxos import Promise
 from multipaxos.chain.fields import fault_in_message
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Answered, Envelope, IAmAt, WhereAreYou, snake_name
 from multipaxos.runtime.codec import derived, wire
-from multipaxos.runtime.codec.parts import MalformedDatagramError, check_acceptance, decode, encode
+from multipaxos.runtime.codec.parts import (
+    MalformedDatagramError,
+    as_json,
+    as_proposal,
+    check_acceptance,
+    decode,
+)
 
 RELEASE_DIGITS_MAX = 4
 
@@ -26,6 +33,11 @@ class _Typed(msgspec.Struct):
 
 
 _typed = msgspec.json.Decoder(_Typed)
+_head_of = attrgetter(
+    "cluster", "chain_id", "instance", "sender", "receiver", "decided_by", "save_count"
+)
+"""Returns the fields of an envelope in the order of :class:`wire.Datagram`."""
+_RESHAPED = frozenset({derived.Answered, WhereAreYou, IAmAt, Promise})
 
 
 @cache
@@ -36,11 +48,17 @@ def _built_in() -> frozenset[type]:
     return frozenset(MESSAGES.values()) - {Answered} | {derived.Answered}
 
 
+@cache
+def _as_they_are() -> frozenset[type]:
+    """Return the kinds of message that need nothing but their format."""
+    return _built_in() - _RESHAPED
+
+
 @lru_cache
 def _decoder(own: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
     """Return the decoder for the built-in messages and the *own* ones."""
-    structures = (derived.format_of(kind).structure for kind in (*_built_in(), *own))
-    return msgspec.json.Decoder(reduce(or_, structures))
+    kinds = _built_in().union(own) - {Answered}
+    return msgspec.json.Decoder(reduce(or_, (derived.format_of(kind).structure for kind in kinds)))
 
 
 # ---------------------------------------------------------------------------------------- envelopes
@@ -50,23 +68,15 @@ def encode_envelope(envelope: Envelope) -> bytes:
     """
     Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
 
-    The transports enforce the size limits.
+    Only a link and a user's message are checked here. The receiver checks the rest, and the
+    transports enforce the size limits.
     """
-    head = {
-        "cluster": envelope.cluster,
-        "chain": envelope.chain_id,
-        "link": envelope.instance,
-        "sender": envelope.sender,
-        "receiver": envelope.receiver,
-        "decided": envelope.decided_by,
-        "from_stamp": envelope.save_count,
-    }
-    message = _as_sent(envelope.message)
-    kind: type = type(message)
-    if kind not in _built_in() and (fault := fault_in_message(message)):
-        raise MalformedDatagramError(fault)
-    its_format = derived.format_of(kind)
-    return encode(its_format.to_wire(message, head), its_format.decoder)
+    message: Any = envelope.message
+    if type(message) not in _as_they_are():
+        message = _as_sent(message)
+    its = derived.format_of(message.__class__)
+    values = map(call, its.to_wire, map(message.__getattribute__, its.names))
+    return as_json(its.structure(*_head_of(envelope), **dict(zip(its.attributes, values))))  # noqa: B905
 
 
 def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
@@ -80,15 +90,21 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
     except MalformedDatagramError:
         _check_known(text, own)
         raise
+    its = datagram.format
+    cluster, chain_id, instance, sender, receiver, decided, save_count, *values = astuple(datagram)
+    try:
+        message = its.kind(**dict(zip(its.names, map(call, its.from_wire, values))))  # noqa: B905
+    except (AssertionError, ValueError) as error:  # The class checks its own fields.
+        raise MalformedDatagramError(str(error)) from error
     return Envelope(
-        cluster=datagram.cluster,
-        chain_id=datagram.chain,
-        instance=datagram.link,
-        sender=datagram.sender,
-        receiver=datagram.receiver,
-        message=_as_meant(datagram.format.from_wire(datagram)),
-        decided_by=None if datagram.decided is None else ProposalID(*datagram.decided),
-        save_count=datagram.from_stamp,
+        cluster=cluster,
+        chain_id=chain_id,
+        instance=instance,
+        sender=sender,
+        receiver=receiver,
+        message=_as_meant(message) if its.kind in _RESHAPED else message,
+        decided_by=decided and as_proposal(decided),
+        save_count=save_count,
     )
 
 
@@ -103,7 +119,7 @@ def _check_known(text: bytes, own: tuple[type, ...]) -> None:
 
 
 def _as_sent(message: Any) -> Any:
-    """Return *message* in the shape that the first release gave it."""
+    """Return *message* in the shape that the first release gave it; check that of a user."""
     match message:
         case Answered(request_id=(client, sequence), link=link, result=result):
             return derived.Answered(client=client, sequence=sequence, at=link, result=result)
@@ -112,8 +128,9 @@ def _as_sent(message: Any) -> Any:
         case IAmAt():
             asked_in = _with_release(message.asked_in, message.release, is_answer=True)
             return replace(message, asked_in=asked_in, release=0)
-        case _:
-            return message
+    if type(message) not in _built_in() and (fault := fault_in_message(message)):
+        raise MalformedDatagramError(fault)
+    return message
 
 
 def _as_meant(message: Any) -> Any:

@@ -7,7 +7,8 @@ some of these, and external input must never reach an assertion.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, TypeVar, assert_never
 
 import msgspec
@@ -30,18 +31,16 @@ REREAD_BYTES_MAX = 256 * 1024
 """A longer link is checked without its commands' texts: any text that was written can be read."""
 LINKS_MAX = 8
 """
-The size of the cache of encoded links.
+The cache of encoded links keeps the newest, and so many others if that is a full batch.
 
-A link is sent to several servers and saved on each, always with the same encoding. Two entries per
-server are enough, one in flight and one just decided; a process may host a few servers.
+A link is sent to several servers and saved on each, always with the same encoding.
 """
-TAGGED_LINKS_MAX = 64
-"""Its size while links have tags, and so a whole window of them may be in flight ..."""
-TAGGED_BYTES_MAX = 128 * 1024
-"""... unless they are longer than this."""
-LONG_BYTES = 8 * 2**20
-"""A longer link displaces all others from the cache."""
+SHORT_LINKS_MAX = 64
+"""It keeps fewer if they are longer. Short ones may be in flight by the window."""
+_CACHE_BYTES = LINKS_MAX * 2**20
 
+as_proposal: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
+_NULL = msgspec.Raw(b"null")
 _encode_into = msgspec.json.Encoder().encode_into
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
@@ -124,11 +123,28 @@ def decode_link(written: bytes) -> links.Link:
 
 def _remember(link: links.Link, written: bytes) -> None:
     _newest[id(link)] = (link, written)
-    kept_max = LINKS_MAX if len(written) <= LONG_BYTES else 1
-    if len(written) <= TAGGED_BYTES_MAX and links.tag_of(link):
-        kept_max = TAGGED_LINKS_MAX
-    while len(_newest) > kept_max:
+    while len(_newest) > SHORT_LINKS_MAX or (len(_newest) - 1) * len(written) > _CACHE_BYTES:
         _newest.popitem(last=False)
+
+
+def link_to_raw(link: links.Link) -> msgspec.Raw:
+    """Return *link* as a part of another structure."""
+    return msgspec.Raw(encode_link(link))
+
+
+def link_from_raw(raw: msgspec.Raw) -> links.Link:
+    """Undo :func:`link_to_raw`."""
+    return decode_link(bytes(raw))
+
+
+def link_or_none_to_raw(link: links.Link | None) -> msgspec.Raw:
+    """Return *link*, or null, as a part of another structure."""
+    return _NULL if link is None else link_to_raw(link)
+
+
+def link_or_none_from_raw(raw: msgspec.Raw) -> links.Link | None:
+    """Undo :func:`link_or_none_to_raw`."""
+    return None if raw == _NULL else link_from_raw(raw)
 
 
 # -------------------------------------------------------------------------------- updates and links
@@ -137,12 +153,10 @@ def _remember(link: links.Link, written: bytes) -> None:
 def link_to_wire(link: links.Link) -> wire.Link:
     """Convert *link* to its wire form."""
     match link:
+        case links.Updates():
+            return wire.Updates(tuple(map(update_to_wire, link.updates)), link.passed, link.tag)
         case links.Founding():
             return founding_to_wire(link)
-        case links.Updates():
-            return wire.Updates(
-                updates=tuple(map(update_to_wire, link.updates)), passed=link.passed, tag=link.tag
-            )
         case links.NewMaster():
             return _new_master_to_wire(link)
         case links.Nothing():
@@ -155,12 +169,12 @@ def link_to_wire(link: links.Link) -> wire.Link:
 def link_from_wire(link: wire.Link) -> links.Link:
     """Convert *link* from its wire form."""
     match link:
-        case wire.Founding():
-            return founding_from_wire(link)
         case wire.Updates():
             return links.Updates(
                 updates=tuple(map(update_from_wire, link.updates)), passed=link.passed, tag=link.tag
             )
+        case wire.Founding():
+            return founding_from_wire(link)
         case wire.NewMaster():
             return _new_master_from_wire(link)
         case wire.Nothing():
@@ -171,12 +185,8 @@ def link_from_wire(link: wire.Link) -> links.Link:
 
 def update_to_wire(update: links.Update) -> wire.Update:
     """Convert *update* to its wire form."""
-    return wire.Update(
-        client=update.request_id.client,
-        sequence=update.request_id.sequence,
-        since=update.since,
-        do=update.command,
-    )
+    client, sequence = update.request_id
+    return wire.Update(client, sequence, update.since, update.command)
 
 
 def update_from_wire(update: wire.Update) -> links.Update:
@@ -338,7 +348,7 @@ def state_from_wire(votes: wire.Votes, snapshot: links.Snapshot) -> DurableState
 
 def early_vote_to_wire(vote: links.EarlyVote) -> wire.EarlyVote:
     """Convert *vote* to its wire form."""
-    value = msgspec.Raw(encode_link(vote.value))
+    value = link_to_raw(vote.value)
     return wire.EarlyVote(link=vote.link, after=vote.after, proposal=vote.proposal_id, value=value)
 
 
@@ -348,11 +358,16 @@ def early_vote_from_wire(vote: wire.EarlyVote) -> links.EarlyVote:
         link=vote.link,
         after=vote.after,
         proposal_id=ProposalID(*vote.proposal),
-        value=decode_link(bytes(vote.value)),
+        value=link_from_raw(vote.value),
     )
 
 
 # -------------------------------------------------------------------------------------------- parts
+
+
+def same(value: T) -> T:
+    """Return *value*, which needs no conversion."""
+    return value
 
 
 def result_from_wire(result: wire.Result) -> Result:

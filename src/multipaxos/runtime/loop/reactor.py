@@ -58,13 +58,7 @@ class Reactor(Scheduler, Protocol):
     def callFromThread(self, action: Callable[[], object], /) -> None:  # noqa: N802
         """Call *action* in the loop; the one method that another thread may use."""
 
-    def listenUDP(  # noqa: N802
-        self,
-        port: int,
-        protocol: Any,
-        interface: str = "",
-        maxPacketSize: int = 8192,  # noqa: N803
-    ) -> Any:
+    def listenUDP(self, port: int, protocol: Any, interface: str = "") -> Any:  # noqa: N802
         """Hand the datagrams that arrive at *interface* and *port* to *protocol*."""
 
     def listenTCP(  # noqa: N802

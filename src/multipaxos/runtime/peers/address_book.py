@@ -30,6 +30,7 @@ class AddressBook:
     State: the addresses from both sources; the *expected* members; the source by which each peer
     was last *heard*, and the peers that were ever *confirmed* at the chain's address; and the
     strangers' addresses since the members last changed, and which of them are *answering* there.
+    A peer is *settled* at an address from its first message until anything could put that in doubt.
     """
 
     def __init__(self, configured: PeerAddresses, position: Callable[[], Position]) -> None:
@@ -41,6 +42,8 @@ class AddressBook:
         self._confirmed: set[PeerID] = set()
         self._strangers: dict[PeerID, SocketAddress] = {}
         self.answering: set[PeerID] = set()
+        self.settled: dict[PeerID, SocketAddress] = {}
+        configured.on_change = self._of_chain.on_change = self.settled.clear
 
     def start(self, reactor: Reactor, family: int) -> None:
         """Resolve host names in *family*, and keep refreshing them on *reactor*."""
@@ -66,6 +69,7 @@ class AddressBook:
         for uid in changed | self._expected:
             self._heard.pop(uid, None)
         self._strangers.clear()
+        self.settled.clear()
 
     # -- sending -----------------------------------------------------------------------------------
 
@@ -106,6 +110,8 @@ class AddressBook:
                     self._confirmed.add(uid)
         if port is not None:
             self._strangers.pop(uid, None)
+        if uid in self._heard and uid not in self._strangers:
+            self.settled[uid] = self._heard[uid].known[uid][0]
         return True
 
     def meets_stranger(self, envelope: Envelope, host: str, port: int | None) -> bool:
@@ -129,6 +135,7 @@ class AddressBook:
         if self._strangers.get(uid) != (host, port):
             self._strangers[uid] = (host, port)
             self.answering.discard(uid)
+            self.settled.pop(uid, None)
         return True
 
     def is_known_host(self, host: str) -> bool:

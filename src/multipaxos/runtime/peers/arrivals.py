@@ -7,7 +7,7 @@ from typing import Protocol, TypeAlias
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 Arrived: TypeAlias = tuple[bytes, SocketAddress]
-"""A message, and where it came from."""
+"""A message, and where it came from. For IPv6, more fields may follow the host and the port."""
 
 
 class Refusal(StrEnum):
@@ -28,6 +28,14 @@ class Refusal(StrEnum):
     UNSENDABLE = "unsendable"
     UNREACHABLE = "unreachable"
     DISPLACED = "displaced"
+
+
+class RefusedError(Exception):
+    """A message must be dropped; *refusal* classifies the reason."""
+
+    def __init__(self, refusal: Refusal, reason: str) -> None:
+        super().__init__(reason)
+        self.refusal = refusal
 
 
 class Arrivals(Protocol):

@@ -8,27 +8,27 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from operator import attrgetter
 from random import Random, SystemRandom
 from typing import Any
 
 from twisted.internet.error import CannotListenError
 from twisted.internet.protocol import DatagramProtocol
-from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.charter import Charter
-from multipaxos.runtime.codec import MalformedDatagramError, envelopes, templates
+from multipaxos.runtime.codec import MalformedDatagramError, envelopes
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook
-from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
+from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.peers.long_messages import work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
 from multipaxos.runtime.peers.readiness import Position
 from multipaxos.runtime.peers.resolver import PeerAddresses, SocketAddress, look_up_own
-from multipaxos.runtime.peers.seals import MARK, SealError, Seals
+from multipaxos.runtime.peers.seals import MARK, Seals
 from multipaxos.runtime.peers.stream_port import StreamPort
 from multipaxos.runtime.peers.stream_sender import Message, StreamSender
 
@@ -39,10 +39,13 @@ PACKET_BYTES_MAX = 65_536
 AT_ONCE_MAX = 64
 """The limit on datagrams read per reactor turn, so that other sockets are not starved."""
 
-
-_MARKED = (WhereAreYou, IAmAt)
-_OF_PROPOSERS = (Prepare, Accept)
-_OF_ACCEPTORS = (Promise, Accepted, Nack)
+_READS = (PACKET_BYTES_MAX,) * AT_ONCE_MAX
+_MARKED = frozenset({WhereAreYou, IAmAt})
+_SPEAKER_OF: dict[type, Callable[[Any], str]] = {
+    **dict.fromkeys((Prepare, Accept), attrgetter("proposal_id.uid")),
+    **dict.fromkeys((Promise, Accepted, Nack), attrgetter("acceptor")),
+}
+"""The messages of Paxos name a server, which must be their sender."""
 
 
 class ListenError(Exception):
@@ -78,7 +81,7 @@ class PeerMessenger:
         ask: Callable[[str], None] = lambda _: None,
         addresses: PeerAddresses | None = None,
         tcp_only: bool = False,
-        uses_templates: bool = False,
+        uses_templates: bool = False,  # noqa: ARG002
         own_messages: tuple[type, ...] = (),
         rng: Random | None = None,
         on_transfer: Callable[[int], None] = lambda _: None,
@@ -90,9 +93,6 @@ class PeerMessenger:
         )
         self.address_book = AddressBook(configured, position)
         self._cluster = config.cluster
-        codec = templates if uses_templates else envelopes
-        self._encode: Callable[[Envelope], bytes] = codec.encode_envelope
-        self._decode: Callable[[bytes, tuple[type, ...]], Envelope] = codec.decode_envelope
         self._own_messages = own_messages
         self.seals = Seals(config.cluster, uid)
         self._questions = Questions(self._own.port)
@@ -142,16 +142,16 @@ class PeerMessenger:
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*, or count it as refused. Never raises."""
         receiver = envelope.receiver
-        addresses = self.address_book.destinations(receiver)
+        settled = self.address_book.settled.get(receiver)
+        addresses = (settled,) if settled else self.address_book.destinations(receiver)
         if not addresses:
             reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
             self.refuse(Refusal.UNREACHABLE, reason, receiver)
             return
-        envelope = self._questions.understood(envelope)
-        if isinstance(envelope.message, _MARKED):
+        if type(envelope.message) in _MARKED or receiver not in self._questions.counting:
             envelope = self._questions.marked(envelope)
         try:
-            text = self._encode(envelope)
+            text = envelopes.encode_envelope(envelope)
         except MalformedDatagramError as error:
             self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", addresses[0])
             return
@@ -180,9 +180,14 @@ class PeerMessenger:
         """
         opened = []
         for message, source in arrived:
-            envelope = self._open(message, source, by_stream=by_stream)
-            if envelope is not None:
-                opened.append(envelope)
+            try:
+                opened.append(self._open(message, source, by_stream=by_stream))
+            except RefusedError as error:
+                self.refuse(error.refusal, str(error), source)
+            except envelopes.UnknownMessageError as error:
+                self.refuse(Refusal.NO_STRATEGY, str(error), source)
+            except MalformedDatagramError as error:
+                self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
         if opened:
             self._on_envelopes(opened)
 
@@ -198,75 +203,54 @@ class PeerMessenger:
         text = where if isinstance(where, str) else str(Address(host=where[0], port=where[1]))
         self._on_refused(reason, text)
 
-    def _open(self, message: bytes, source: SocketAddress, *, by_stream: bool) -> Envelope | None:
-        """Return the envelope in *message*, or None if it is refused."""
-        if len(message) > DATAGRAM_BYTES_MAX and not by_stream:
-            reason = f"malformed datagram: {len(message)} bytes, more than {DATAGRAM_BYTES_MAX}"
-            self.refuse(Refusal.MALFORMED, reason, source)
-            return None
-        try:
-            is_bare = not (self.seals.extra_bytes or message.startswith(MARK))
-            text, key = (message, None) if is_bare else self.seals.open(message)
-            envelope = self._decode(text, self._own_messages)
-        except SealError as error:
-            self.refuse(error.refusal, str(error), source)
-            return None
-        except MalformedDatagramError as error:
-            if isinstance(error, envelopes.UnknownMessageError):
-                self.refuse(Refusal.NO_STRATEGY, str(error), source)
-            else:
-                self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
-            return None
-        fault = self._find_fault(envelope, source, by_stream=by_stream)
-        if fault is not None:
-            self.refuse(*fault, source)
-            return None
+    def _open(self, text: bytes, source: SocketAddress, *, by_stream: bool) -> Envelope:
+        """Return the envelope in *text*; raise RefusedError or MalformedDatagramError."""
+        if len(text) > DATAGRAM_BYTES_MAX and not by_stream:
+            raise MalformedDatagramError(f"{len(text)} bytes, more than {DATAGRAM_BYTES_MAX}")
+        needs_seal = self.seals.extra_bytes or text.startswith(MARK)
+        text, key = self.seals.open(text) if needs_seal else (text, None)
+        envelope = envelopes.decode_envelope(text, self._own_messages)
+        sender, kind = envelope.sender, type(envelope.message)
+        if envelope.cluster != self._cluster:
+            reason = f"a message from another cluster, {envelope.cluster}"
+            raise RefusedError(Refusal.OTHER_CLUSTER, reason)
+        if envelope.receiver != self._uid:
+            reason = f"a message to {envelope.receiver}, not {self._uid}"
+            raise RefusedError(Refusal.OTHER_RECEIVER, reason)
+        if by_stream or self.address_book.settled.get(sender) != source[:2]:
+            self._check_source(envelope, source, by_stream=by_stream)
+        if kind in _SPEAKER_OF and (speaker := _SPEAKER_OF[kind](envelope.message)) != sender:
+            raise RefusedError(Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}")
         if by_stream:
             self.on_transfer(work_in(text))
-        if not is_bare:
-            self.seals.note(envelope.sender, key)
-        if not isinstance(envelope.message, _MARKED):
-            return envelope
+        if needs_seal:
+            self.seals.note(sender, key)
+        return self._unmarked(envelope) if kind in _MARKED else envelope
+
+    def _unmarked(self, envelope: Envelope) -> Envelope:
         unmarked = self._questions.unmarked(envelope)
         if unmarked is None:
             reason = f"an answer of {envelope.sender} to a question from before this start"
-            self.refuse(Refusal.LATE_ANSWER, reason, source)
+            raise RefusedError(Refusal.LATE_ANSWER, reason)
         return unmarked
 
-    def _find_fault(
-        self, envelope: Envelope, source: SocketAddress, *, by_stream: bool
-    ) -> tuple[Refusal, str] | None:
-        if envelope.cluster != self._cluster:
-            return Refusal.OTHER_CLUSTER, f"a message from another cluster, {envelope.cluster}"
-        if envelope.receiver != self._uid:
-            return Refusal.OTHER_RECEIVER, f"a message to {envelope.receiver}, not {self._uid}"
-        sender = envelope.sender
-        port = port_in(envelope) if by_stream else source[1]
-        if not (
-            self.address_book.knows(envelope, source[0], port)
-            or self._is_heard_anyway(envelope, source[0], port, by_stream=by_stream)
+    def _check_source(self, envelope: Envelope, source: SocketAddress, *, by_stream: bool) -> None:
+        """Raise RefusedError unless the sender of *envelope* may be heard from *source*."""
+        book, sender = self.address_book, envelope.sender
+        host, port = source[0], port_in(envelope) if by_stream else source[1]
+        if (
+            book.knows(envelope, host, port)
+            or (book.meets_stranger(envelope, host, port) and self._vet(envelope))
+            # Behind a proxy, a peer's own port is not the one that we know.
+            or (by_stream and book.knows(envelope, host, None))
         ):
-            where = self.address_book.address_of(sender)
-            if where is None:
-                return Refusal.UNKNOWN_SENDER, f"{sender} is not another server of this cluster"
-            return Refusal.WRONG_ADDRESS, f"{sender} sends from {where}, not from this address"
-        message = envelope.message
-        if isinstance(message, _OF_PROPOSERS):
-            speaker = message.proposal_id.uid
-        else:
-            speaker = message.acceptor if isinstance(message, _OF_ACCEPTORS) else sender
-        if speaker != sender:
-            return Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}"
-        return None
-
-    def _is_heard_anyway(
-        self, envelope: Envelope, host: str, port: int | None, *, by_stream: bool
-    ) -> bool:
-        book = self.address_book
-        if book.meets_stranger(envelope, host, port) and self._vet(envelope):
-            return True
-        # Behind a proxy, a peer's own port is not the one that we know.
-        return by_stream and book.knows(envelope, host, None)
+            return
+        where = book.address_of(sender)
+        if where is None:
+            reason = f"{sender} is not another server of this cluster"
+            raise RefusedError(Refusal.UNKNOWN_SENDER, reason)
+        reason = f"{sender} sends from {where}, not from this address"
+        raise RefusedError(Refusal.WRONG_ADDRESS, reason)
 
     def _vet(self, envelope: Envelope) -> bool:
         """
@@ -284,7 +268,7 @@ class PeerMessenger:
         return isinstance(envelope.message, WhereAreYou)
 
 
-class Datagrams(DatagramProtocol):
+class Datagrams:
     """Sends datagrams, and passes incoming ones to *arrivals*."""
 
     def __init__(self, arrivals: Arrivals) -> None:
@@ -295,8 +279,8 @@ class Datagrams(DatagramProtocol):
     def listen(self, reactor: Reactor, own: SocketAddress) -> None:
         """Start listening on *own*, or raise OSError or CannotListenError."""
         host, port = own
-        self._port = reactor.listenUDP(port, self, interface=host, maxPacketSize=PACKET_BYTES_MAX)
-        self._port.maxThroughput = 1  # We drain the socket ourselves, then yield.
+        self._port = reactor.listenUDP(port, DatagramProtocol(), interface=host)
+        self._port.doRead = self.read  # Twisted's own would pass them on one by one.
         handle = self._socket = self._port.getHandle()
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
             with suppress(OSError):
@@ -322,21 +306,19 @@ class Datagrams(DatagramProtocol):
         sentence = f"cannot reach {receiver}: {reason}"
         self._arrivals.refuse(Refusal.UNREACHABLE, sentence, address)
 
-    @override
-    def datagramReceived(self, datagram: bytes, addr: SocketAddress) -> None:
+    def read(self) -> None:
         """
-        Handle *datagram* together with those queued behind it. Called by the reactor.
+        Handle the datagrams that wait, together. Called by the reactor.
 
         Messages pile up while a server saves. If each caused its own save, a server with a slow
         disk would never catch up.
         """
-        arrived = [(datagram, addr)]
-        try:
-            while self._socket is not None and len(arrived) < AT_ONCE_MAX:
-                text, source = self._socket.recvfrom(PACKET_BYTES_MAX)
-                arrived.append((text, source[:2]))
+        assert self._socket is not None, "only an open port is read"
+        arrived: list[Arrived] = []
+        try:  # noqa: SIM105 - suppress would take three calls
+            arrived += map(self._socket.recvfrom, _READS)
         except OSError:
-            pass  # Nothing more waits.
+            pass  # Nothing more waits; what was read before is in the list.
         self._arrivals.receive(arrived)
 
 

@@ -21,50 +21,53 @@ class Questions:
     """
     Marks questions and answers, and learns from them who understands save counts.
 
-    State: our own mark, each peer's latest, and the release that each has announced last.
+    State: our own mark, each peer's latest, and the peers that are *counting*: the release that
+    they have announced last knows save counts.
     """
 
     def __init__(self, port: int) -> None:
         """Draw a mark for this start of the server, which listens on *port*."""
         self._own = f"{secrets.token_urlsafe(4)}.{port:04x}"
         self._marks: dict[PeerID, str] = {}
-        self._releases: dict[PeerID, int] = {}
-
-    def understood(self, envelope: Envelope) -> Envelope:
-        """Return the outgoing *envelope* without save counts, unless its receiver knows them."""
-        message = envelope.message
-        # A question must also reach a peer that was downgraded, so that its answer tells of that.
-        if self._releases.get(envelope.receiver, 0) >= SAVE_COUNT_RELEASE:
-            return replace(envelope, save_count=None) if type(message) is WhereAreYou else envelope
-        bare = replace(message, stamps=()) if type(message) is IAmAt else message
-        return replace(envelope, message=bare, save_count=None)
+        self.counting: set[PeerID] = set()
 
     def marked(self, envelope: Envelope) -> Envelope:
-        """Return the outgoing *envelope* with its mark."""
-        match envelope.message:
-            case WhereAreYou(birth=birth) as question:
-                marked = replace(question, birth=f"{birth}.{self._own}")
-                return replace(envelope, message=marked)
-            case IAmAt(asked_in=asked_in) as answer if mark := self._marks.get(envelope.receiver):
-                return replace(envelope, message=replace(answer, asked_in=f"{asked_in}.{mark}"))
-            case _:
-                return envelope
+        """Return the outgoing *envelope* with its mark; with save counts only if they are known."""
+        message, receiver = envelope.message, envelope.receiver
+        is_counting = receiver in self.counting
+        if isinstance(message, WhereAreYou):
+            message = replace(message, birth=f"{message.birth}.{self._own}")
+            # A question must also reach a peer that was downgraded, so that its answer tells of it.
+            is_counting = False
+        elif isinstance(message, IAmAt):
+            mark = self._marks.get(receiver)
+            asked_in = f"{message.asked_in}.{mark}" if mark else message.asked_in
+            stamps = message.stamps if is_counting else ()
+            message = replace(message, asked_in=asked_in, stamps=stamps)
+        count = envelope.save_count if is_counting else None
+        return replace(envelope, message=message, save_count=count)
 
     def unmarked(self, envelope: Envelope) -> Envelope | None:
         """Strip the mark from an incoming *envelope*; return None for a stale answer."""
         match envelope.message:
             case WhereAreYou(birth=marked) as question:
                 birth, _, self._marks[envelope.sender] = marked.partition(".")
-                self._releases[envelope.sender] = question.release
+                self._note(envelope.sender, question.release)
                 return replace(envelope, message=replace(question, birth=birth))
             case IAmAt(asked_in=marked) as answer:
                 asked_in, _, mark = marked.partition(".")
                 if mark != self._own:
                     return None
-                self._releases[envelope.sender] = answer.release
+                self._note(envelope.sender, answer.release)
                 return replace(envelope, message=replace(answer, asked_in=asked_in))
             case _:
                 return envelope
+
+    def _note(self, peer: PeerID, release: int) -> None:
+        if release >= SAVE_COUNT_RELEASE:
+            self.counting.add(peer)
+        else:
+            self.counting.discard(peer)
 
 
 def port_in(envelope: Envelope) -> int | None:

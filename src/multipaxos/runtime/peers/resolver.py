@@ -66,6 +66,8 @@ class PeerAddresses:
         self._again: DelayedCall | None = None
         self._looked_up_at = 0.0
         self._start: tuple[Reactor, int] | None = None
+        self.on_change: Callable[[], None] = lambda: None
+        """Called after a lookup, which may have changed what is known."""
         self.update(peers)
 
     def empty_copy(self) -> "PeerAddresses":
@@ -146,6 +148,7 @@ class PeerAddresses:
             # Some resolvers rotate their answers; keep the address in use first.
             used = [each for each in self.known[uid][:1] if each in found]
             self.known[uid] = tuple(dict.fromkeys([*used, *found]))
+            self.on_change()
 
     def _find(self, uid: str, address: Address, family: int, reactor: Reactor) -> None:
         """Resolve *address*, blocking. Only this method runs in a thread; it changes no state."""

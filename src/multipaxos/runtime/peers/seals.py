@@ -13,7 +13,7 @@ nothing extra, because each text already names a single receiver.
 from typing import TYPE_CHECKING
 
 from multipaxos.configuration.cluster_key import NAME_BYTES, NO_KEY, ClusterKey, Keys
-from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.arrivals import Refusal, RefusedError
 
 if TYPE_CHECKING:
     from multipaxos.runtime.peers.cipher import Cipher
@@ -27,14 +27,6 @@ SEAL_BYTES = _HEAD_BYTES + NONCE_BYTES + TAG_BYTES
 """The size overhead of a seal."""
 TRIED_BYTES_MAX = 65_507
 """Longer messages are not duplicated to probe for a newer key."""
-
-
-class SealError(Exception):
-    """A message has no valid seal; *refusal* classifies the reason."""
-
-    def __init__(self, refusal: Refusal, reason: str) -> None:
-        super().__init__(reason)
-        self.refusal = refusal
 
 
 class Seals:
@@ -85,22 +77,22 @@ class Seals:
         return [text if key is None else self._sealed(text, receiver, key) for key in keys]
 
     def open(self, message: bytes) -> tuple[bytes, ClusterKey | None]:
-        """Return the text of *message* and its key; raise SealError if the seal is invalid."""
+        """Return the text of *message* and its key; raise RefusedError if the seal is invalid."""
         if not message.startswith(MARK):
             if self.keys[0] is None:
                 return message, None
-            raise SealError(Refusal.UNSEALED, "a message without a seal")
+            raise RefusedError(Refusal.UNSEALED, "a message without a seal")
         name = message[len(MARK) : _HEAD_BYTES]
         if name not in self._ciphers:
             reason = f"a message sealed with key {name.hex()}, which this server does not have"
-            raise SealError(Refusal.UNKNOWN_KEY, reason)
+            raise RefusedError(Refusal.UNKNOWN_KEY, reason)
         key, cipher = self._ciphers[name]
         text = cipher.decrypt(message[_HEAD_BYTES:], self._own_binding)
         if text is None:
             reason = (
                 "a message with a broken seal: damaged, forged, or for another server or cluster"
             )
-            raise SealError(Refusal.BROKEN_SEAL, reason)
+            raise RefusedError(Refusal.BROKEN_SEAL, reason)
         return text, key
 
     def note(self, sender: str, key: ClusterKey | None) -> None:
