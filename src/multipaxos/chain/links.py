@@ -8,6 +8,7 @@ from typing import NamedTuple, TypeAlias
 from typing_extensions import override
 
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
+from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
 from multipaxos.machines.state_machine import Command, Result, State
 
@@ -197,7 +198,7 @@ def tag_of(link: Link) -> str:
 # -- what the links lead to, and what a server must remember ---------------------------------------
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class Session:
     """The newest request of one client that is in the chain: *sequence*, its *link*, *result*."""
 
@@ -289,7 +290,7 @@ class Backup:
     held_at: int | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class DurableState:
     """
     What a server must remember across a crash; saved as one.
@@ -321,7 +322,7 @@ class DurableState:
         return "" if self.founding is None else self.founding.chain_id
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class DecidedLink:
     """A link for the history: its number and what it holds."""
 

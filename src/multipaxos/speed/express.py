@@ -373,7 +373,8 @@ class Express(
         assert self.is_untouched, "OneValuePerNumber: the master's number is used once"
         passed = self._passed() if self.machine.keeps_time else 0
         updates = tuple(self._first_that_fit(self.queue.values()))
-        link = Updates(updates=updates, passed=passed, tag=self.draw_tag())
+        tag = self.draw_tag() if self.has_open_window else ""
+        link = Updates(updates=updates, passed=passed, tag=tag)
         self._proposed_at = self.now
         self.driving = True
         self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)

@@ -36,8 +36,8 @@ class SpeedHooks(BaseReplicatedValue):
         self.window: list[EarlyVote] = []
 
     def draw_tag(self) -> str:
-        """Return the tag for the link of updates that is being proposed. Empty by default."""
-        return ""
+        """Return the tag for a link of updates that is proposed while the window is open."""
+        return self.draw_name()
 
     def tag_decided(self, tag: str) -> None:
         """Handle the decision of the link with *tag*. Does nothing by default."""

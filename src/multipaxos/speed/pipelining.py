@@ -203,10 +203,8 @@ class Pipelining(SpeedHooks):
 
     @override
     def draw_tag(self) -> str:
-        """Also start the pause before the next link, if the window is open."""
-        if not self.has_open_window:
-            return super().draw_tag()
-        tag = self.draw_name()
+        """Also start the pause before the next link."""
+        tag = super().draw_tag()
         if self.sends_probes:
             self._tagged_at[tag], self._is_pausing = self.now, True
             if self._slow_links < SLOW_LINKS_MAX:
