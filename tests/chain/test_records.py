@@ -1,37 +1,51 @@
-"""The protocol's messages, links and effects are values: servers share them without a copy."""
+"""The layout of a lock's key never changes: stored keys and replays of old links depend on it."""
 
-from dataclasses import fields, is_dataclass
-from importlib import import_module
-from pkgutil import iter_modules
-from typing import Any, get_args
+import doctest
+import json
+import re
 
-import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from multipaxos import chain, speed, strategies
-from multipaxos.chain.effects import Outbox
-from multipaxos.chain.events import Refusal
-from multipaxos.chain.links import Link, Snapshot, Update
-from multipaxos.chain.strategy import Strategy
+from multipaxos.machines import records
+from multipaxos.recipes.lock_record import LockRecord, holder_in, text_of_hold
 
-RECORDS = [
-    item
-    for package in (chain, strategies, speed)
-    for module in iter_modules(package.__path__, f"{package.__name__}.")
-    for item in vars(import_module(module.name)).values()
-    if isinstance(item, type) and is_dataclass(item) and item.__module__ == module.name
-]
+RELEASED_HELD = re.compile(r'\{"holder": ".*", "(hold|lost)": "[0-9a-f]+"\}')
+RELEASED_FREE = re.compile(r'\{"token": \d+, "owner": null, "renewals": \d+\}')
+"""What the machines up to version 5 were released with."""
+
+HELD = ['{"holder": "', "ann", '", "', "hold", '": "', "5f", '"}']
+FREE = ['{"token": ', "7", ', "owner": null, "renewals": ', "0", "}"]
+PIECES = [*HELD, *FREE, "", "lost", "\n", " ", '"', ", ", "F", "-", "²", "٣"]
 
 
-@pytest.mark.parametrize("record", RECORDS)
-def test_a_record_is_immutable_and_compact_and_names_its_fields(record: Any) -> None:
-    """Only an outbox is filled step by step. Only two records take arguments by position."""
-    parameters = record.__dataclass_params__
-    assert (parameters.frozen or parameters.unsafe_hash) is (record is not Outbox)
-    assert "__slots__" in vars(record)
-    assert all(field.kw_only for field in fields(record)) is (record not in (Refusal, Strategy))
+def test_the_examples_hold() -> None:
+    """Each is run as it stands."""
+    failed, tried = doctest.testmod(records)
+
+    assert (failed, tried > 0) == (0, True)
 
 
-@pytest.mark.parametrize("record", [*get_args(Link), Snapshot, Update])
-def test_a_public_record_is_frozen_at_run_time_too(record: Any) -> None:
-    """A user's strategy may be written without a type checker."""
-    assert record.__dataclass_params__.frozen
+def test_texts_that_differ_a_little_are_read_as_they_always_were() -> None:
+    """Each part of a valid text is replaced by every pair of pieces."""
+    for parts in (HELD, FREE):
+        for at in range(len(parts)):
+            for piece in (one + other for one in PIECES for other in PIECES):
+                text = "".join([*parts[:at], piece, *parts[at + 1 :]])
+                held = RELEASED_HELD.fullmatch(text)
+                lost = held and f"{text[: held.start(1)]}lost{text[held.end(1) :]}"
+
+                assert records.revoked(text) == lost
+                assert records.is_free(text) == bool(RELEASED_FREE.fullmatch(text))
+
+
+@given(st.text())
+def test_recipes_write_what_they_always_wrote(name: str) -> None:
+    """Whatever the name, FLUSHDB spares the hold, and its holder can still be read."""
+    text = text_of_hold(name, 17.5, "5f")
+
+    assert text == json.dumps({"holder": name, "since": "17", "hold": "5f"}, ensure_ascii=False)
+    assert holder_in(records.revoked(text)) == name
+    assert LockRecord(token=7, owner=name).text == json.dumps(
+        {"token": 7, "owner": name, "renewals": 0}
+    )

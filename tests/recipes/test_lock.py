@@ -8,9 +8,10 @@ import pytest
 from tests.recipes.stage import Call, Stage
 
 from multipaxos.recipes import AsyncLock, AsyncReadLock, AsyncSession, LockLostError
-from multipaxos.recipes.leases import TICK_SECONDS_MAX, holder_in
-from multipaxos.recipes.lock_record import OLDER_LEASE_SECONDS, LockRecord
-from multipaxos.recipes.steps import GRACE_SECONDS
+from multipaxos.recipes.calls import GRACE_SECONDS
+from multipaxos.recipes.leases import TICK_SECONDS_MAX
+from multipaxos.recipes.lock_record import LockRecord, holder_in
+from multipaxos.recipes.older_locks import OLDER_LEASE_SECONDS
 
 
 def hold(stage: Stage, seconds: float, kind: type[AsyncLock] = AsyncLock, **options: Any) -> Call:

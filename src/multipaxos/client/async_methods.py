@@ -11,6 +11,8 @@ from math import inf
 from types import NoneType
 from typing import Any, AnyStr
 
+from typing_extensions import override
+
 from multipaxos.chain.links import Outcome
 from multipaxos.client.calls import (
     Argument,
@@ -46,7 +48,30 @@ SCAN_COUNT = 100
 SCAN_END = "0"
 
 
-class AsyncMethods(ABC):
+class Store(ABC):
+    """What the methods build on. In a blocking store, these coroutines never suspend."""
+
+    @abstractmethod
+    async def _member_list(self) -> MemberList:
+        """Return what one server knows about the members."""
+
+    @abstractmethod
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
+        """Make *change*; return the link that holds it."""
+
+    @abstractmethod
+    async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
+        """Return what the public ``execute`` returns."""
+
+    async def _result(self, command: Sequence[Argument], seconds: Timeout, *kinds: type) -> Any:
+        """Return the result of *command*, which must be of one of these *kinds*."""
+        return checked(result_of(await self._execute(command, seconds)), *kinds)
+
+    async def _count(self, command: Sequence[Argument], seconds: Timeout) -> int:
+        return int(await self._result(command, seconds, int))
+
+
+class AsyncMethods(Store):
     """
     Methods that return the results of :meth:`execute`, and raise its failed outcomes as errors.
 
@@ -59,23 +84,9 @@ class AsyncMethods(ABC):
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
 
-    @abstractmethod
-    async def _member_list(self) -> MemberList:
-        """Return what one server knows about the members."""
-
-    @abstractmethod
-    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        """Make *change*; return the link that holds it."""
-
+    @override
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
         return await self.execute(*command, timeout_seconds=seconds)
-
-    async def _result(self, command: Sequence[Argument], seconds: Timeout, *kinds: type) -> Any:
-        """Return the result of *command*, which must be of one of these *kinds*."""
-        return checked(result_of(await self._execute(command, seconds)), *kinds)
-
-    async def _count(self, command: Sequence[Argument], seconds: Timeout) -> int:
-        return int(await self._result(command, seconds, int))
 
     # -- one value, or one key ---------------------------------------------------------------------
 

@@ -1,23 +1,21 @@
 """The replicated value for asyncio, with the same methods as the blocking one."""
+# ruff: noqa: SLF001 - the value takes the private coroutines of its base
 
 from collections.abc import AsyncIterator, Generator, Mapping
 from typing import Any, Self
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Outcome
-from multipaxos.client import calls
 from multipaxos.client.async_coalescing import AsyncCoalescer
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_streams
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
-from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
+from multipaxos.client.calls import Text, as_words
 from multipaxos.client.cluster import File, Where, pool_for
 from multipaxos.client.coalescing import Coalescer
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Identity, check_timeout
-from multipaxos.client.session import ClientSession
 from multipaxos.client.streams import Subscription
 from multipaxos.client.watching import Change, link_before, newest_link
 
@@ -67,21 +65,13 @@ class Connecting:
 
     def __await__(self) -> Generator[Any, Any, "AsyncValue"]:
         """Connect; NotReachableError or AuthenticationError if that fails."""
-        return self._connect().__await__()
+        return self._value._connect().__await__()
 
     async def __aenter__(self) -> "AsyncValue":
         return await self
 
     async def __aexit__(self, *_: object) -> None:
         await self._value.close()
-
-    async def _connect(self) -> "AsyncValue":
-        try:
-            await self._value.meet()
-        except BaseException:
-            await self._value.close()
-            raise
-        return self._value
 
 
 class AsyncValue(BaseValue, AsyncMethods):
@@ -93,18 +83,11 @@ class AsyncValue(BaseValue, AsyncMethods):
 
     _coalescer_type = AsyncCoalescer
 
-    @override
-    async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
-        """Return the outcome of any *command* as a value, even if it failed."""
-        return await self._outcome_of(command, timeout_seconds)
-
-    async def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
-        """Return the value that one server has, without asking others: it may be out of date."""
-        return await self._run(calls.stale_get, key, seconds=timeout_seconds)
-
-    async def status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
-        """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        return await self._run(calls.status, seconds=timeout_seconds)
+    execute = BaseValue._outcome_of
+    stale_get = BaseValue._stale_get
+    status = BaseValue._status
+    meet = BaseValue._meet
+    close = BaseValue._close
 
     def watch(
         self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
@@ -131,18 +114,6 @@ class AsyncValue(BaseValue, AsyncMethods):
             timeout_seconds=self.timeout_seconds,
             coalescer=self._coalescer,
         )
-
-    async def meet(self) -> None:
-        """Greet a server; raises NotReachableError if none answers, or another ClientError."""
-        await self._run(ClientSession.meet)
-
-    async def close(self) -> None:
-        """
-        Close all connections for good, and end the watches.
-
-        Requests already sent may still be done.
-        """
-        self._pool.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -210,7 +181,7 @@ class AsyncWatch(AsyncIterator[Change]):
                 self._pool.servers,
                 self._pool.progress,
                 self._key,
-                lambda read: self._coalescer.execute(calls.as_words(read), self._timeout_seconds),
+                lambda read: self._coalescer.execute(as_words(read), self._timeout_seconds),
                 self._prefix,
             )
             if not self._is_closed:

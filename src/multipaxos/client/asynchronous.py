@@ -4,13 +4,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from typing_extensions import override
 
 from multipaxos.client.servers import Endpoint
 from multipaxos.client.shell import RECEIVE_BYTES, Shell
 from multipaxos.system.forking import let_go
+
+A = TypeVar("A")
 
 Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 ConnectStreams: TypeAlias = Callable[[Endpoint], Awaitable[Streams]]
@@ -20,6 +22,14 @@ ConnectStreams: TypeAlias = Callable[[Endpoint], Awaitable[Streams]]
 async def connect_streams(server: Endpoint) -> Streams:
     """Open streams to *server*."""
     return await asyncio.open_connection(*server)
+
+
+async def at_most(seconds: float, work: Awaitable[A]) -> A | None:
+    """Return the result of *work*; cancel it and return None after *seconds*."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None if seconds == inf else seconds):
+            return await work
+    return None
 
 
 class AsyncShell(Shell):
@@ -58,9 +68,7 @@ class AsyncShell(Shell):
 
     @override
     async def wait(self, event: asyncio.Event, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if seconds == inf else seconds):
-                await event.wait()
+        await at_most(seconds, event.wait())
 
     @override
     async def _dial(self, server: Endpoint, seconds: float) -> Streams:

@@ -1,17 +1,30 @@
-"""What the blocking value and asyncio's have in common: how a call gets to a session."""
+"""What the blocking value and asyncio's have in common, as coroutines."""
 
-from collections.abc import Awaitable, Callable, Sequence
+import json
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, Self, TypeVar
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client.calls import Argument, Timeout, as_words, told
+from multipaxos.client.calls import (
+    Argument,
+    StaleValue,
+    Text,
+    Timeout,
+    as_words,
+    checked_text,
+    chosen_in,
+    get_command,
+    told,
+)
 from multipaxos.client.coalescing import Coalescer
+from multipaxos.client.errors import ProtocolError
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.pool import Pool
 from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
-from multipaxos.client.servers import check_timeout
+from multipaxos.client.servers import Endpoint, check_timeout, shown
 from multipaxos.client.session import ClientSession
+from multipaxos.client.wire import has_bytes, outcome_of, pack, text_or_none
 
 A = TypeVar("A")
 
@@ -29,11 +42,73 @@ class BaseValue:
         self._pool = lanes
         self._coalescer = self._coalescer_type(lanes)
 
-    async def _outcome_of(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
+    async def _outcome_of(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
+        """
+        Return the outcome of any *command* as a value, even if it failed.
+
+        :meth:`call` returns its result, or raises. *timeout_seconds* replaces the client's timeout
+        for this call, which then shares no request with others.
+
+        >>> value.execute("SET", "hello")
+        Chosen(link=1, result=True)
+        >>> value.execute("SET")
+        Refused(reason="ERR wrong number of arguments for 'set' command")
+        >>> dictionary.set("colour", "blue")
+        True
+        >>> dictionary.execute("INCR", "colour")
+        Chosen(link=2, result=Failure(text='ERR value is not an integer or out of range'))
+
+        Raises NotReachableError, AuthenticationError or ClosedError if certainly nothing was sent.
+        """
         words = as_words(command)
-        if seconds is None:
+        if timeout_seconds is None:
             return told(await self._coalescer.execute(words, self.timeout_seconds), command)
-        return told(await self._run(ClientSession.execute, words, seconds=seconds), command)
+        return told(await self._run(ClientSession.execute, words, seconds=timeout_seconds), command)
+
+    async def _stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
+        """
+        Return the value that one server has, without asking the others: it may be out of date.
+
+        This also works without a majority.
+
+        >>> value.set("hello")
+        True
+        >>> value.stale_get()
+        StaleValue(value='hello', link=1, server='127.0.0.1:7001')
+        """
+        packed = pack("MULTIPAXOS", "STALE", *as_words(get_command("stale_get", key)))
+
+        def ask(session: ClientSession, *, deadline: float) -> Awaitable[tuple[Endpoint, Any]]:
+            session.uses_bytes |= has_bytes(key)
+            return session.question(packed, deadline=deadline)
+
+        server, reply = await self._run(ask, seconds=timeout_seconds)
+        chosen = chosen_in(outcome_of(reply, is_in_bytes=has_bytes(key)))
+        return StaleValue(value=checked_text(chosen.result), link=chosen.link, server=shown(server))
+
+    async def _status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
+        """Return the status of the server in use, as ``multipaxos status`` shows it."""
+        packed = pack("MULTIPAXOS", "STATUS")
+        _, reply = await self._run(ClientSession.question, packed, seconds=timeout_seconds)
+        if (text := text_or_none(reply)) is None:
+            raise ProtocolError("the server's answer is empty")
+        return dict(json.loads(text))
+
+    async def _meet(self) -> None:
+        """Greet a server; raises NotReachableError if none answers, or another ClientError."""
+        await self._run(ClientSession.meet)
+
+    async def _close(self) -> None:
+        """Close all connections for good, and end the watches. Sent requests may still be done."""
+        self._pool.close()
+
+    async def _connect(self) -> Self:
+        try:
+            await self._meet()
+        except BaseException:
+            self._pool.close()
+            raise
+        return self
 
     async def _member_list(self) -> MemberList:
         return await self._run(member_list)

@@ -1,6 +1,5 @@
 """The arguments and results of a store's methods: how they are converted and checked."""
 
-import json
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -17,9 +16,8 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
-from multipaxos.client.servers import check_timeout, shown
-from multipaxos.client.session import ClientSession
-from multipaxos.client.wire import Words, has_bytes, in_bytes, outcome_of, pack, text_or_none
+from multipaxos.client.servers import check_timeout
+from multipaxos.client.wire import Words, has_bytes, in_bytes
 from multipaxos.machines.pipelines import expect, expect_value
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure, Result
@@ -164,24 +162,6 @@ def milliseconds(seconds: float) -> str:
     if not 0 < seconds < inf:
         raise ValueError(f"a time to live must be above 0 seconds, not {seconds!r}")
     return str(ceil(seconds * 1000))
-
-
-async def stale_get(session: ClientSession, key: Sequence[Text], *, deadline: float) -> StaleValue:
-    """Return the value that the first server to answer has in its own state."""
-    packed = pack("MULTIPAXOS", "STALE", *as_words(get_command("stale_get", key)))
-    session.uses_bytes |= has_bytes(key)
-    server, reply = await session.question(packed, deadline=deadline)
-    chosen = chosen_in(outcome_of(reply, is_in_bytes=has_bytes(key)))
-    return StaleValue(value=checked_text(chosen.result), link=chosen.link, server=shown(server))
-
-
-async def status(session: ClientSession, *, deadline: float) -> dict[str, Any]:
-    """Return the status of the first server to answer."""
-    _, reply = await session.question(pack("MULTIPAXOS", "STATUS"), deadline=deadline)
-    text = text_or_none(reply)
-    if text is None:
-        raise ProtocolError("the server's answer is empty")
-    return dict(json.loads(text))
 
 
 def checked(result: object, *kinds: type) -> Any:

@@ -1,8 +1,15 @@
 """Track what is known for certain about one request while it is retried."""
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
-from multipaxos.client.errors import NotReachableError, OtherServerError, ProtocolError
-from multipaxos.client.servers import Endpoint, shown
+from multipaxos.client.errors import (
+    AuthenticationError,
+    ClientError,
+    ClosedError,
+    NotReachableError,
+    OtherServerError,
+    ProtocolError,
+)
+from multipaxos.client.servers import Endpoint, Servers, shown
 from multipaxos.client.wire import outcome_of
 
 SETTLED = (Code.FORGOTTEN, Code.NOT_PROPOSED, Code.SUPERSEDED)
@@ -26,6 +33,16 @@ class RequestState:
         self.strangers: set[Endpoint] = set()
         self._refusal: Refused | None = None
         self._reasons: dict[Endpoint, str] = {}
+
+    def is_hopeless(self, server: Endpoint, error: ClientError, servers: Servers) -> bool:
+        """Record an *error* that kept the request from *server*; tell whether to stop trying."""
+        # The caller must hear of these, unless a request may already be on its way.
+        if isinstance(error, AuthenticationError | ClosedError) and not self.may_be_taken:
+            raise error
+        if isinstance(error, ClosedError):
+            return True
+        self.not_sent(server, error)
+        return len(self.strangers) == len(servers.endpoints)
 
     def not_sent(self, server: Endpoint, error: Exception) -> None:
         """Record that *server* could not be asked."""
@@ -66,16 +83,18 @@ class RequestState:
                 return None if outcome.code in TEMPORARY or self.may_be_taken else outcome
 
     def outcome(self) -> Outcome:
-        """
-        Return the outcome as far as it is known when time is up.
-
-        If no server was asked, raises NotReachableError, or OtherServerError if all are strangers.
-        """
-        if not self.may_be_taken and self._refusal is not None:
-            return self._refusal
-        reasons = "; ".join(f"{shown(server)}: {why}" for server, why in self._reasons.items())
+        """Return the outcome as far as it is known when time is up, if any server was asked."""
         if self.may_be_taken:
-            return Unknown(reason=reasons)
+            return Unknown(reason=self._all_reasons())
+        if self._refusal is None:
+            raise self.unreached()
+        return self._refusal
+
+    def unreached(self) -> ClientError:
+        """Return the error that tells why no server could be asked."""
         if self._reasons and self.strangers == self._reasons.keys():
-            raise OtherServerError("; ".join(self._reasons.values()))
-        raise NotReachableError(reasons or "there was no time left to ask a server")
+            return OtherServerError("; ".join(self._reasons.values()))
+        return NotReachableError(self._all_reasons() or "there was no time left to ask a server")
+
+    def _all_reasons(self) -> str:
+        return "; ".join(f"{shown(server)}: {why}" for server, why in self._reasons.items())

@@ -5,10 +5,10 @@ It uses no socket, clock or sleep: see :mod:`multipaxos.client.shell`.
 """
 
 import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from math import inf
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any
 
 import hiredis
 
@@ -16,13 +16,10 @@ from multipaxos.chain.links import Chosen, Code, Outcome, RequestID, Unknown
 from multipaxos.client.errors import (
     AuthenticationError,
     ClientError,
-    ClosedError,
-    CommandError,
     NoReplyError,
     NotReachableError,
     OtherServerError,
     ProtocolError,
-    RefusedError,
 )
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.request_state import RequestState
@@ -39,6 +36,7 @@ from multipaxos.client.shell import Shell
 from multipaxos.client.wire import (
     Request,
     Words,
+    check_final,
     code_in,
     has_bytes,
     outcome_of,
@@ -50,8 +48,6 @@ from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.state_machine import Command
 from multipaxos.system.forking import tell_after_fork
-
-A = TypeVar("A")
 
 IDLE_SECONDS_MAX = 1.0
 """
@@ -69,9 +65,6 @@ LEARN_SECONDS = 5.0
 
 SLOWEST_BYTES_A_SECOND = 2**20
 """A server that receives and saves a large command more slowly than this counts as hung."""
-
-FINAL_ERRORS = ("ERR ", "NOPERM ")
-"""After these errors, a question is not put to another server."""
 
 TURNED_AWAY = {
     "ERR max number of clients": "it has too many clients",
@@ -145,11 +138,7 @@ class ClientSession:
 
     async def meet(self, *, deadline: float) -> Endpoint:
         """Return the first server that answers a greeting."""
-
-        async def nothing_more(server: Endpoint, _: float) -> Endpoint:
-            return server
-
-        return await self._seek(nothing_more, self._attempts(deadline), RequestState())
+        return (await self.question(None, deadline=deadline))[0]
 
     async def execute(self, command: Words, *, deadline: float) -> Outcome:
         """
@@ -170,48 +159,52 @@ class ClientSession:
         if takes_long:
             # A server that answers a greeting is not hung, and any other would read as slowly.
             self._heard_at = -inf
-
-        async def propose(server: Endpoint, share: float) -> Outcome | None:
-            nonlocal request
-            share = deadline if takes_long else share
-            request = request or self.make_request(command)
+        while not attempts.is_over:
+            server, share = attempts.next(self.server)
             try:
-                reply = await self.ask(request.packed(), deadline=share)
-                if code_in(reply) is Code.NOT_PROPOSED and not state.may_be_taken:
-                    request = await self.make_request_anew(command, deadline=share)
+                await self.attend(server, deadline=share)
+                share = deadline if takes_long else share
+                request = request or self.make_request(command)
+                try:
                     reply = await self.ask(request.packed(), deadline=share)
-            except (NoReplyError, ProtocolError) as error:
-                state.unanswered(server, str(error))
-                return None
-            outcome = state.judge(server, reply, is_in_bytes=is_in_bytes)
-            if (code := code_in(reply)) is Code.BUSY:
-                await attempts.rest()
-            elif code is Code.NOT_MEMBER:
-                await self._learn(server, deadline=share)
-            self._note(server, outcome)
-            return outcome
+                    if code_in(reply) is Code.NOT_PROPOSED and not state.may_be_taken:
+                        request = await self.make_request_anew(command, deadline=share)
+                        reply = await self.ask(request.packed(), deadline=share)
+                except (NoReplyError, ProtocolError) as error:
+                    state.unanswered(server, str(error))
+                else:
+                    if outcome := state.judge(server, reply, is_in_bytes=is_in_bytes):
+                        return self._noted(server, outcome)
+                    await self._follow_advice(server, code_in(reply), attempts, share)
+            except ClientError as error:
+                if state.is_hopeless(server, error, self.servers):
+                    break
+            await attempts.failed(server)
+        return state.outcome()
 
-        return await self._seek(propose, attempts, state)
-
-    async def question(self, packed: bytes, *, deadline: float) -> tuple[Endpoint, Any]:
+    async def question(self, packed: bytes | None, *, deadline: float) -> tuple[Endpoint, Any]:
         """
         Ask a question that changes nothing; return the server that answered, and its reply.
 
         Raises CommandError if the server rejects it, RefusedError if the user lacks the right, and
         NotReachableError if no server answers.
         """
-
-        async def put(server: Endpoint, share: float) -> tuple[Endpoint, Any]:
-            reply = await self.ask(packed, deadline=share)
-            if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith(FINAL_ERRORS):
-                raise NotReachableError(str(reply))
-            return server, reply
-
-        server, reply = await self._seek(put, self._attempts(deadline), RequestState())
-        if isinstance(reply, hiredis.ReplyError):
-            kind = CommandError if str(reply).startswith("ERR ") else RefusedError
-            raise kind(str(reply).removeprefix("ERR "))
-        return server, reply
+        state, attempts = RequestState(), self._attempts(deadline)
+        while not attempts.is_over:
+            server, share = attempts.next(self.server)
+            try:
+                await self.attend(server, deadline=share)
+                reply = packed and await self.ask(packed, deadline=share)
+            except ClientError as error:
+                if state.is_hopeless(server, error, self.servers):
+                    break
+            else:
+                if not isinstance(reply, hiredis.ReplyError):
+                    return server, reply
+                check_final(str(reply))
+                state.not_sent(server, NotReachableError(str(reply)))
+            await attempts.failed(server)
+        raise state.unreached()
 
     # -- without retries ---------------------------------------------------------------------------
 
@@ -223,9 +216,7 @@ class ClientSession:
             reply = await self.ask(request.packed(), deadline=deadline)
         except NoReplyError as error:
             return Unknown(reason=str(error))
-        outcome = outcome_of(reply)
-        self._note(server, outcome)
-        return outcome
+        return self._noted(server, outcome_of(reply))
 
     async def meet_first(self, *, deadline: float) -> None:
         """Greet the connected server, or the first that can be reached; try each one once."""
@@ -348,36 +339,13 @@ class ClientSession:
             rng=self._rng,
         )
 
-    async def _seek(
-        self,
-        serve: Callable[[Endpoint, float], Awaitable[A | None]],
-        attempts: Attempts,
-        state: RequestState,
-    ) -> A:
-        """
-        Return the first thing that *serve* finds, or else the outcome that *state* tells or raises.
-
-        If *serve* raises a ClientError, that server has certainly not taken a request.
-        """
-        while not attempts.is_over:
-            server, share = attempts.next(self.server)
-            try:
-                await self.attend(server, deadline=share)
-                if (found := await serve(server, share)) is not None:
-                    return found
-            except ClosedError:
-                if state.may_be_taken:
-                    break
-                raise
-            except ClientError as error:
-                # The caller must fix the password, unless a request may already be on its way.
-                if isinstance(error, AuthenticationError) and not state.may_be_taken:
-                    raise
-                state.not_sent(server, error)
-                if len(state.strangers) == len(self.servers.endpoints):
-                    break  # Waiting would not help: every endpoint has the wrong server.
-            await attempts.failed(server)
-        return cast("A", state.outcome())  # Without a request, there is none: it raises.
+    async def _follow_advice(
+        self, server: Endpoint, code: Code | None, attempts: Attempts, deadline: float
+    ) -> None:
+        if code is Code.BUSY:
+            await attempts.rest()
+        elif code is Code.NOT_MEMBER:
+            await self._learn(server, deadline=deadline)
 
     async def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> int:
         """Return the link in progress at *server*."""
@@ -426,9 +394,10 @@ class ClientSession:
     def _identity_of(self, server: Endpoint) -> Identity | None:
         return self._identities.get(server) or self.servers.learned.get(server)
 
-    def _note(self, server: Endpoint, outcome: Outcome | None) -> None:
+    def _noted(self, server: Endpoint, outcome: Outcome) -> Outcome:
         if isinstance(outcome, Chosen):
             self.progress.hear(outcome.link + 1, server)
+        return outcome
 
 
 def _check_admission(reply: Any) -> None:

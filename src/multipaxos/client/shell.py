@@ -2,12 +2,13 @@
 A shell does all the waiting for the core: it has a clock, and one connection at a time.
 
 The core is written once, as coroutines. With asyncio's shell they suspend as usual. The blocking
-shell blocks instead, so they never suspend, and :func:`finish` runs them without an event loop.
+shell blocks instead, so they never suspend, and :func:`blocking` runs them without an event loop.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar, cast
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 import hiredis
 
@@ -18,6 +19,7 @@ from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
+P = ParamSpec("P")
 
 RECEIVE_BYTES = 65_536
 
@@ -25,14 +27,25 @@ INCOMPLETE = object()
 """The parser returns this while a reply is incomplete."""
 
 
-def finish(awaitable: Awaitable[A]) -> A:
-    """Return the result of *awaitable*, which may block but must never suspend."""
-    try:
-        cast("Coroutine[Any, Any, A]", awaitable).send(None)
-    except StopIteration as end:
-        result: A = end.value
-        return result
-    raise AssertionError("blocking code awaits only what is done at once")
+def blocking(
+    method: Callable[Concatenate[Any, P], Awaitable[A]],
+) -> Callable[Concatenate[Any, P], A]:
+    """Return the coroutine *method*, which may block but must never suspend, as an ordinary one."""
+
+    @wraps(method)
+    def run(self: Any, /, *arguments: P.args, **options: P.kwargs) -> A:
+        try:
+            cast("Coroutine[Any, Any, A]", method(self, *arguments, **options)).send(None)
+        except StopIteration as end:
+            result: A = end.value
+            return result
+        raise AssertionError("blocking code awaits only what is done at once")
+
+    return run
+
+
+finish: Callable[[Awaitable[A]], A] = blocking(lambda coroutine: coroutine)
+"""Returns the result of a coroutine that never suspends."""
 
 
 class Shell(ABC):

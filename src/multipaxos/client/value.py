@@ -1,26 +1,24 @@
 """The replicated value as a blocking object, which threads may share."""
+# ruff: noqa: SLF001 - the value takes the private coroutines of its base
 
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from functools import partial
 from math import inf
-from typing import Any, Self
+from typing import Self
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Outcome
-from multipaxos.client import calls
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.blocking_methods import BlockingMethods
-from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
+from multipaxos.client.calls import Text
 from multipaxos.client.cluster import File, Where, pool_for
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Identity, check_timeout, shown
-from multipaxos.client.session import ClientSession
-from multipaxos.client.shell import finish
+from multipaxos.client.shell import blocking, finish
 from multipaxos.client.streams import Subscription
 from multipaxos.client.thread_coalescing import ThreadCoalescer
 from multipaxos.client.watching import Change, link_before, newest_link
@@ -73,13 +71,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
         opens_itself=open_socket is not socket.create_connection,
     )
-    value = Value(pool, timeout_seconds=check_timeout(timeout_seconds))
-    try:
-        value.meet()
-    except BaseException:
-        value.close()
-        raise
-    return value
+    return finish(Value(pool, timeout_seconds=check_timeout(timeout_seconds))._connect())
 
 
 class Value(BaseValue, BlockingMethods):
@@ -102,50 +94,16 @@ class Value(BaseValue, BlockingMethods):
 
     _coalescer_type = ThreadCoalescer
 
+    execute = blocking(BaseValue._outcome_of)
+    stale_get = blocking(BaseValue._stale_get)
+    status = blocking(BaseValue._status)
+    meet = blocking(BaseValue._meet)
+    close = blocking(BaseValue._close)
+
     @property
     def addresses(self) -> list[str]:
         """The servers that this client knows, each as ``host:port``."""
         return [*map(shown, self._pool.servers.endpoints)]
-
-    @override
-    def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
-        """
-        Return the outcome of any *command* as a value, even if it failed.
-
-        :meth:`call` returns its result, or raises. *timeout_seconds* replaces the client's timeout
-        for this call, which then shares no request with others.
-
-        >>> value.execute("SET", "hello")
-        Chosen(link=1, result=True)
-        >>> value.execute("SET")
-        Refused(reason="ERR wrong number of arguments for 'set' command")
-        >>> dictionary.set("colour", "blue")
-        True
-        >>> dictionary.execute("INCR", "colour")
-        Chosen(link=2, result=Failure(text='ERR value is not an integer or out of range'))
-
-        Raises NotReachableError, AuthenticationError or ClosedError if certainly nothing was sent.
-        """
-        return finish(self._outcome_of(command, timeout_seconds))
-
-    def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
-        """
-        Return the value that one server has, without asking the others: it may be out of date.
-
-        This also works without a majority.
-
-        >>> value.set("hello")
-        True
-        >>> value.stale_get()
-        StaleValue(value='hello', link=1, server='127.0.0.1:7001')
-        """
-        return finish(self._run(calls.stale_get, key, seconds=timeout_seconds))
-
-    def status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
-        """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        return finish(self._run(calls.status, seconds=timeout_seconds))
-
-    # -- changes -----------------------------------------------------------------------------------
 
     def watch(
         self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
@@ -174,18 +132,6 @@ class Value(BaseValue, BlockingMethods):
         else:
             link = link_before(from_link)
         return Watch(self._pool, link=link, key=key, prefix=prefix)
-
-    def meet(self) -> None:
-        """Greet a server; raises NotReachableError if none answers, or another ClientError."""
-        finish(self._run(ClientSession.meet))
-
-    def close(self) -> None:
-        """
-        Close all connections for good, and end the watches.
-
-        Requests already sent may still be done.
-        """
-        self._pool.close()
 
     def __enter__(self) -> Self:
         return self
@@ -234,13 +180,13 @@ class Watch(BaseWatch):
         self, lanes: Pool, *, link: int, key: Text | None, prefix: Text | None = None
     ) -> None:
         """Start after *link*. Use :meth:`Value.watch`."""
-        self._pool = lanes
+        self._seconds = lanes.seconds
         self._subscription = Subscription(lanes, link, key, prefix)
 
     @override
     def next(self, timeout_seconds: float | None = None) -> Change | None:
         seconds = inf if timeout_seconds is None else check_timeout(timeout_seconds)
-        return finish(self._subscription.next_change(self._pool.seconds() + seconds))
+        return finish(self._subscription.next_change(self._seconds() + seconds))
 
     @override
     def close(self) -> None:

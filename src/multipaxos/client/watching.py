@@ -19,11 +19,19 @@ from multipaxos.client.errors import (
     NotReachableError,
     OtherServerError,
     ProtocolError,
-    RefusedError,
 )
 from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Progress, Servers
 from multipaxos.client.session import ClientSession
-from multipaxos.client.wire import Words, from_json, given, in_bytes, outcome_of, pack, text_or_none
+from multipaxos.client.wire import (
+    Words,
+    check_final,
+    from_json,
+    given,
+    in_bytes,
+    outcome_of,
+    pack,
+    text_or_none,
+)
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.state_machine import Failure
 
@@ -326,10 +334,7 @@ class Watching:
             return None
         if not isinstance(reply, hiredis.ReplyError):
             return True
-        if str(reply).startswith("ERR "):
-            raise CommandError(str(reply).removeprefix("ERR "))
-        if str(reply).startswith("NOPERM "):
-            raise RefusedError(str(reply))
+        check_final(str(reply))
         return False if str(reply).startswith("GAP ") else None
 
     def _note_stranger(self, server: Endpoint, reason: str) -> None:

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 import hiredis
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
-from multipaxos.client.errors import ProtocolError
+from multipaxos.client.errors import CommandError, ProtocolError, RefusedError
 from multipaxos.machines.texts import as_given, bytes_of, each_text
 from multipaxos.machines.values import result_from_plain
 
@@ -128,6 +128,14 @@ def code_in(reply: object) -> Code | None:
     if name := text.partition(" ")[0].partition(":")[2]:
         return Code.__members__.get(name)
     return next((code for code, old in WORDS_OF_OLDER_SERVERS.items() if re.match(old, text)), None)
+
+
+def check_final(error: str) -> None:
+    """Raise the *error* to a question if any other server would answer the same."""
+    if error.startswith("ERR "):
+        raise CommandError(error.removeprefix("ERR "))
+    if error.startswith("NOPERM "):
+        raise RefusedError(error)
 
 
 TOO_LONG = "ERR Protocol error: invalid bulk length"

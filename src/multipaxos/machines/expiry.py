@@ -9,6 +9,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 from immutables import Map
 
+from multipaxos.machines.records import HELD
+
 INTEGER_MAX = 2**63 - 1
 MILLISECOND = 1000
 SECOND = 1000 * MILLISECOND
@@ -18,8 +20,6 @@ TIED = INTEGER_MAX
 """The end of a tied key. It has none of its own: servers remove it after its anchor."""
 NO_KEY, NO_END = -2, -1
 """The time to live reported for a missing key, and for one without an expiry."""
-HELD = '{"holder"'
-"""Begins the value of an expiring key that a recipe holds."""
 
 Expiry: TypeAlias = tuple[()] | tuple[int] | tuple[int, int | str]
 """

@@ -5,30 +5,17 @@ A holder finds that its text has changed, but nobody else can take the key befor
 released it or its lease is over.
 """
 
-import re
 from collections.abc import Iterator
 
 from multipaxos.machines.codings import TODAY, Coding
 from multipaxos.machines.expiry import TIED, Entries, Entry, due, is_held
 from multipaxos.machines.quota import notable_in
+from multipaxos.machines.records import revoked
 
 READERS = "#readers/"
 """A reader holds a key that consists of the lock's key, this, and a name that the lock lists."""
 ANCHORS = "#session/"
 """A session ties its holds to a key under this. A user's sessions add the user's name and "/"."""
-
-_HELD = re.compile(r'\{"holder": ".*", "(hold|lost)": "[0-9a-f]+"\}')
-
-
-def revoked(text: str) -> str | None:
-    """
-    Return what FLUSHDB leaves of a held key's *text*; None for any other text.
-
-    >>> revoked('{"holder": "ann", "hold": "5f"}')
-    '{"holder": "ann", "lost": "5f"}'
-    """
-    held = _HELD.fullmatch(text)
-    return held and f"{text[: held.start(1)]}lost{text[held.end(1) :]}"
 
 
 def survivors(time: int, entries: Entries, coding: Coding = TODAY) -> Iterator[tuple[str, Entry]]:

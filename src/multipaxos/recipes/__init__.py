@@ -1,10 +1,10 @@
 """
 Coordination recipes on a store: locks, elections, queues, shared settings and more.
 
-Reading order: ``steps`` (what a recipe may ask for), ``leases`` (keys that expire with their
+Reading order: ``calls`` (all that a recipe waits for), ``leases`` (keys that expire with their
 holder), ``line`` (waiting in order of arrival), ``ownership`` (callers and tokens), then ``lock``
 and the other recipes. ``succession`` only makes a busy lock faster, ``ties`` a large session
-cheaper, and ``crowds`` many callers. ``runners`` performs the steps in threads and under asyncio.
+cheaper, and ``crowds`` many callers. ``runners`` has what differs between threads and asyncio.
 """
 
 from multipaxos.recipes.configuration import AsyncConfiguration, Configuration

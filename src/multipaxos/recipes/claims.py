@@ -1,6 +1,5 @@
 """Who holds what, and who waits, as the keys of the recipes tell it."""
 
-import json
 from collections.abc import Mapping
 from contextlib import suppress
 from math import isfinite
@@ -8,9 +7,8 @@ from typing import Literal, NamedTuple
 
 from multipaxos.machines.holds import READERS
 from multipaxos.machines.lines import WAITING
-from multipaxos.recipes.leases import holder_in
 from multipaxos.recipes.line import line_key, ticket_key
-from multipaxos.recipes.lock_record import parse_record
+from multipaxos.recipes.lock_record import fields_in, holder_in, parse_record
 from multipaxos.recipes.periods import PERIOD
 
 Role = Literal["holds", "reads", "waits"]
@@ -45,7 +43,7 @@ def claims_in(texts: Mapping[str, str]) -> list[Claim]:
 
 def _who(text: str) -> tuple[str, float | None]:
     # Any client may have written the text.
-    with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
-        if isfinite(since := float(json.loads(text)["since"])):
+    with suppress(ValueError, LookupError, TypeError, OverflowError):
+        if isfinite(since := float(fields_in(text)["since"])):
             return holder_in(text) or "", since
     return holder_in(text) or "", None

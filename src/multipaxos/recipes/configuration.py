@@ -15,21 +15,16 @@ from typing_extensions import override
 
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.mapping import from_json
+from multipaxos.client.shell import finish
 from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
+from multipaxos.recipes.calls import (
+    Call,
+    log,
+)
 from multipaxos.recipes.leases import logging_errors
 from multipaxos.recipes.recipe import Recipe, Source
-from multipaxos.recipes.runners import restart_after_fork
-from multipaxos.recipes.steps import (
-    NO_DEADLINE,
-    NextChange,
-    Steps,
-    Watch,
-    execute,
-    log,
-    names_under,
-    persist,
-)
+from multipaxos.system.forking import restart_after_fork
 
 READ_TOGETHER = 1000
 """The most keys that one request reads."""
@@ -44,6 +39,8 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
     was last read; the link from which changes are still due; the job that follows them; and why
     they are not followed, unless the view was closed.
     """
+
+    is_paced = False
 
     def __init__(
         self,
@@ -70,8 +67,7 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
         self._follower: Any = None
         self._failure: str | None = "is not loaded yet: read it inside 'async with'"
         if not self.is_async:
-            self.runner.run(self._load())
-            self._start()
+            finish(self._open())
 
     @override
     def __getitem__(self, name: str) -> Any:
@@ -119,32 +115,34 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
             )
         return from_json(self._prefix + name, text) if self._is_json and text is not None else text
 
-    def _load(self) -> Steps[None]:
-        self._texts = yield from self._read()
+    async def _open(self) -> None:
+        with self._call() as call:
+            self._texts = await self._read(call)
+        self._start()
 
-    def _read(self) -> Steps[dict[str, str]]:
+    async def _read(self, call: Call) -> dict[str, str]:
         """Return all values, and note from which link on changes are due."""
-        begin, _ = yield from execute("EXISTS", self._prefix)
-        keys = [self._prefix + name for name in (yield from names_under(self._prefix))]
+        begin, _ = await call.execute("EXISTS", self._prefix)
+        keys = [self._prefix + name for name in await call.names_under(self._prefix)]
         texts: dict[str, str] = {}
         read_in: dict[str, int] = {}
         for at in range(0, len(keys), READ_TOGETHER):
             part = keys[at : at + READ_TOGETHER]
-            link, found = yield from execute("MGET", *part)
+            link, found = await call.execute("MGET", *part)
             texts |= {key: text for key, text in zip(part, found, strict=True) if text is not None}
             read_in |= dict.fromkeys(part, link)
         self._from_link, self._read_in = max(self._from_link, begin), read_in
         return {key.removeprefix(self._prefix): text for key, text in texts.items()}
 
-    def _follow(self) -> Steps[None]:
+    async def _follow(self, call: Call) -> None:
         try:
             while True:
-                yield Watch(prefix=self._prefix, from_link=self._from_link)
-                while not (change := (yield NextChange())).missed:
+                call.watch(self._from_link, prefix=self._prefix)
+                while (change := await call.next_change(call.deadline)) and not change.missed:
                     self._apply(change)
+                assert change is not None, "there is no deadline"
                 self._from_link = change.link + 1
-                texts = yield from persist(self._read, NO_DEADLINE)
-                assert texts is not None, "there is no deadline"
+                texts = await call.persist(lambda: self._read(call))
                 self._replace(texts, sorted(self._texts.keys() | texts.keys()))
         except MultipaxosError as error:
             self._failure = f"no longer follows changes: {error}"
@@ -174,7 +172,7 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
                     self._on_change(name, self._decode(name, texts.get(name)))
 
     def _start(self) -> None:
-        self._failure, self._follower = None, self.runner.job(self._follow())
+        self._failure, self._follower = None, self.runner.job(self._follow)
         restart_after_fork(self._follower, self._after_fork)
         self._follower.start()
 
@@ -222,8 +220,7 @@ class AsyncConfiguration(BaseConfiguration):
     is_async = True
 
     async def __aenter__(self) -> Self:
-        await self.runner.run(self._load())
-        self._start()
+        await self._open()
         return self
 
     async def __aexit__(self, *_: object) -> None:

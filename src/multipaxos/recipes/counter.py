@@ -5,14 +5,14 @@ A counter that can reset after a fixed window, for example to limit requests per
 >>> [visits.add() <= 2 for _ in range(3)]
 [True, True, False]
 """
-# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
+# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from math import ceil, inf
 
 from multipaxos.chain.links import Chosen
 from multipaxos.client.calls import result_of
-from multipaxos.recipes.recipe import KeyedRecipe, Source, awaiting, blocking
-from multipaxos.recipes.steps import Steps, execute, transact
+from multipaxos.client.shell import blocking
+from multipaxos.recipes.recipe import KeyedRecipe, Source
 
 
 class BaseCounter(KeyedRecipe):
@@ -27,20 +27,22 @@ class BaseCounter(KeyedRecipe):
             raise ValueError(f"window_seconds must be above 0, not {window_seconds!r}")
         self.window_seconds = window_seconds
 
-    def _add(self, amount: int = 1) -> Steps[int]:
+    async def _add(self, amount: int = 1) -> int:
         """Add *amount* and return the total. Raises UnknownOutcomeError if in doubt."""
         addition = ("INCRBY", self.key, str(amount))
-        if self.window_seconds is None:
-            return int((yield from execute(*addition)).result)
-        begin = ("SET", self.key, "0", "NX", "PX", str(ceil(self.window_seconds * 1000)))
-        link, (_, counted) = yield from transact({}, begin, addition)
+        with self._call() as call:
+            if self.window_seconds is None:
+                return int((await call.execute(*addition)).result)
+            begin = ("SET", self.key, "0", "NX", "PX", str(ceil(self.window_seconds * 1000)))
+            link, (_, counted) = await call.transact({}, begin, addition)
         # A command that fails inside a transaction has its error as its result.
         result_of(Chosen(link=link, result=counted))
         return int(counted)
 
-    def _read(self) -> Steps[int]:
+    async def _read(self) -> int:
         """Return the current total."""
-        return int((yield from execute("GET", self.key)).result or 0)
+        with self._call() as call:
+            return int((await call.execute("GET", self.key)).result or 0)
 
 
 class Counter(BaseCounter):
@@ -54,5 +56,5 @@ class AsyncCounter(BaseCounter):
     """:class:`Counter` for asyncio."""
 
     is_async = True
-    add = awaiting(BaseCounter._add)
-    read = awaiting(BaseCounter._read)
+    add = BaseCounter._add
+    read = BaseCounter._read

@@ -9,13 +9,18 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable
 from math import inf
-from typing import Any, TypeVar
+from typing import Protocol
 
-from multipaxos.chain.links import Chosen
-from multipaxos.client.errors import NotReachableError
-from multipaxos.recipes.steps import Execute, RecipeStep, Signal, Steps, Wait, follow
 
-A = TypeVar("A")
+class Signal(Protocol):
+    """An event of the runner's kind, which one caller sets for another."""
+
+    def set(self) -> None:
+        """End the wait."""
+
+    def is_set(self) -> bool:
+        """Tell whether it was set."""
+
 
 _ADMITTED = threading.Event()
 _ADMITTED.set()
@@ -56,45 +61,3 @@ class Gate:
                 self._waiting.popitem(last=False)[0].set()
             else:
                 self._inside -= 1
-
-
-def paced(steps: Steps[A], gate: Gate, now: Callable[[], float], seconds_max: float) -> Steps[A]:
-    """
-    Perform *steps*, inside *gate* from each request until the next wait.
-
-    A request waits for its turn until its own timeout, or until nobody has had an answer for
-    *seconds_max*. So overload only delays it.
-    """
-    place: Signal | None = None
-
-    def perform(step: RecipeStep) -> Steps[Any]:
-        nonlocal place
-        if isinstance(step, Execute):
-            place = place or gate.enter()
-            return (yield from _in_turn(step, gate, place, now, seconds_max))
-        if place is not None:
-            gate.leave(place)
-            place = None
-        return (yield step)
-
-    try:
-        return (yield from follow(steps, perform))
-    finally:
-        if place is not None:
-            gate.leave(place)
-        steps.close()
-
-
-def _in_turn(
-    step: Execute, gate: Gate, place: Signal, now: Callable[[], float], seconds_max: float
-) -> Steps[Any]:
-    began = now()
-    while (left := step.timeout_seconds - (now() - began)) > 0:
-        if place.is_set():
-            outcome = yield step if left == inf else Execute(step.command, left)
-            gate.answered_at = now() if isinstance(outcome, Chosen) else gate.answered_at
-            return outcome
-        if (patience := max(began, gate.answered_at) + seconds_max - now()) <= 0:
-            break
-        yield Wait(place, min(left, patience))
-    raise NotReachableError("this program's earlier requests are still unanswered")

@@ -8,17 +8,19 @@ Leader election, with a term that serves as a fencing token.
 
 The leader holds ``<key>/leader``, and each candidate ``<key>/candidates/<name>``.
 """
-# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
-
-from functools import partial
+# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from typing_extensions import override
 
-from multipaxos.recipes.leases import Hold, holder_in
+from multipaxos.client.shell import blocking
+from multipaxos.recipes.calls import (
+    Call,
+    offer,
+)
+from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
+from multipaxos.recipes.lock_record import holder_in
 from multipaxos.recipes.ownership import Fenced, with_asker
-from multipaxos.recipes.recipe import awaiting, blocking
-from multipaxos.recipes.steps import Deadline, Steps, execute, names_under, offer
 
 
 class BaseElection(Fenced):
@@ -35,43 +37,47 @@ class BaseElection(Fenced):
         hold = self._current()
         return hold.token if hold and self.leases.is_held(hold) else None
 
-    def _campaign(
+    async def _campaign(
         self, *, timeout_seconds: float | None = None, _asker: object = None
-    ) -> Steps[int | None]:
+    ) -> int | None:
         """
         Wait up to *timeout_seconds* to lead; return the term, or None.
 
         A caller that leads already starts a new lease, so it can call this in a loop.
         """
-        hold = yield from self._poll(partial(self._acquire_or_renew, asker=_asker), timeout_seconds)
+        hold = None
+        with self._poll(timeout_seconds) as call:
+            hold = await self._acquire_or_renew(call, asker=_asker)
         return None if hold is None else hold.token
 
-    def _resign(self) -> Steps[None]:
+    async def _resign(self) -> None:
         """Give up both leadership and candidacy."""
-        return self._withdraw(is_exit=False)
+        await self._withdraw(is_exit=False)
 
-    def _exit(self, *_: object) -> Steps[None]:
-        return self._withdraw(is_exit=True)
+    async def _exit(self, *_: object) -> None:
+        await self._withdraw(is_exit=True)
 
-    def _leader(self) -> Steps[str | None]:
+    async def _leader(self) -> str | None:
         """Return the name of the leader; None if there is none."""
-        _, text = yield from execute("GET", f"{self.key}/leader")
-        name: str | None = holder_in(text)
+        with self._call() as call:
+            _, text = await call.execute("GET", f"{self.key}/leader")
+        name = holder_in(text)
         return text if name is None else name
 
-    def _candidates(self) -> Steps[list[str]]:
+    async def _candidates(self) -> list[str]:
         """Return the names of all candidates, including the leader."""
-        return names_under(f"{self.key}/candidates/")
+        with self._call() as call:
+            return await call.names_under(f"{self.key}/candidates/")
 
     @property
     def _candidate_key(self) -> str:
         own_id = self.leases.id if self.session else self._id
         return f"{self.key}/candidates/{self.leases.given_name or own_id}"
 
-    def _stand(self, deadline: Deadline) -> Steps[None]:
+    async def _stand(self, call: Call) -> None:
         """Be listed as a candidate, for as long as this call waits."""
-        hold = yield from offer(
-            self._hold_key(self._candidate_key, is_kept=True, on_lost=None, deadline=deadline)
+        hold = await offer(
+            self._hold_key(self._candidate_key, is_kept=True, on_lost=None, call=call)
         )
         if hold is not None:
             super()._keep(hold)
@@ -81,12 +87,13 @@ class BaseElection(Fenced):
         if hold is not None:
             hold.is_kept = is_kept
 
-    def _withdraw(self, *, is_exit: bool) -> Steps[None]:
-        try:
-            yield from self._give_back(self._current(), is_exit=is_exit)
-        finally:
-            self._keep_candidacy(is_kept=False)
-        yield from self._release_key(self._candidate_key)
+    async def _withdraw(self, *, is_exit: bool) -> None:
+        with self._call() as call:
+            try:
+                await self._give_back(self._current(), call, is_exit=is_exit)
+            finally:
+                self._keep_candidacy(is_kept=False)
+            await self._release_key(self._candidate_key, call)
 
     @override
     def _keep(self, hold: Hold) -> None:
@@ -94,33 +101,32 @@ class BaseElection(Fenced):
         super()._keep(hold)
 
     @override
-    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[None]:
+    async def _renew_own(self, hold: Hold, call: Call) -> None:
         candidacy = self.leases.find(self._candidate_key)
-        return self.leases.renew([hold] if candidacy is None else [hold, candidacy], deadline)
+        await self.leases.renew([hold] if candidacy is None else [hold, candidacy], call)
 
     @override
-    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
-        line = Line(self.leases, self.key, partial(self._attempt, deadline), deadline)
+    async def _wait_in_line(self, call: Call) -> Hold | None:
         try:
-            return (yield from line.wait(partial(self._stand, deadline)))
+            return await Line(self.leases, self.key, self._attempt, call).wait(self._stand)
         finally:
             self._keep_candidacy(is_kept=any(hold.is_kept for hold in self._owners.copy()))
 
     @override
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+    async def _attempt(self, call: Call, ticket: Hold | None) -> Hold | Blocked:
         leader_key, term_key = f"{self.key}/leader", f"{self.key}/term"
-        link, (leader, term) = yield from execute("MGET", leader_key, term_key, deadline=deadline)
+        link, (leader, term) = await call.execute("MGET", leader_key, term_key)
         if leader is not None:
             return Blocked(link, {leader_key: leader})
         hold = self.leases.new_hold(leader_key, is_kept=False, on_lost=self.on_lost)
         watched, above = {leader_key: None, term_key: term}, int(term or 0)
         # An older library counts terms in a key. If that exists, it gets a lower bound at first.
         counting = [("SET", term_key, str(max(link, above) + 1))] if term else []
-        found = yield from self._take(
-            hold, watched, *counting, above=above, ticket=ticket, deadline=deadline
+        reply = await self.leases.take(
+            hold, watched, *counting, above=above, ticket=ticket, call=call
         )
         hold.release += (("SET", term_key, str(max(hold.token, link + 1)), "XX"),)
-        return found
+        return hold if reply else Blocked()
 
 
 class Election(BaseElection):
@@ -143,9 +149,9 @@ class AsyncElection(BaseElection):
     """:class:`Election` for asyncio."""
 
     is_async = True
-    campaign = with_asker(awaiting(BaseElection._campaign))
-    resign = awaiting(BaseElection._resign)
-    leader = awaiting(BaseElection._leader)
-    candidates = awaiting(BaseElection._candidates)
-    __aenter__ = awaiting(BaseElection._enter)
-    __aexit__ = awaiting(BaseElection._exit)
+    campaign = with_asker(BaseElection._campaign)
+    resign = BaseElection._resign
+    leader = BaseElection._leader
+    candidates = BaseElection._candidates
+    __aenter__ = BaseElection._enter
+    __aexit__ = BaseElection._exit

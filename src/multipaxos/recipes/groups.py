@@ -5,7 +5,7 @@ Group membership, semaphores and barriers.
 >>> party.join(), party.members(), party.leave()
 (True, ['ann'], True)
 """
-# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
+# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from functools import partial
 from math import ceil, inf
@@ -13,30 +13,34 @@ from typing import Unpack
 
 from typing_extensions import override
 
+from multipaxos.client.shell import blocking
+from multipaxos.recipes.calls import (
+    Call,
+)
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Waiter
 from multipaxos.recipes.ownership import Owned
-from multipaxos.recipes.recipe import KeyedRecipe, Options, Source, awaiting, blocking
-from multipaxos.recipes.steps import Deadline, Steps, execute, names_under, persist
+from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
 
 
 class BaseParty(KeyedRecipe):
     """Tracks a group. Each member holds ``<key>/<name>``; one without a name uses a random id."""
 
-    def _join(self) -> Steps[bool]:
+    async def _join(self) -> bool:
         """Join the group; return False if another member has the same name."""
-        hold = yield from self._hold_key(
-            self._member_key, is_kept=self.session is None, on_lost=self.on_lost
-        )
-        return hold is not None
+        key, is_kept = self._member_key, self.session is None
+        with self._call() as call:
+            return bool(await self._hold_key(key, is_kept=is_kept, on_lost=self.on_lost, call=call))
 
-    def _leave(self) -> Steps[bool]:
+    async def _leave(self) -> bool:
         """Leave the group; return whether this was a member."""
-        return self._release_key(self._member_key)
+        with self._call() as call:
+            return await self._release_key(self._member_key, call)
 
-    def _members(self) -> Steps[list[str]]:
+    async def _members(self) -> list[str]:
         """Return the names of all members."""
-        return names_under(f"{self.key}/")
+        with self._call() as call:
+            return await call.names_under(f"{self.key}/")
 
     @property
     def _member_key(self) -> str:
@@ -55,9 +59,9 @@ class AsyncParty(BaseParty):
     """:class:`Party` for asyncio."""
 
     is_async = True
-    join = awaiting(BaseParty._join)
-    leave = awaiting(BaseParty._leave)
-    members = awaiting(BaseParty._members)
+    join = BaseParty._join
+    leave = BaseParty._leave
+    members = BaseParty._members
 
 
 class BaseSemaphore(Owned):
@@ -72,33 +76,34 @@ class BaseSemaphore(Owned):
             raise ValueError(f"permits must be at least 1, not {permits!r}")
         self.permits = permits
 
-    def _acquire(self, *, timeout_seconds: float | None = None) -> Steps[bool | None]:
+    async def _acquire(self, *, timeout_seconds: float | None = None) -> bool | None:
         """Wait up to *timeout_seconds* for one more permit; the result is as a lock's."""
+        with self._poll(timeout_seconds) as call:
+            hold = self._adopt(await self._wait_in_line(call), is_kept=self.session is None)
+            return hold is not None
+        return None
 
-        def wait(deadline: Deadline) -> Steps[bool]:
-            return (yield from self._wait(deadline, is_kept=self.session is None)) is not None
-
-        return self._poll(wait, timeout_seconds)
-
-    def _release(self) -> Steps[bool]:
+    async def _release(self) -> bool:
         """Release the caller's newest permit; return False if it was lost or none is held."""
-        return self._give_back(self._current(), is_exit=True)
+        with self._call() as call:
+            return await self._give_back(self._current(), call, is_exit=True)
 
-    def _enter(self) -> Steps[None]:
-        yield from self._wait(self._deadline(None), is_kept=True)
+    async def _enter(self) -> None:
+        with self._call() as call:
+            self._adopt(await self._wait_in_line(call), is_kept=True)
 
-    def _exit(self, *_: object) -> Steps[None]:
-        yield from self._release()
+    async def _exit(self, *_: object) -> None:
+        await self._release()
 
     @override
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+    async def _attempt(self, call: Call, ticket: Hold | None) -> Hold | Blocked:
         keys = [f"{self.key}/{number}" for number in range(self.permits)]
-        link, texts = yield from execute("MGET", *keys, deadline=deadline)
+        link, texts = await call.execute("MGET", *keys)
         if None not in texts:
             return Blocked(link, dict(zip(keys, texts, strict=True)))
         key = keys[texts.index(None)]
         hold = self.leases.new_hold(key, is_kept=False, on_lost=self.on_lost)
-        reply = yield from self.leases.take(hold, {key: None}, ticket=ticket, deadline=deadline)
+        reply = await self.leases.take(hold, {key: None}, ticket=ticket, call=call)
         return Blocked() if reply is None else hold
 
 
@@ -115,10 +120,10 @@ class AsyncSemaphore(BaseSemaphore):
     """:class:`Semaphore` for asyncio."""
 
     is_async = True
-    acquire = awaiting(BaseSemaphore._acquire)
-    release = awaiting(BaseSemaphore._release)
-    __aenter__ = awaiting(BaseSemaphore._enter)
-    __aexit__ = awaiting(BaseSemaphore._exit)
+    acquire = BaseSemaphore._acquire
+    release = BaseSemaphore._release
+    __aenter__ = BaseSemaphore._enter
+    __aexit__ = BaseSemaphore._exit
 
 
 class BaseBarrier(KeyedRecipe):
@@ -144,41 +149,41 @@ class BaseBarrier(KeyedRecipe):
         self.parties = parties
         self._expiry = ("PX", str(ceil(open_seconds * 1000))) if open_seconds < inf else ()
 
-    def _wait(self, *, timeout_seconds: float | None = None) -> Steps[bool | None]:
+    async def _wait(self, *, timeout_seconds: float | None = None) -> bool | None:
         """Wait for the others; return False on timeout. Parties that die meanwhile do not count."""
-        return self._poll(self._wait_until, timeout_seconds)
+        with self._poll(timeout_seconds) as call:
+            return await self._wait_until(call)
+        return None
 
-    def _wait_until(self, deadline: Deadline) -> Steps[bool]:
-        waiter = Waiter(deadline, patience_seconds=self.leases.lease_seconds)
+    async def _wait_until(self, call: Call) -> bool:
+        waiter = Waiter(call, patience_seconds=self.leases.lease_seconds)
         key, counted = f"{self.key}/{self.runner.new_id()}", set[Hold | None]()
         try:
             while True:
-                found = yield from persist(partial(self._arrive, key, counted, deadline), deadline)
-                if not isinstance(found, Blocked) or deadline.is_over:
+                found = await call.persist(partial(self._arrive, key, counted, call))
+                if not isinstance(found, Blocked) or call.deadline.is_over:
                     break
-                yield from waiter.wait(found)
+                await waiter.wait(found, call.deadline)
             if hold := self.leases.find(key):
-                yield from self.leases.release(hold, deadline=deadline)
+                await self.leases.release(hold, call=call)
             return found is True
         finally:
             if hold := self.leases.find(key):
                 self.leases.abandon(hold)
 
-    def _arrive(
-        self, key: str, counted: set[Hold | None], deadline: Deadline
-    ) -> Steps[bool | Blocked]:
+    async def _arrive(self, key: str, counted: set[Hold | None], call: Call) -> bool | Blocked:
         """Arrive under *key*, unless its hold was *counted*; return True if the barrier is open."""
-        link, state = yield from execute("GET", self.key, deadline=deadline)
+        link, state = await call.execute("GET", self.key)
         if state is not None:
             return True
-        hold = yield from self._hold_key(key, is_kept=True, on_lost=None, deadline=deadline)
+        hold = await self._hold_key(key, is_kept=True, on_lost=None, call=call)
         if hold in counted:
             return Blocked(link, {self.key: None})
-        arrived = yield from names_under(f"{self.key}/", deadline)
+        arrived = await call.names_under(f"{self.key}/")
         if len(arrived) < self.parties:
             counted.add(hold)
             return Blocked(link, {self.key: None})
-        yield from execute("SET", self.key, "open", *self._expiry, deadline=deadline)
+        await call.execute("SET", self.key, "open", *self._expiry)
         return True
 
 
@@ -192,4 +197,4 @@ class AsyncBarrier(BaseBarrier):
     """:class:`Barrier` for asyncio."""
 
     is_async = True
-    wait = awaiting(BaseBarrier._wait)
+    wait = BaseBarrier._wait

@@ -10,33 +10,29 @@ lease. The chain's time never runs faster than true time, so the holder stops tr
 before anyone else can take the key. (C. Gray and D. Cheriton, Leases, 1989)
 """
 
-import json
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from math import ceil, floor, inf, log2
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.holds import revoked
+from multipaxos.machines.records import revoked
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.runners import Job, Runner
-from multipaxos.recipes.steps import (
-    NO_DEADLINE,
+from multipaxos.recipes.calls import (
     RETRY_SECONDS,
+    Call,
     Deadline,
+    Job,
     Reply,
-    Sleep,
-    Steps,
-    execute,
+    Runner,
     is_outage,
     is_refusal,
     log,
-    persist,
-    transact,
 )
+from multipaxos.recipes.lock_record import text_of_hold
 from multipaxos.system.forking import tell_after_fork
 
 RENEWALS_PER_LEASE = 4
@@ -57,7 +53,7 @@ ANCHOR = "anchor"
 
 OnLost: TypeAlias = Callable[[str], object]
 OnDoubt: TypeAlias = Callable[[bool], object]
-Releasing: TypeAlias = Callable[["Hold"], Steps[bool]]
+Releasing: TypeAlias = Callable[["Hold", Call], Awaitable[bool]]
 
 
 @dataclass(eq=False, slots=True)
@@ -89,15 +85,6 @@ class Hold:
     def ends_at(self) -> float:
         """The local time from which the hold cannot be trusted."""
         return self.until if self.anchor is None else min(self.until, self.anchor.until)
-
-
-def holder_in(text: str | None) -> str | None:
-    """Return the holder's name in a held key's *text*; None if it is no such text."""
-    with suppress(ValueError, RecursionError):
-        match json.loads(text or "null"):
-            case {"holder": str(name), "hold": str()} | {"holder": str(name), "lost": str()}:
-                return name
-    return None
 
 
 @contextmanager
@@ -187,26 +174,25 @@ class Leases:
 
     def new_hold(self, key: str, *, is_kept: bool, on_lost: OnLost | None) -> Hold:
         """Return a hold on *key* that is not taken yet."""
-        since, hold_id = str(int(self.runner.time_of_day())), self.runner.new_id()
-        text = json.dumps(
-            {"holder": self.name, "since": since, "hold": hold_id}, ensure_ascii=False
-        )
+        text = text_of_hold(self.name, self.runner.time_of_day(), self.runner.new_id())
         return Hold(key, text, (("DEL", key),), is_kept=is_kept, on_lost=on_lost)
 
-    def take(
+    async def take(
         self,
         hold: Hold,
         watched: Mapping[str, str | None],
         *commands: Command,
         ticket: Hold | None = None,
         by: Command | None = None,
-        deadline: Deadline = NO_DEADLINE,
-    ) -> Steps[Reply | None]:
+        above: int = 0,
+        call: Call,
+    ) -> Reply | None:
         """
         Take *hold* and run *commands*, if the *watched* keys have these values.
 
         The same transaction releases the *ticket*. Return its link and the results of *commands*,
         or None if the hold was not taken. The key is set *by* SET, unless another command is given.
+        The hold's token is that link, unless it takes more to be *above* the given token.
         """
         taking = [by or ("SET", hold.key, hold.text, "PX", self.milliseconds), *commands]
         if ticket is not None:
@@ -214,23 +200,23 @@ class Leases:
             taking += ticket.release
         hold.until = self.now() + self.trusted_seconds
         try:
-            link, results = yield from transact(watched, *taking, deadline=deadline)
+            link, results = await call.transact(watched, *taking)
             if results is None:
                 return None
             if self.is_due(hold):
                 # The answer was slow, and the caller must not start with a lease that is ending.
                 asked_at = self.now()
-                if (yield from self._apply([hold], self._renewal_of, deadline)):
-                    hold.until = asked_at + self.trusted_seconds
-                else:
+                if not await self._apply([hold], self._renewal_of, call):
                     return None
+                hold.until = asked_at + self.trusted_seconds
             if self.now() >= hold.until:
-                yield from self._release_all([hold], deadline)
+                await self._release_all([hold], call)
                 return None
         except BaseException as error:
             if not is_refusal(error):
                 self.abandon(hold)  # The transaction may have been applied.
             raise
+        hold.token = max(link, above + 1)
         self.add(hold)
         if ticket is not None:
             self._remove([ticket])
@@ -267,14 +253,14 @@ class Leases:
 
     # -- renewing ----------------------------------------------------------------------------------
 
-    def renew(self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE) -> Steps[None]:
+    async def renew(self, holds: Sequence[Hold], call: Call) -> None:
         """Start a new lease for all *holds*, in one transaction; report those that are lost."""
         for some in batches(holds):
             batch = list(dict.fromkeys([*_anchors_of(some), *some]))
             asked_at = self.now()
             try:
                 trusted = [hold for hold in batch if self.is_held(hold)]
-                found = set((yield from self._apply(trusted, self._renewal_of, deadline)))
+                found = set(await self._apply(trusted, self._renewal_of, call))
             except MultipaxosError:
                 self._set_doubt(is_in_doubt=True)
                 raise
@@ -291,8 +277,8 @@ class Leases:
         keys = [hold.key] if hold.listed_in is None else [hold.key, hold.listed_in]
         return [("PEXPIRE", key, self.milliseconds, "GT") for key in keys]  # GT leaves a tie alone.
 
-    def _renew_kept(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
-        return self.renew(holds, deadline)
+    async def _renew_kept(self, holds: Sequence[Hold], call: Call) -> None:
+        await self.renew(holds, call)
 
     def _timed_holds(self) -> list[Hold]:
         """Return the holds whose leases the keeper must follow."""
@@ -303,7 +289,7 @@ class Leases:
         with self._lock:
             if self._keeper is not None or not self._holds:
                 return
-            keeper = self._keeper = self.runner.job(self._keep())
+            keeper = self._keeper = self.runner.job(self._keep)
         keeper.start()
 
     def stop_idle_keeper(self) -> bool:
@@ -316,7 +302,7 @@ class Leases:
             keeper.stop()
         return True
 
-    def _keep(self) -> Steps[None]:
+    async def _keep(self, call: Call) -> None:
         """Renew the kept holds when the first is due, and give up those that are running out."""
         while not self.stop_idle_keeper():
             now = self.now()
@@ -328,12 +314,13 @@ class Leases:
             look_at = min([now + self._renewal_seconds, *map(self._loss_time, holds)])
             if now < renewal_at - self._tick_seconds:
                 seconds = self._until_last_tick(min(renewal_at - now, IDLE_SECONDS))
-                yield Sleep(min(seconds, look_at - now))
+                await call.sleep(min(seconds, look_at - now))
                 continue
+            call.deadline = Deadline(self.now, look_at)
             try:
-                yield from self._renew_kept(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
+                await self._renew_kept(kept[:HOLDS_PER_REQUEST], call)
             except MultipaxosError:
-                yield Sleep(min(RETRY_SECONDS, max(0.0, look_at - self.now())))
+                await call.sleep(min(RETRY_SECONDS, call.deadline.seconds_left))
 
     def _until_last_tick(self, seconds: float) -> float:
         """Return the time until the last tick within so many *seconds*."""
@@ -370,10 +357,16 @@ class Leases:
         self._report_lost(lost)
 
     def _report_lost(self, holds: Sequence[Hold]) -> None:
-        calls = [partial(hold.on_lost, hold.key) for hold in holds if hold.on_lost is not None]
-        if calls:
+        callbacks = [partial(hold.on_lost, hold.key) for hold in holds if hold.on_lost is not None]
+
+        async def report(_: Call) -> None:
+            for callback in callbacks:
+                with logging_errors():
+                    callback()
+
+        if callbacks:
             # A job of their own, so that a slow callback delays no renewal.
-            self.runner.job(_call_all(calls)).start()
+            self.runner.job(report).start()
 
     def _set_doubt(self, *, is_in_doubt: bool) -> None:
         was_in_doubt, self.is_in_doubt = self.is_in_doubt, is_in_doubt
@@ -383,9 +376,7 @@ class Leases:
 
     # -- releasing ---------------------------------------------------------------------------------
 
-    def release(
-        self, *holds: Hold, deadline: Deadline = NO_DEADLINE, by: Releasing | None = None
-    ) -> Steps[bool]:
+    async def release(self, *holds: Hold, call: Call, by: Releasing | None = None) -> bool:
         """
         Release *holds*; return whether all were held until now.
 
@@ -397,21 +388,21 @@ class Leases:
             self._report_lost(self._remove(lapsed))
             self.abandon(*lapsed)
         try:
-            was_held = yield from self.release_now(trusted, deadline, by)
+            was_held = await self.release_now(trusted, call, by)
         except MultipaxosError as error:
             if not is_outage(error):
                 raise
             was_held = True
         return was_held and len(trusted) == len(holds)
 
-    def release_now(
-        self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE, by: Releasing | None = None
-    ) -> Steps[bool]:
+    async def release_now(
+        self, holds: Sequence[Hold], call: Call, by: Releasing | None = None
+    ) -> bool:
         """Release *holds*, if possible *by* a quicker way; return whether the chain had all."""
         self._remove(holds)
         try:
-            is_done = by is not None and bool(holds) and (yield from by(*holds))
-            return is_done or (yield from self._release_all(holds, deadline))
+            is_done = by is not None and bool(holds) and await by(holds[0], call)
+            return is_done or await self._release_all(holds, call)
         except BaseException:
             self.abandon(*holds)
             raise
@@ -420,50 +411,46 @@ class Leases:
         """Release *holds* in the background, if that succeeds before they expire anyway."""
         self._remove(holds)
         if holds:
-            with suppress(RuntimeError):  # The program or its event loop is ending.
-                self.runner.job(self._release_eventually(holds)).start()
+            self.runner.clean_up(partial(self._release_eventually, holds))
 
-    def _release_eventually(self, holds: Sequence[Hold]) -> Steps[None]:
-        deadline = Deadline.after(self.runner.now, self.lease_seconds)
+    async def _release_eventually(self, holds: Sequence[Hold], call: Call) -> None:
+        call.deadline = Deadline.after(self.runner.now, self.lease_seconds)
         try:
-            yield from persist(lambda: self._release_all(holds, deadline), deadline)
+            await call.persist(lambda: self._release_all(holds, call))
         except MultipaxosError:
             self._lose(_anchors_of(holds))  # Tied keys would never expire.
 
-    def _release_all(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[bool]:
+    async def _release_all(self, holds: Sequence[Hold], call: Call) -> bool:
         count = 0
         for batch in batches(sorted(holds, key=lambda hold: hold.text == ANCHOR)):
-            found = set((yield from self._apply(batch, lambda hold: hold.release, deadline)))
+            found = set(await self._apply(batch, lambda hold: hold.release, call))
             gone = [hold for hold in batch if hold not in found]
             flushed = [Hold(hold.key, text, ()) for hold in gone if (text := revoked(hold.text))]
-            yield from self._apply(flushed, lambda hold: [("DEL", hold.key)], deadline)
+            await self._apply(flushed, lambda hold: [("DEL", hold.key)], call)
             count += len(found)
         return count == len(holds)
 
     # -- many holds at once ------------------------------------------------------------------------
 
-    def _apply(
-        self,
-        holds: Sequence[Hold],
-        commands_of: Callable[[Hold], Sequence[Command]],
-        deadline: Deadline,
-    ) -> Steps[list[Hold]]:
+    async def _apply(
+        self, holds: Sequence[Hold], commands_of: Callable[[Hold], Sequence[Command]], call: Call
+    ) -> list[Hold]:
         """Run the commands of those *holds* that the chain still has; return these holds."""
         if not holds:
             return []
         commands = [command for hold in holds for command in commands_of(hold)]
-        reply = yield from transact({h.key: h.text for h in holds}, *commands, deadline=deadline)
+        reply = await call.transact({h.key: h.text for h in holds}, *commands)
         self._hear_of(reply.link)
         if reply.result is not None:
             return list(holds)
         if len(holds) == 1:
             return []
-        _, texts = yield from execute("MGET", *(hold.key for hold in holds), deadline=deadline)
+        _, texts = await call.execute("MGET", *(hold.key for hold in holds))
         left = [hold for hold, text in zip(holds, texts, strict=True) if text == hold.text]
         # In halves, so that a stream of releases cannot make every attempt fail.
         middle = len(left) // 2
-        first = yield from self._apply(left[:middle], commands_of, deadline)
-        return first + (yield from self._apply(left[middle:], commands_of, deadline))
+        first = await self._apply(left[:middle], commands_of, call)
+        return first + await self._apply(left[middle:], commands_of, call)
 
     def _hear_of(self, link: int) -> None:
         """Note that the chain has reached *link*. Does nothing by default."""
@@ -476,10 +463,3 @@ def _anchors_of(holds: Sequence[Hold]) -> list[Hold]:
 def batches(holds: Sequence[Hold]) -> Iterator[Sequence[Hold]]:
     """Return *holds* in parts that each fit into a request."""
     return (holds[at : at + HOLDS_PER_REQUEST] for at in range(0, len(holds), HOLDS_PER_REQUEST))
-
-
-def _call_all(calls: Sequence[Callable[[], Any]]) -> Steps[None]:
-    yield from ()
-    for call in calls:
-        with logging_errors():
-            call()

@@ -9,27 +9,23 @@ knows a shorter way. The list expires with the last ticket.
 The line provides fairness, and nothing else. Safety rests on each recipe's own transaction.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
 from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
+from multipaxos.errors import MultipaxosError
 from multipaxos.machines.lines import WAITING
 from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.calls import (
+    Call,
+    Deadline,
+    offer,
+)
 from multipaxos.recipes.crowds import Gate
 from multipaxos.recipes.leases import Hold, Leases
-from multipaxos.recipes.steps import (
-    Deadline,
-    NextChange,
-    Steps,
-    Wait,
-    Watch,
-    execute,
-    offer,
-    persist,
-)
 
 A = TypeVar("A")
 
@@ -53,37 +49,36 @@ class Blocked:
     seen: Mapping[str, str | None] = field(default_factory=dict)
 
 
-Attempt: TypeAlias = Callable[[Hold | None], Steps[A | Blocked]]
+Attempt: TypeAlias = Callable[[Call, Hold | None], Awaitable[A | Blocked]]
 """Tries once to take something, in a transaction that releases the given ticket."""
 
 
 class Waiter:
     """
-    Waits for changes until a *deadline*, but looks again after *patience_seconds*.
+    Waits for changes in a *call*, but looks again after *patience_seconds*.
 
     State: the newest link that has woken it.
     """
 
-    def __init__(self, deadline: Deadline, *, patience_seconds: float) -> None:
+    def __init__(self, call: Call, *, patience_seconds: float) -> None:
         """Watch nothing yet."""
-        self._deadline = deadline
+        self._call = call
         self._patience_seconds = patience_seconds
         self._woken_by = 0
 
-    def wait(self, blocked: Blocked) -> Steps[None]:
-        """Return once an attempt that was *blocked* may succeed."""
+    async def wait(self, blocked: Blocked, deadline: Deadline) -> None:
+        """Return once an attempt that was *blocked* may succeed, or at the *deadline*."""
         if not blocked.seen:
             return
         # A read may precede writes in its own link, so the watch must include that link.
         link = max(blocked.link, self._woken_by + 1)
         prefix = commonprefix(list(blocked.seen))  # noqa: RUF071 - keys are no paths
         if len(blocked.seen) == 1 and prefix:
-            yield Watch(key=prefix, from_link=link)
+            self._call.watch(link, key=prefix)
         else:
-            yield Watch(prefix=prefix, from_link=link)
-        clock = self._deadline.clock
-        end = min(self._deadline.at, clock() + self._patience_seconds)
-        while (seconds := end - clock()) > 0 and (change := (yield NextChange(seconds))):
+            self._call.watch(link, prefix=prefix)
+        end = deadline.within(self._patience_seconds)
+        while change := await self._call.next_change(end):
             if change.missed or blocked.seen.get(change.key or "", change.value) != change.value:
                 self._woken_by = change.link
                 return
@@ -109,95 +104,102 @@ class Line(Generic[A]):
 
     _has_turns_side_by_side = False
 
-    def __init__(self, leases: Leases, key: str, attempt: Attempt[A], deadline: Deadline) -> None:
+    def __init__(self, leases: Leases, key: str, attempt: Attempt[A], call: Call) -> None:
         """Stand outside the line."""
         self._leases = leases
         self._key = key
         self._line_key = line_key(key)
         self._attempt = attempt
-        self._deadline = deadline
+        self._call = call
         self._ticket: Hold | None = None
         self._ahead: list[str] = []
         self._listing = ""
 
-    def wait(self, before_each_look: Callable[[], Steps[object]] | None = None) -> Steps[A | None]:
-        """Return the result of the first attempt that succeeds; None after the deadline."""
-        runner, deadline = self._leases.runner, self._deadline
-        waiter = Waiter(deadline, patience_seconds=self._leases.lease_seconds)
+    async def wait(self, prepare: Callable[[Call], Awaitable[None]] | None = None) -> A | None:
+        """Return the result of the first successful attempt, or None; *prepare* for each look."""
+        runner, call = self._leases.runner, self._call
+        waiter = Waiter(call, patience_seconds=self._leases.lease_seconds)
         gate = runner.shared(self._line_key, lambda: Gate(WAITERS_MAX, runner.signal))
         place = gate.enter()
         try:
             if not place.is_set():
-                if before_each_look is not None:
-                    yield from persist(before_each_look, deadline)
-                yield Wait(place, max(0.0, deadline.seconds_left))
+                if prepare is not None:
+                    await call.persist(partial(prepare, call))
+                await call.wait(place, call.deadline.seconds_left)
             while True:
-                found = yield from persist(partial(self._look, before_each_look), deadline)
+                try:
+                    if prepare is not None:
+                        await prepare(call)
+                    is_in_line = self._leases.is_held(self._ticket)
+                    found = await (self._look() if is_in_line else self._arrive())
+                except MultipaxosError as error:
+                    await call.outlast(error)
+                    continue
                 if not isinstance(found, Blocked):
                     return found
-                if (found.seen and deadline.is_over) or (yield from self._is_pointless()):
+                if (found.seen and call.deadline.is_over) or await self._is_pointless():
                     break
-                yield from waiter.wait(found)
+                await waiter.wait(found, call.deadline)
             ticket, self._ticket = self._ticket, None
             if ticket is not None:
-                yield from self._leases.release(ticket, deadline=deadline)
+                await self._leases.release(ticket, call=call)
             return None
         finally:
             gate.leave(place)
             self._leave()
 
-    def _is_pointless(self) -> Steps[bool]:
+    async def _is_pointless(self) -> bool:
         """Tell whether to give up before the deadline. Never by default."""
-        yield from ()
         return False
 
-    def _look(self, prepare: Callable[[], Steps[object]] | None) -> Steps[A | Blocked]:
-        if prepare is not None:
-            yield from prepare()
-        if not self._leases.is_held(self._ticket):
-            return (yield from self._arrive())
+    async def _look(self) -> A | Blocked:
         assert self._ticket is not None, "it is held"
         own = self._ticket.key.removeprefix(ticket_key(self._key, ""))
-        link, present = yield from self._find([*self._ahead, own], least=2)
+        link, present = await self._find([*self._ahead, own], least=2)
         if own not in present:
-            return (yield from self._arrive())
+            return await self._arrive()
         self._ahead = present[:-1]
         if self._ahead:
-            return (yield from self._look_from_behind(link))
-        return (yield from self._take_turn(self._ticket))
+            return await self._look_from_behind(link)
+        return await self._take_turn(self._ticket)
 
-    def _look_from_behind(self, link: int) -> Steps[A | Blocked]:
+    async def _take_shortcut(self) -> A | Blocked | None:
+        """Arrive in a quicker way, if there is one."""
+        return None
+
+    async def _look_from_behind(self, link: int) -> A | Blocked:
         """Go on while others were ahead in *link*."""
-        yield from ()
         return self._behind(link)
 
-    def _arrive(self) -> Steps[A | Blocked]:
+    async def _arrive(self) -> A | Blocked:
         """Make an attempt if nobody waits. Otherwise, or if it is blocked, enter the line."""
         self._leave()
-        link, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
+        if (found := await self._take_shortcut()) is not None:
+            return found
+        link, listing = await self._call.execute("GET", self._line_key)
         self._listing, self._ahead = listing or "", []
         listed = self._listing.split()
         if listed:
-            link, self._ahead = yield from self._find(listed)
+            link, self._ahead = await self._find(listed)
         if not self._ahead:
-            found = yield from self._attempt(None)
-        elif self._deadline.is_over:
-            found = yield from self._look_from_behind(link)
+            found = await self._attempt(self._call, None)
+        elif self._call.deadline.is_over:
+            found = await self._look_from_behind(link)
         else:
             found = self._behind(link)
         if not isinstance(found, Blocked):
             return found
-        if self._deadline.is_over and (found.seen or not self._has_turns_side_by_side):
+        if self._call.deadline.is_over and (found.seen or not self._has_turns_side_by_side):
             return found  # After a lost race it tries again: in line, it would have to give up.
         is_next = not self._ahead
-        entered = yield from self._enter()
+        entered = await self._enter()
         if entered is not None:
             return entered
         if self._ticket is None or (is_next and not self._ahead):
             return found
-        return (yield from self._look_from_behind(link)) if self._ahead else Blocked()
+        return await self._look_from_behind(link) if self._ahead else Blocked()
 
-    def _enter(self) -> Steps[A | Blocked | None]:
+    async def _enter(self) -> A | Blocked | None:
         """
         Take a ticket, and drop the waiters that are gone. A subclass may get further.
 
@@ -210,13 +212,13 @@ class Line(Generic[A]):
         enter: list[Command] = []
         if gone:
             # If another waiter has entered meanwhile, the next one trims the listing.
-            _, left = yield from execute("PTTL", key, deadline=self._deadline)
+            _, left = await self._call.execute("PTTL", key)
             enter += [("CAS", key, self._listing, "".join(f"{each} " for each in self._ahead))]
             enter += [("PEXPIRE", key, str(left), "NX")] if left > 0 else []
         enter += [("APPEND", key, f"{name} ")]
         enter += [("PEXPIRE", key, leases.milliseconds, when) for when in ("NX", "GT")]
-        taking = leases.take(ticket, {}, *enter, ("GET", key), deadline=self._deadline)
-        if reply := (yield from offer(taking)):
+        taking = leases.take(ticket, {}, *enter, ("GET", key), call=self._call)
+        if reply := await offer(taking):
             self._ticket, self._listing = ticket, reply.result[-1]
             self._ahead = [each for each in self._listing.split()[:-1] if each not in gone]
             self._prepare_to_leave(ticket)
@@ -234,24 +236,24 @@ class Line(Generic[A]):
                 ("PEXPIRE", key, "0", "NX"),
             )
 
-    def _take_turn(self, ticket: Hold) -> Steps[A | Blocked]:
+    async def _take_turn(self, ticket: Hold) -> A | Blocked:
         self._prepare_to_leave(ticket)
-        found = yield from self._attempt(ticket)
+        found = await self._attempt(self._call, ticket)
         if not isinstance(found, Blocked):
             self._ticket = None
         return found
 
-    def _find(self, names: list[str], *, least: int = 1) -> Steps[tuple[int, list[str]]]:
+    async def _find(self, names: list[str], *, least: int = 1) -> tuple[int, list[str]]:
         """Return a link, and the *names* that may still wait; the last *least* ones surely do."""
         while True:
             earlier, last = names[:-CHECKED_TOGETHER], names[-CHECKED_TOGETHER:]
             keys = [ticket_key(self._key, name) for name in last] or [self._line_key]
-            link, texts = yield from execute("MGET", *keys, deadline=self._deadline)
+            link, texts = await self._call.execute("MGET", *keys)
             present = list(compress(last, texts))
             if not earlier or len(present) >= least:
                 return link, earlier + present
             # The listing has dropped most of those that are gone.
-            _, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
+            _, listing = await self._call.execute("GET", self._line_key)
             listed = set((listing or "").split())
             names = [name for name in earlier if name in listed] + present
 

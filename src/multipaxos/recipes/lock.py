@@ -13,7 +13,7 @@ An exclusive holder holds the lock's own key. Each reader holds a key of its own
 key lists. Whoever takes the lock has read that key, and its transaction requires that it has not
 changed. A busy lock passes from one exclusive holder to the next; see :mod:`.succession`.
 """
-# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
+# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -24,17 +24,23 @@ from typing import Any, ClassVar
 
 from typing_extensions import override
 
+from multipaxos.client.shell import blocking
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.holds import READERS
 from multipaxos.machines.lines import COUNTER
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.leases import Hold, holder_in
+from multipaxos.recipes.calls import (
+    Call,
+    Reply,
+    is_refusal,
+)
+from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked
-from multipaxos.recipes.lock_record import OLDER_LEASE_SECONDS, LockRecord, parse_record, wait_out
+from multipaxos.recipes.lock_record import LockRecord, holder_in, parse_record
+from multipaxos.recipes.older_locks import OLDER_LEASE_SECONDS, wait_out
 from multipaxos.recipes.ownership import Fenced, with_asker
 from multipaxos.recipes.periods import NotBegunError, Period, PeriodLine, bounds
-from multipaxos.recipes.recipe import Source, awaiting, blocking
-from multipaxos.recipes.steps import Deadline, Steps, execute, offer
+from multipaxos.recipes.recipe import Source
 from multipaxos.recipes.succession import HeirLine, Succession
 
 
@@ -85,15 +91,16 @@ class BaseLock(Fenced):
         hold = self._current()
         return hold.ends_at - self.leases.now() if hold and self.leases.is_held(hold) else 0.0
 
-    def _holder(self) -> Steps[str | None]:
+    async def _holder(self) -> str | None:
         """Return the name of the exclusive holder; None if there is none."""
-        _, text = yield from execute("GET", self.key)
+        with self._call() as call:
+            _, text = await call.execute("GET", self.key)
         name = holder_in(text)
         return parse_record(text).name if name is None else name
 
-    def _acquire(
+    async def _acquire(
         self, *, timeout_seconds: float | None = None, _asker: object = None
-    ) -> Steps[bool | None]:
+    ) -> bool | None:
         """
         Wait up to *timeout_seconds* for the lock; return whether it is held for a whole lease.
 
@@ -101,11 +108,9 @@ class BaseLock(Fenced):
         and a longer one gives None. A caller that holds the lock already renews it, so a leader can
         call this in a loop and work while it returns True. For a job, see ``run_once``.
         """
-
-        def wait(deadline: Deadline) -> Steps[bool]:
-            return (yield from self._acquire_or_renew(deadline, asker=_asker)) is not None
-
-        return self._poll(wait, timeout_seconds)
+        with self._poll(timeout_seconds) as call:
+            return await self._acquire_or_renew(call, asker=_asker) is not None
+        return None
 
     def _period_now(self, seconds: float | None, zone: tzinfo | str | None) -> Period | None:
         if seconds is not None:
@@ -114,47 +119,52 @@ class BaseLock(Fenced):
             raise ValueError("period_zone needs period_seconds")
         return None
 
-    def _begin_job(
+    async def _begin_job(
         self, job: object, period: Period | None, timeout_seconds: float | None
-    ) -> Steps[Hold | None]:
+    ) -> Hold | None:
         """Take the lock, and the *period* if there is one; None if somebody else has either."""
         if not callable(job) or (iscoroutinefunction(job) and not self.is_async):
             raise TypeError(
                 f"{type(self).__name__} cannot run {job!r}: pass a function of its kind"
             )
-        deadline = self._deadline(timeout_seconds)
-        if period is None:
-            return (yield from self._wait(deadline, is_kept=True))
-        while (yield from period.is_open(deadline)):
-            attempt = partial(self._attempt, deadline, period=period)
-            if hold := (yield from PeriodLine(period, attempt, deadline).wait()):
+        with self._call(timeout_seconds) as call:
+            hold = await (self._wait_for(period, call) if period else self._wait_in_line(call))
+            return self._adopt(hold, is_kept=True)
+
+    async def _wait_for(self, period: Period, call: Call) -> Hold | None:
+        while await period.is_open(call):
+            attempt = partial(self._attempt, period=period)
+            if hold := await PeriodLine(period, attempt, call).wait():
                 self._keep(hold)
-                if (yield from period.begin(hold, deadline)):
-                    return self._adopt(hold, is_kept=True)
-                yield from self.leases.release(hold, deadline=deadline)
-            elif deadline.is_over and (yield from period.read(deadline))[1] is None:
+                if await period.begin(hold, call):
+                    return hold
+                await self.leases.release(hold, call=call)
+            elif call.deadline.is_over and (await period.read(call))[1] is None:
                 period.warn("is skipped here: an earlier run still has the lock")
                 break
         return None
 
-    def _renew(self) -> Steps[None]:
+    async def _renew(self) -> None:
         """Start a new lease; raise LockLostError if the lock was lost."""
         hold = self._held(self._current())
-        yield from self.leases.renew([hold])
+        with self._call() as call:
+            await self.leases.renew([hold], call)
         self._held(hold)
 
-    def _release(self) -> Steps[bool]:
+    async def _release(self) -> bool:
         """Release the lock; return False if it was lost before. LockLostError if never acquired."""
         hold = self._current()
-        return self._give_back(hold or self._held(hold))
+        with self._call() as call:
+            return await self._give_back(hold or self._held(hold), call)
 
-    def _exit(self, error: type[BaseException] | None, *_: object) -> Steps[None]:
+    async def _exit(self, error: type[BaseException] | None, *_: object) -> None:
         hold = self._current()
-        if error is NotBegunError and hold and hold.period:
-            period, hold.period = hold.period, None
-            with suppress(MultipaxosError):
-                yield from self.leases.release_now([period])
-        was_held = yield from self._give_back(hold, is_exit=True)
+        with self._call() as call:
+            if error is NotBegunError and hold and hold.period:
+                period, hold.period = hold.period, None
+                with suppress(MultipaxosError):
+                    await self.leases.release_now([period], call)
+            was_held = await self._give_back(hold, call, is_exit=True)
         if not was_held and error is None:
             raise LockLostError(
                 "the lock was lost before the work was done: it could not be renewed in time, or "
@@ -169,32 +179,31 @@ class BaseLock(Fenced):
         return hold
 
     @override
-    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
+    def _wait_in_line(self, call: Call) -> Awaitable[Hold | None]:
         if self.is_shared:
-            return super()._wait_in_line(deadline)
-        return HeirLine(self._succession, partial(self._attempt, deadline), deadline).wait()
+            return super()._wait_in_line(call)
+        return HeirLine(self._succession, self._attempt, call).wait()
 
     @override
-    def _let_go(self, hold: Hold) -> Steps[bool]:
+    async def _let_go(self, hold: Hold, call: Call) -> bool:
         if hold.period:
             hold.release += (("SET", hold.period.key, hold.text, "XX", "KEEPTTL"),)  # Unmarked.
-        if self.is_shared or hold.period:
-            return super()._let_go(hold)
-        return self.leases.release(hold, by=self._succession.pass_on)
+        by = None if self.is_shared or hold.period else self._succession.pass_on
+        return await self.leases.release(hold, call=call, by=by)
 
     @override
-    def _attempt(
-        self, deadline: Deadline, ticket: Hold | None, period: Period | None = None
-    ) -> Steps[Hold | Blocked]:
+    async def _attempt(
+        self, call: Call, ticket: Hold | None, period: Period | None = None
+    ) -> Hold | Blocked:
         keys = (self.key, self._token_key)
-        link, (text, highest) = yield from execute("MGET", *keys, deadline=deadline)
+        link, (text, highest) = await call.execute("MGET", *keys)
         if holder_in(text) is not None:
             return Blocked(link, {self.key: text})
         record = parse_record(text)
         if record.owner is not None:
             seconds = self._older_lease_seconds
-            return (yield from wait_out(self.key, text, lease_seconds=seconds, deadline=deadline))
-        readers = yield from self._find_readers(record.readers, deadline)
+            return await wait_out(self.key, text, lease_seconds=seconds, call=call)
+        readers = await self._find_readers(record.readers, call)
         if readers and not self.is_shared:
             name, held = readers.popitem()
             return Blocked(link, {self._reader_key(name): held})
@@ -204,31 +213,32 @@ class BaseLock(Fenced):
         counting = [("SET", self._token_key, str(above + 1))] if above >= link else []
         watched = dict(zip(keys, (text, highest), strict=True))
 
-        def take(hold: Hold, *commands: Command) -> Steps[Hold | Blocked]:
+        def take(hold: Hold, *commands: Command) -> Awaitable[Reply | None]:
             if period is not None:
                 watched[period.key], commands = None, (*commands, period.taking(hold))
-            return self._take(
-                hold, watched, *commands, *counting, above=above, ticket=ticket, deadline=deadline
+            return self.leases.take(
+                hold, watched, *commands, *counting, above=above, ticket=ticket, call=call
             )
 
         if self.is_shared:
-            return (yield from self._take_as_reader(take, record.token, tuple(readers)))
+            return await self._take_as_reader(take, record.token, tuple(readers))
         hold = self.leases.new_hold(self.key, is_kept=False, on_lost=self.on_lost)
         hold.release = (self._succession.freeing(hold),)
-        found = yield from take(hold)
+        if not await take(hold):
+            return Blocked()
         hold.release = (self._succession.freeing(hold),)  # Now with its token.
-        return found
+        return hold
 
-    def _find_readers(self, names: tuple[str, ...], deadline: Deadline) -> Steps[dict[str, str]]:
+    async def _find_readers(self, names: tuple[str, ...], call: Call) -> dict[str, str]:
         """Return the text of each reader among *names* that still holds the lock."""
         if not names:
             return {}
-        _, texts = yield from execute("MGET", *map(self._reader_key, names), deadline=deadline)
+        _, texts = await call.execute("MGET", *map(self._reader_key, names))
         return {name: text for name, text in zip(names, texts, strict=True) if text is not None}
 
-    def _take_as_reader(
-        self, take: Callable[..., Steps[Hold | Blocked]], token: int, others: tuple[str, ...]
-    ) -> Steps[Hold | Blocked]:
+    async def _take_as_reader(
+        self, take: Callable[..., Awaitable[Reply | None]], token: int, others: tuple[str, ...]
+    ) -> Hold | Blocked:
         """List a new reader in the lock's key, which expires only after all that it lists."""
         key, name, lease = self.key, self.runner.new_id(), self.leases.milliseconds
         on_lost = self.on_lost
@@ -238,18 +248,22 @@ class BaseLock(Fenced):
         listing, leaving = LockRecord(token=token, readers=(*others, name)).text, hold.release
         hold.listed_in = key
         if others:
-            longer = ("PEXPIRE", key, lease, "GT")
-            return (yield from take(hold, ("SET", key, listing, "KEEPTTL"), longer))
+            commands = ("SET", key, listing, "KEEPTTL"), ("PEXPIRE", key, lease, "GT")
+            return hold if await take(hold, *commands) else Blocked()
         if not token:
             # The first RELEASE does nothing, but older chains refuse it. Their FLUSHDB would delete
             # an expiring list.
             passing = self._succession.passing_on
             hold.release = (*leaving, passing(Hold(key, listing, ())))
-            commands = ("SET", key, listing, "PX", lease), passing(hold)
-            if found := (yield from offer(take(hold, *commands))):
-                return found
+            try:
+                is_taken = await take(hold, ("SET", key, listing, "PX", lease), passing(hold))
+            except MultipaxosError as error:
+                if not is_refusal(error):
+                    raise
+            else:
+                return hold if is_taken else Blocked()
         hold.release = (*leaving, ("CAS", key, listing, LockRecord(token=token).text))
-        return (yield from take(hold, ("SET", key, listing)))
+        return hold if await take(hold, ("SET", key, listing)) else Blocked()
 
     def _reader_key(self, name: str) -> str:
         return f"{self.key}{READERS}{name}"
@@ -302,13 +316,13 @@ class AsyncLock(BaseLock):
     """:class:`Lock` for asyncio; tasks may share the object."""
 
     is_async = True
-    holder = awaiting(BaseLock._holder)
-    acquire = with_asker(awaiting(BaseLock._acquire))
-    renew = awaiting(BaseLock._renew)
-    release = awaiting(BaseLock._release)
-    __aenter__ = awaiting(BaseLock._enter)
-    __aexit__ = awaiting(BaseLock._exit)
-    _begin = awaiting(BaseLock._begin_job)
+    holder = BaseLock._holder
+    acquire = with_asker(BaseLock._acquire)
+    renew = BaseLock._renew
+    release = BaseLock._release
+    __aenter__ = BaseLock._enter
+    __aexit__ = BaseLock._exit
+    _begin = BaseLock._begin_job
 
     async def run_once(
         self,

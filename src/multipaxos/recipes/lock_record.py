@@ -1,27 +1,30 @@
-"""
-The record with which an older library marks a lock. A lock that has one keeps it when it is free.
-
-That library (commit e476841d and before) keeps ``{"token": 7, "owner": null, "renewals": 0}`` in
-the key for good, and takes the lock by compare-and-set. While we hold the lock, the key has a text
-that it refuses to overwrite. So does a record that lists readers. While it holds the lock, we wait.
-
-Its record does not tell its lease, so nothing can tell a dead holder from one with a longer lease.
-A holder counts as dead once its record has stayed the same for longer than any lease that it is
-known or said to have. The chain measures that time, so that many short attempts add up.
-"""
+"""Converts between Python and the JSON of :mod:`multipaxos.machines.records`."""
 
 import json
 from contextlib import suppress
 from dataclasses import dataclass
-from math import ceil, inf
+from typing import Any
 
-from multipaxos.recipes.line import Blocked
-from multipaxos.recipes.steps import Deadline, Steps, execute, transact
+from multipaxos.machines.records import held_text, record_text
 
-OLDER_LEASE_SECONDS = 60.0
-"""By default, an older holder's lease is taken to be this long, or as long as the waiter's."""
-GAPS_PER_LEASE = 4.5
-"""A ``with`` block of that library renews a little more than four times per lease."""
+
+def text_of_hold(name: str, since: float, hold_id: str) -> str:
+    """Return the text of a key that *name* holds."""
+    return held_text(json.dumps(name, ensure_ascii=False), since=int(since), hold_id=hold_id)
+
+
+def fields_in(text: str | None) -> dict[str, Any]:
+    """Return the fields of a held key's *text*, even if it was revoked; none for any other text."""
+    with suppress(ValueError, RecursionError):
+        match fields := json.loads(text or "null"):
+            case {"holder": str(), "hold": str()} | {"holder": str(), "lost": str()}:
+                return dict(fields)
+    return {}
+
+
+def holder_in(text: str | None) -> str | None:
+    """Return the holder's name in a held key's *text*; None if it is no such text."""
+    return fields_in(text).get("holder")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +45,7 @@ class LockRecord:
         """The record as stored."""
         if self.readers:
             return json.dumps({"token": self.token, "readers": self.readers})
-        return json.dumps({"token": self.token, "owner": self.owner, "renewals": self.renewals})
+        return record_text(self.token, owner=json.dumps(self.owner), renewals=self.renewals)
 
     @property
     def name(self) -> str | None:
@@ -66,29 +69,3 @@ def parse_record(text: str | None) -> LockRecord:
             case {"token": int(token), "readers": [str(), *_] as readers, **others} if not others:
                 return LockRecord(token=token, readers=tuple(readers))
     raise ValueError(f"this is not a lock, but another value: {text[:80]!r}")
-
-
-def wait_out(key: str, text: str, *, lease_seconds: float, deadline: Deadline) -> Steps[Blocked]:
-    """Time the record *text* of an older holder in *key*, and free the lock once it is stale."""
-    copy, timer = f"{key}#timed", f"{key}#silence"
-    link, (copied, running) = yield from execute("MGET", copy, timer, deadline=deadline)
-    if lease_seconds == inf:
-        return Blocked(link, {key: text})
-    allowed, _, timed = (copied or "0").partition(" ")
-    record, before = parse_record(text), parse_record(timed or None)
-    milliseconds = ceil(lease_seconds * 1000)
-    if before.owner == record.owner:
-        milliseconds = max(milliseconds, int(allowed))
-        if running is not None and record.renewals > before.renewals:
-            _, left = yield from execute("PTTL", timer, deadline=deadline)
-            gap = (int(allowed) - left) / (record.renewals - before.renewals)
-            milliseconds = max(milliseconds, ceil(GAPS_PER_LEASE * gap))
-    if (timing := f"{milliseconds} {text}") != copied:
-        start = [("SET", copy, timing), ("SET", timer, "1", "PX", str(milliseconds))]
-        yield from transact({key: text}, *start, deadline=deadline)
-    elif running is None:
-        free = [("SET", key, LockRecord(token=record.token).text), ("DEL", copy)]
-        yield from transact({key: text, copy: copied, timer: None}, *free, deadline=deadline)
-    else:
-        return Blocked(link, {key: text, timer: running})
-    return Blocked()

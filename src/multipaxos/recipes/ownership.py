@@ -7,18 +7,21 @@ polls may make each call in a new thread or task, so a poll continues the hold o
 
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
-from typing import Any, Unpack, cast
+from typing import Any, TypeVar, Unpack, cast
 from weakref import ref
 
-from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.calls import (
+    Call,
+)
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
-from multipaxos.recipes.recipe import KeyedRecipe, M, Options, Source
-from multipaxos.recipes.steps import Deadline, Steps, persist
+from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
 from multipaxos.system.forking import tell_after_fork
+
+M = TypeVar("M")
 
 
 class Owned(KeyedRecipe, ABC):
@@ -42,15 +45,11 @@ class Owned(KeyedRecipe, ABC):
         self._lock = threading.Lock()
 
     @abstractmethod
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+    async def _attempt(self, call: Call, ticket: Hold | None) -> Hold | Blocked:
         """Try once to take a hold, in exchange for the *ticket*."""
 
-    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
-        return Line(self.leases, self.key, partial(self._attempt, deadline), deadline).wait()
-
-    def _wait(self, deadline: Deadline, *, is_kept: bool) -> Steps[Hold | None]:
-        """Return a new hold of the caller; None after the *deadline*."""
-        return self._adopt((yield from self._wait_in_line(deadline)), is_kept=is_kept)
+    def _wait_in_line(self, call: Call) -> Awaitable[Hold | None]:
+        return Line(self.leases, self.key, self._attempt, call).wait()
 
     def _adopt(self, hold: Hold | None, *, is_kept: bool) -> Hold | None:
         """Make the caller the owner of *hold*, if there is one, and return it."""
@@ -77,16 +76,16 @@ class Owned(KeyedRecipe, ABC):
         """Return the caller's hold, or else the newest: one thread may act for another."""
         return self._own() or next(reversed(self._owners.copy()), None)
 
-    def _give_back(self, hold: Hold | None, *, is_exit: bool = False) -> Steps[bool]:
+    async def _give_back(self, hold: Hold | None, call: Call, *, is_exit: bool = False) -> bool:
         """Release *hold*; return whether it was held until now."""
         if hold is None:
             return False
         if is_exit or not hold.is_kept:
             self._owners.pop(hold, None)
-        return (yield from self._let_go(hold))
+        return await self._let_go(hold, call)
 
-    def _let_go(self, hold: Hold) -> Steps[bool]:
-        return self.leases.release(hold)
+    async def _let_go(self, hold: Hold, call: Call) -> bool:
+        return await self.leases.release(hold, call=call)
 
 
 class Fenced(Owned, ABC):
@@ -101,17 +100,17 @@ class Fenced(Owned, ABC):
 
     _last: tuple[Hold, ref[object], bool] | None = None
 
-    def _acquire_or_renew(
-        self, deadline: Deadline, *, is_kept: bool = False, asker: object = None
-    ) -> Steps[Hold | None]:
-        """Return the caller's hold, with a whole new lease; None after the *deadline*."""
-        asker, is_poll = asker or self.runner.caller(), deadline.at < inf
+    async def _acquire_or_renew(
+        self, call: Call, *, is_kept: bool = False, asker: object = None
+    ) -> Hold | None:
+        """Return the caller's hold, with a whole new lease; None after the deadline."""
+        asker, is_poll = asker or self.runner.caller(), call.deadline.at < inf
         hold = before = self._own() or self._left_over(asker, is_poll=is_poll)
         if before is not None:
-            yield from persist(partial(self._renew_own, before, deadline), deadline)
+            await call.persist(partial(self._renew_own, before, call))
             is_kept = is_kept or before.is_kept
         if not self.leases.is_held(before):
-            hold = yield from self._wait(deadline, is_kept=is_kept)
+            hold = self._adopt(await self._wait_in_line(call), is_kept=is_kept)
         if hold is not None:
             if before not in (None, hold):
                 self._owners.pop(before, None)
@@ -137,35 +136,18 @@ class Fenced(Owned, ABC):
     def _has_ended(self, caller: ref[object]) -> bool:
         return (alive := caller()) is None or self.runner.has_ended(alive)
 
-    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[None]:
-        return self.leases.renew([hold], deadline)
+    async def _renew_own(self, hold: Hold, call: Call) -> None:
+        await self.leases.renew([hold], call)
 
-    def _enter(self) -> Steps[int]:
+    async def _enter(self) -> int:
         """Wait for as long as it takes, renew in the background, and return the token."""
         own = self._own()
         if own is not None and own.is_kept:
             raise RuntimeError(f"this caller is already inside a with block of {self.key!r}")
-        hold = yield from self._acquire_or_renew(self._deadline(None), is_kept=True)
+        with self._call() as call:
+            hold = await self._acquire_or_renew(call, is_kept=True)
         assert hold is not None, "there is no deadline"
         return hold.token
-
-    def _take(
-        self,
-        hold: Hold,
-        watched: Mapping[str, str | None],
-        *commands: Command,
-        above: int,
-        ticket: Hold | None,
-        deadline: Deadline,
-    ) -> Steps[Hold | Blocked]:
-        """Take *hold* as :meth:`Leases.take` does, with a token *above* the given one."""
-        reply = yield from self.leases.take(
-            hold, watched, *commands, ticket=ticket, deadline=deadline
-        )
-        if reply is None:
-            return Blocked()
-        hold.token = max(reply.link, above + 1)
-        return hold
 
 
 def with_asker(method: M) -> M:

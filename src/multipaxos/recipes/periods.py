@@ -17,10 +17,17 @@ from zoneinfo import ZoneInfo
 from typing_extensions import override
 
 from multipaxos.errors import MultipaxosError
+from multipaxos.machines.records import marked
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.leases import Hold, Leases, holder_in
+from multipaxos.recipes.calls import (
+    Call,
+    Deadline,
+    is_outage,
+    log,
+)
+from multipaxos.recipes.leases import Hold, Leases
 from multipaxos.recipes.line import Attempt, Blocked, Line, Waiter
-from multipaxos.recipes.steps import Deadline, Steps, execute, is_outage, log, persist, transact
+from multipaxos.recipes.lock_record import fields_in, holder_in
 
 PERIOD = "#period/"
 """The key of a period consists of the lock's key, this, and the Unix time at which it begins."""
@@ -67,56 +74,50 @@ class Period:
         self.key = f"{key}{PERIOD}{times[0]:.15g}"
         self._late_at = times[1] + LATE_SECONDS_MAX
 
-    def read(self, deadline: Deadline) -> Steps[tuple[int, str | None]]:
+    async def read(self, call: Call) -> tuple[int, str | None]:
         """Return a link and the key's text. A caller that keeps finding none does not get late."""
         asked_at = self.leases.runner.time_of_day()
-        link, text = yield from persist(
-            lambda: execute("GET", self.key, deadline=deadline), deadline
-        )
+        link, text = await call.persist(lambda: call.execute("GET", self.key))
         if text is None and self.leases.runner.time_of_day() <= self._late_at:
             self._late_at = max(self._late_at, asked_at + LATE_SECONDS_MAX)
         return link, text
 
-    def is_open(self, deadline: Deadline) -> Steps[bool]:
+    async def is_open(self, call: Call) -> bool:
         """Tell whether the job may still begin. If it may not, and may not have run, say why."""
         lease_seconds = self.leases.lease_seconds
         # Even a single attempt waits to see whether a rival that has taken the period begins.
-        is_single = deadline.grace_seconds == inf
-        patience = Deadline.after(deadline.clock, 2 * lease_seconds) if is_single else deadline
-        waiter = Waiter(patience, patience_seconds=lease_seconds)
-        link, text = yield from self.read(deadline)
-        while TAKEN in _fields(text) and not patience.is_over:
-            yield from waiter.wait(Blocked(link, {self.key: text}))
-            link, text = yield from self.read(deadline)
+        deadline = call.deadline
+        if deadline.grace_seconds == inf:
+            deadline = Deadline.after(deadline.clock, 2 * lease_seconds)
+        waiter = Waiter(call, patience_seconds=lease_seconds)
+        link, text = await self.read(call)
+        while TAKEN in fields_in(text) and not deadline.is_over:
+            await waiter.wait(Blocked(link, {self.key: text}), deadline)
+            link, text = await self.read(call)
         if text is None:
             if is_late := self.leases.runner.time_of_day() > self._late_at:
                 self.warn("is skipped: its period is long over")
             return not is_late
-        if TAKEN in _fields(text):
+        if TAKEN in fields_in(text):
             self.warn(f"is skipped here: {holder_in(text)} has taken the period, but not begun")
-        elif (yield from persist(lambda: self._is_deserted(text, deadline), deadline)):
+        elif await call.persist(lambda: self._is_deserted(text, call)):
             self.warn(f"may not have run: {holder_in(text)} took the period, and reported no end")
         else:
             log.info("the job %r was begun in this period by %s", self.job, holder_in(text))
         return False
 
-    def _is_deserted(self, text: str, deadline: Deadline) -> Steps[bool]:
-        if (key := _fields(text).get(BEGUN)) is None:
+    async def _is_deserted(self, text: str, call: Call) -> bool:
+        if (key := fields_in(text).get(BEGUN)) is None:
             return False
-        _, (again, held) = yield from execute("MGET", self.key, key, deadline=deadline)
+        _, (again, held) = await call.execute("MGET", self.key, key)
         return again == text and (held is None or text != _marked(held, BEGUN, key))
 
     def taking(self, hold: Hold) -> Command:
         """Return the command that takes the period for one lease, together with *hold*."""
-        return (
-            "SET",
-            self.key,
-            _marked(hold.text, TAKEN, hold.key),
-            "PX",
-            self.leases.milliseconds,
-        )
+        text = _marked(hold.text, TAKEN, hold.key)
+        return ("SET", self.key, text, "PX", self.leases.milliseconds)
 
-    def begin(self, hold: Hold, deadline: Deadline) -> Steps[bool]:
+    async def begin(self, hold: Hold, call: Call) -> bool:
         """Use up the period that was taken with *hold*; return whether the job may start now."""
         now = self.leases.runner.time_of_day()
         if now > self._late_at:
@@ -124,17 +125,17 @@ class Period:
         mark = Hold(self.key, _marked(hold.text, BEGUN, hold.key), (("DEL", self.key),))
         seconds = max(self._late_at - now, LATE_SECONDS_MAX) + LATE_SECONDS_MAX
 
-        def write() -> Steps[bool]:
+        async def write() -> bool:
             watched = {hold.key: hold.text, self.key: _marked(hold.text, TAKEN, hold.key)}
             marking = ("SET", self.key, mark.text, "PX", str(ceil(seconds * 1000)))
-            reply = yield from transact(watched, marking, deadline=deadline)
+            reply = await call.transact(watched, marking)
             # An earlier attempt may have been applied.
-            return reply.result is not None or (yield from self.read(deadline))[1] == mark.text
+            return reply.result is not None or (await self.read(call))[1] == mark.text
 
         try:
-            is_marked = yield from persist(write, deadline)
+            is_marked = await call.persist(write)
             if is_marked and not self.leases.is_held(hold):
-                yield from self.leases.release_now([mark], deadline)
+                await self.leases.release_now([mark], call)
                 return False
         except BaseException as error:
             self.leases.abandon(mark, hold)
@@ -153,22 +154,16 @@ class Period:
 class PeriodLine(Line[Hold]):
     """A way through the line of a lock, which ends when a rival takes the *period*."""
 
-    def __init__(self, period: Period, attempt: Attempt[Hold], deadline: Deadline) -> None:
+    def __init__(self, period: Period, attempt: Attempt[Hold], call: Call) -> None:
         """Stand outside the line."""
-        super().__init__(period.leases, period.job, attempt, deadline)
+        super().__init__(period.leases, period.job, attempt, call)
         self._period = period
 
     @override
-    def _is_pointless(self) -> Steps[bool]:
-        _, text = yield from self._period.read(self._deadline)
+    async def _is_pointless(self) -> bool:
+        _, text = await self._period.read(self._call)
         return text is not None
 
 
 def _marked(text: str, mark: str, key: str) -> str:
-    """Add a *mark* that names *key* to the *text* of its hold. FLUSHDB still spares the result."""
-    head, comma, tail = text.rpartition(", ")
-    return f"{head}, {json.dumps({mark: key})[1:-1]}{comma}{tail}"
-
-
-def _fields(text: str | None) -> dict[str, str]:
-    return dict(json.loads(text)) if text and holder_in(text) is not None else {}
+    return marked(text, mark, json.dumps(key))

@@ -14,7 +14,7 @@ queue has no keys, unless an older library uses it: that counts tokens in ``<key
 Workers wait in line, but need not wait for their turn: the third in line takes the third free item.
 So they claim items side by side, and none races another.
 """
-# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
+# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -24,11 +24,15 @@ from typing import NamedTuple
 
 from typing_extensions import override
 
+from multipaxos.client.shell import blocking
 from multipaxos.errors import MultipaxosError
+from multipaxos.recipes.calls import (
+    Call,
+    is_refusal,
+)
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line, ticket_key
-from multipaxos.recipes.recipe import KeyedRecipe, awaiting, blocking
-from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, execute, is_refusal, transact
+from multipaxos.recipes.recipe import KeyedRecipe
 
 READ_TOGETHER = 32
 """The most items whose texts one request reads."""
@@ -80,24 +84,27 @@ class BaseQueue(KeyedRecipe):
 
     shares_leases = True
 
-    def _put(self, text: str) -> Steps[int]:
+    async def _put(self, text: str) -> int:
         """Append an item and return its number. Raises UnknownOutcomeError if in doubt."""
         last_key = f"{self.key}/last"
-        while True:
-            link, last = yield from execute("GET", last_key)
-            # Each item takes a link, so numbers go on growing after the queue was empty.
-            number = int(last or link) + 1
-            puts = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
-            puts += [] if last else [("SET", f"{self.key}/first", str(number))]
-            # An unknown outcome is left to the caller: a retry could add the item twice.
-            if (yield from transact({last_key: last}, *puts)).result is not None:
-                return number
+        with self._call() as call:
+            while True:
+                link, last = await call.execute("GET", last_key)
+                # Each item takes a link, so numbers go on growing after the queue was empty.
+                number = int(last or link) + 1
+                puts = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
+                puts += [] if last else [("SET", f"{self.key}/first", str(number))]
+                # An unknown outcome is left to the caller: a retry could add the item twice.
+                if (await call.transact({last_key: last}, *puts)).result is not None:
+                    return number
 
-    def _take(self, *, timeout_seconds: float | None = None) -> Steps[Item | None]:
+    async def _take(self, *, timeout_seconds: float | None = None) -> Item | None:
         """Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None."""
-        return self._poll(lambda deadline: WorkerLine(self, deadline).wait(), timeout_seconds)
+        with self._poll(timeout_seconds) as call:
+            return await WorkerLine(self, call).wait()
+        return None
 
-    def _done(self, item: Item) -> Steps[bool]:
+    async def _done(self, item: Item) -> bool:
         """
         Mark *item* as done; return False if the claim was lost, so that it may be redone.
 
@@ -107,85 +114,87 @@ class BaseQueue(KeyedRecipe):
             ("DEL", item.hold.key, self._item_key(item.number)),
             ("CAS", f"{self.key}/first", str(item.number), str(item.number + 1)),
         )
-        was_held = yield from self.leases.release_now([item.hold])
-        with suppress(MultipaxosError):  # The next worker tries again.
-            yield from self._tidy((yield from self._extent(NO_DEADLINE)), NO_DEADLINE)
+        with self._call() as call:
+            was_held = await self.leases.release_now([item.hold], call)
+            with suppress(MultipaxosError):  # The next worker tries again.
+                await self._tidy(await self._extent(call), call)
         return was_held
 
-    def _extent(self, deadline: Deadline) -> Steps[Extent]:
+    async def _extent(self, call: Call) -> Extent:
         keys = (f"{self.key}/{name}" for name in ("first", "last", "token"))
-        link, texts = yield from execute("MGET", *keys, deadline=deadline)
+        link, texts = await call.execute("MGET", *keys)
         return Extent(link, *texts)
 
-    def _tidy(self, extent: Extent, deadline: Deadline) -> Steps[None]:
+    async def _tidy(self, extent: Extent, call: Call) -> None:
         """Delete the keys of the queue if it is empty."""
         if extent.last is None or extent.is_older or len(extent.numbers) > COUNTED_TOGETHER:
             return
         items = list(map(self._item_key, extent.numbers))
-        if not (items and (yield from execute("EXISTS", items[-1], deadline=deadline)).result):
+        if not (items and (await call.execute("EXISTS", items[-1])).result):
             ends = {f"{self.key}/first": extent.first, f"{self.key}/last": extent.last}
-            yield from transact(ends | dict.fromkeys(items), ("DEL", *ends), deadline=deadline)
+            await call.transact(ends | dict.fromkeys(items), ("DEL", *ends))
 
-    def _give_back(self, item: Item) -> Steps[bool]:
+    async def _give_back(self, item: Item) -> bool:
         """Return *item* to the queue for another worker; return False if the claim was lost."""
-        return self.leases.release(item.hold)
+        with self._call() as call:
+            return await self.leases.release(item.hold, call=call)
 
-    def _length(self) -> Steps[int]:
+    async def _length(self) -> int:
         """Return the number of items that are not done, including those being worked on."""
-        numbers, length = (yield from self._extent(NO_DEADLINE)).numbers, 0
-        for at in range(0, len(numbers), COUNTED_TOGETHER):
-            keys = map(self._item_key, numbers[at : at + COUNTED_TOGETHER])
-            length += (yield from execute("EXISTS", *keys)).result
+        with self._call() as call:
+            numbers, length = (await self._extent(call)).numbers, 0
+            for at in range(0, len(numbers), COUNTED_TOGETHER):
+                keys = map(self._item_key, numbers[at : at + COUNTED_TOGETHER])
+                length += (await call.execute("EXISTS", *keys)).result
         return length
 
-    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Item | Blocked]:
-        extent = yield from self._extent(deadline)
-        workers = yield from self._scan(extent.numbers, deadline)
+    async def _attempt(self, call: Call, ticket: Hold | None) -> Item | Blocked:
+        extent = await self._extent(call)
+        workers = await self._scan(extent.numbers, call)
         free = [number for number, worker in workers.items() if worker is None]
         if free:
-            return (yield from self._claim_after(extent, min(workers), free[0], ticket, deadline))
+            return await self._claim_after(extent, min(workers), free[0], ticket, call)
         if not workers:
-            yield from self._tidy(extent, deadline)
+            await self._tidy(extent, call)
         seen = {self._worker_key(number): worker for number, worker in workers.items()}
         return Blocked(extent.link, {f"{self.key}/last": extent.last, **seen})
 
-    def _attempt_behind(
-        self, ahead: list[str], ticket: Hold | None, deadline: Deadline
-    ) -> Steps[Item | Blocked | None]:
+    async def _attempt_behind(
+        self, ahead: list[str], ticket: Hold | None, call: Call
+    ) -> Item | Blocked | None:
         """Leave a free item to each waiter *ahead*, and claim the next; None if there is none."""
-        extent = yield from self._extent(deadline)
+        extent = await self._extent(call)
         numbers = extent.numbers[:CLAIMED_TOGETHER]
         if len(numbers) <= len(ahead):
             return None
         # One transaction, because a waiter that claims an item leaves the line at the same instant.
-        _, (waiting, workers, *exist) = yield from transact(
+        _, (waiting, workers, *exist) = await call.transact(
             {},
             ("EXISTS", *(ticket_key(self.key, name) for name in ahead)),
             ("MGET", *map(self._worker_key, numbers)),
             *(("EXISTS", self._item_key(number)) for number in numbers),
-            deadline=deadline,
         )
         items = dict(compress(zip(numbers, workers, strict=True), exist))
         free = [number for number, worker in items.items() if worker is None]
         if len(free) <= waiting:
             return None
-        return (yield from self._claim_after(extent, min(items), free[waiting], ticket, deadline))
+        return await self._claim_after(extent, min(items), free[waiting], ticket, call)
 
-    def _claim_after(
-        self, extent: Extent, oldest: int, number: int, ticket: Hold | None, deadline: Deadline
-    ) -> Steps[Item | Blocked]:
+    async def _claim_after(
+        self, extent: Extent, oldest: int, number: int, ticket: Hold | None, call: Call
+    ) -> Item | Blocked:
         """Claim the item *number*; move the front to the *oldest* item if it lags."""
-        item = yield from self._claim(extent, number, ticket, deadline)
+        item = await self._claim(extent, number, ticket, call)
         first, finished = extent.first, range(extent.numbers.start, oldest)
         if isinstance(item, Item) and (first is None or len(finished) >= SKIPPED_MAX):
             try:
-                yield from self._move_front(finished[:COUNTED_TOGETHER], first, item, deadline)
+                await self._move_front(finished[:COUNTED_TOGETHER], first, item, call)
             except BaseException:
                 self.leases.abandon(item.hold)
                 raise
         return item
 
-    def _scan(self, numbers: range, deadline: Deadline) -> Steps[dict[int, str | None]]:
+    async def _scan(self, numbers: range, call: Call) -> dict[int, str | None]:
         """Return the worker's text of each item, up to a free one; it is None for a free item."""
         workers: dict[int, str | None] = {}
         size = 2
@@ -194,30 +203,30 @@ class BaseQueue(KeyedRecipe):
             keys = list(map(self._item_key, part))
             if size <= READ_TOGETHER:
                 keys += map(self._worker_key, part)
-                _, texts = yield from execute("MGET", *keys, deadline=deadline)
+                _, texts = await call.execute("MGET", *keys)
                 found = zip(part, texts, texts[len(part) :], strict=False)
                 workers |= {number: worker for number, text, worker in found if text is not None}
-            elif (yield from execute("EXISTS", *keys, deadline=deadline)).result:
+            elif (await call.execute("EXISTS", *keys)).result:
                 size //= 2
                 continue
             numbers, size = numbers[size:], min(2 * size, COUNTED_TOGETHER)
         return workers
 
-    def _claim(
-        self, extent: Extent, number: int, ticket: Hold | None, deadline: Deadline
-    ) -> Steps[Item | Blocked]:
+    async def _claim(
+        self, extent: Extent, number: int, ticket: Hold | None, call: Call
+    ) -> Item | Blocked:
         key, item_key, leases = self._worker_key(number), self._item_key(number), self.leases
         hold = leases.new_hold(key, is_kept=self.session is None, on_lost=self.on_lost)
-        take = partial(leases.take, hold, {key: None}, ("GET", item_key), deadline=deadline)
+        take = partial(leases.take, hold, {key: None}, ("GET", item_key), call=call)
         counting = [("INCR", f"{self.key}/token")] if extent.is_older else []
         try:
-            reply = yield from take(*counting, ticket=ticket)
+            reply = await take(*counting, ticket=ticket)
         except MultipaxosError as error:
             if not is_refusal(error):
                 raise
             # The store is full, and only finished items make room.
             try:
-                reply = yield from take(by=("CLAIM", key, item_key, hold.text, leases.milliseconds))
+                reply = await take(by=("CLAIM", key, item_key, hold.text, leases.milliseconds))
             except MultipaxosError as second:
                 raise error if is_refusal(second) else second from None
             if reply is not None and ticket is not None:
@@ -230,15 +239,13 @@ class BaseQueue(KeyedRecipe):
             return Blocked()
         return Item(number, text, max([reply.link, *counted]), hold)
 
-    def _move_front(
-        self, finished: range, first: str | None, item: Item, deadline: Deadline
-    ) -> Steps[None]:
+    async def _move_front(self, finished: range, first: str | None, item: Item, call: Call) -> None:
         # The claim on a later item proves that these numbers are in use, even after a restore.
         watched = {f"{self.key}/first": first, item.hold.key: item.hold.text}
         watched |= dict.fromkeys(map(self._item_key, finished))
         moving = ("SET", f"{self.key}/first", str(finished.stop))
         with suppress(MultipaxosError):  # The next worker tries again.
-            yield from transact(watched, moving, deadline=deadline)
+            await call.transact(watched, moving)
 
     def _item_key(self, number: int) -> str:
         return f"{self.key}/item/{number}"
@@ -252,14 +259,14 @@ class WorkerLine(Line[Item]):
 
     _has_turns_side_by_side = True
 
-    def __init__(self, queue: BaseQueue, deadline: Deadline) -> None:
+    def __init__(self, queue: BaseQueue, call: Call) -> None:
         """Stand outside the line."""
-        super().__init__(queue.leases, queue.key, partial(queue._attempt, deadline), deadline)
+        super().__init__(queue.leases, queue.key, queue._attempt, call)
         self._queue = queue
 
     @override
-    def _look_from_behind(self, link: int) -> Steps[Item | Blocked]:
-        found = yield from self._queue._attempt_behind(self._ahead, self._ticket, self._deadline)
+    async def _look_from_behind(self, link: int) -> Item | Blocked:
+        found = await self._queue._attempt_behind(self._ahead, self._ticket, self._call)
         if isinstance(found, Item):
             self._ticket = None
         return found or self._behind(link)
@@ -286,8 +293,8 @@ class AsyncQueue(BaseQueue):
     """:class:`Queue` for asyncio."""
 
     is_async = True
-    put = awaiting(BaseQueue._put)
-    take = awaiting(BaseQueue._take)
-    done = awaiting(BaseQueue._done)
-    give_back = awaiting(BaseQueue._give_back)
-    length = awaiting(BaseQueue._length)
+    put = BaseQueue._put
+    take = BaseQueue._take
+    done = BaseQueue._done
+    give_back = BaseQueue._give_back
+    length = BaseQueue._length

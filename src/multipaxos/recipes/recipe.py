@@ -1,22 +1,24 @@
 """What all recipes have in common: each takes a store or a session, and the same options."""
 
-from collections.abc import Callable, Coroutine
-from inspect import iscoroutinefunction, signature
-from typing import Any, ClassVar, Concatenate, ParamSpec, TypeAlias, TypedDict, TypeVar, Unpack
+from collections.abc import Callable
+from dataclasses import dataclass
+from inspect import iscoroutinefunction
+from typing import Any, ClassVar, TypeAlias, TypedDict, Unpack
 from weakref import WeakValueDictionary
 
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import as_texts
 from multipaxos.errors import MultipaxosError
+from multipaxos.recipes.calls import (
+    Call,
+    Runner,
+    is_outage,
+    log,
+)
+from multipaxos.recipes.crowds import Gate
 from multipaxos.recipes.leases import Hold, Leases, OnDoubt, OnLost
-from multipaxos.recipes.runners import AsyncRunner, Runner, ThreadRunner
-from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, is_outage, log
-
-A = TypeVar("A")
-M = TypeVar("M")
-P = ParamSpec("P")
-R = TypeVar("R", bound="Recipe")
+from multipaxos.recipes.runners import AsyncRunner, ThreadRunner
 
 Source: TypeAlias = "BlockingMethods | AsyncMethods | Runner | Recipe"
 """What a recipe is built on: a store or a session. The simulator passes a runner."""
@@ -86,7 +88,7 @@ class Recipe:
             terms = (name, lease_seconds, clock_rate_error)
             self.leases = self.runner.shared(terms, lambda: self.leases)
         self.value = self.runner.store
-        if isinstance(self.runner, AsyncRunner) != self.is_async:
+        if self.runner.is_async != self.is_async:
             own = type(self).__name__
             other = own.removeprefix("Async") if self.is_async else f"Async{own}"
             kind = "blocks" if self.is_async else "is for asyncio"
@@ -102,28 +104,29 @@ class Recipe:
         """Whether the last renewal went unanswered, so that what is held may soon be lost."""
         return self.leases.is_in_doubt
 
-    def _deadline(self, timeout_seconds: float | None) -> Deadline:
-        return Deadline.after(self.runner.now, timeout_seconds)
+    def _call(self, timeout_seconds: float | None = None) -> Call:
+        gate = self.runner.calls if self.is_paced else Gate(1, self.runner.signal)
+        return Call(self.runner, gate, timeout_seconds)
 
-    def _hold_key(
-        self, key: str, *, is_kept: bool, on_lost: OnLost | None, deadline: Deadline = NO_DEADLINE
-    ) -> Steps[Hold | None]:
+    async def _hold_key(
+        self, key: str, *, is_kept: bool, on_lost: OnLost | None, call: Call
+    ) -> Hold | None:
         """Take *key* if it is free, or renew it if it is held; return the hold, if any."""
         hold = self.leases.find(key)
         if hold is not None and not (hold.is_kept or self.leases.keeps_all):
-            yield from self.leases.renew([hold], deadline)
+            await self.leases.renew([hold], call)
         if self.leases.is_held(hold):
             return hold
         if lost := self.leases.pop_lost(key):
-            yield from self.leases.release_now([lost], deadline)
+            await self.leases.release_now([lost], call)
         hold = self.leases.new_hold(key, is_kept=is_kept, on_lost=on_lost)
-        yield from self.leases.take(hold, {key: None}, deadline=deadline)
+        await self.leases.take(hold, {key: None}, call=call)
         return self.leases.find(key)
 
-    def _release_key(self, key: str) -> Steps[bool]:
+    async def _release_key(self, key: str, call: Call) -> bool:
         """Release *key*; return whether it was held."""
         hold = self.leases.find(key) or self.leases.pop_lost(key)
-        return hold is not None and (yield from self.leases.release(hold))
+        return hold is not None and await self.leases.release(hold, call=call)
 
 
 class KeyedRecipe(Recipe):
@@ -136,54 +139,31 @@ class KeyedRecipe(Recipe):
         if not isinstance(self.key, str):
             raise TypeError(f"key must be a text, not {key!r}")
 
-    def _poll(self, wait: Callable[[Deadline], Steps[A]], seconds: float | None) -> Steps[A | None]:
-        """
-        Return the result of a *wait* for so many *seconds*; None if it ends in an outage.
+    def _poll(self, seconds: float | None) -> "_Poll":
+        return _Poll(self._call(seconds), self.key, waits=(seconds or 0) > 0)
 
-        A loop of such calls thus outlasts the outage. A single attempt raises instead.
-        """
-        try:
-            return (yield from wait(self._deadline(seconds)))
-        except MultipaxosError as error:
-            if not is_outage(error) or (seconds or 0) <= 0:
-                raise
+
+@dataclass
+class _Poll:
+    """
+    The block of a *call* for *key*. If the call *waits*, an outage ends the block without an error.
+
+    A loop of such calls thus outlasts the outage. A single attempt raises instead.
+    """
+
+    call: Call
+    key: str
+    waits: bool
+
+    def __enter__(self) -> Call:
+        return self.call
+
+    def __exit__(self, _kind: object, error: object, _trace: object) -> bool:
+        self.call.__exit__()
+        is_outlasted = self.waits and isinstance(error, MultipaxosError) and is_outage(error)
+        if is_outlasted:
             log.warning("the wait for %r has ended without an answer: %s", self.key, error)
-            return None
-
-
-def blocking(steps_of: Callable[Concatenate[R, P], Steps[A]]) -> Callable[Concatenate[R, P], A]:
-    """Turn a method that returns steps into one that blocks."""
-
-    def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
-        result: A = self.runner.run(_steps(self, steps_of, arguments, options))
-        return result
-
-    return _described(method, steps_of)
-
-
-def awaiting(
-    steps_of: Callable[Concatenate[R, P], Steps[A]],
-) -> Callable[Concatenate[R, P], Coroutine[Any, Any, A]]:
-    """Turn a method that returns steps into a coroutine method."""
-
-    async def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
-        result: A = await self.runner.run(_steps(self, steps_of, arguments, options))
-        return result
-
-    return _described(method, steps_of)
-
-
-def _steps(recipe: Recipe, method: Callable[..., object], arguments: Any, options: Any) -> Any:
-    """Return the steps of *method* as *recipe* has it: a subclass may override it."""
-    steps = getattr(recipe, method.__name__)(*arguments, **options)
-    return recipe.runner.paced(steps) if recipe.is_paced else steps
-
-
-def _described(method: M, steps_of: Callable[..., object]) -> M:
-    method.__doc__ = steps_of.__doc__
-    shown = signature(steps_of)
-    vars(method)["__signature__"] = shown.replace(return_annotation=shown.empty)
-    return method
+        return is_outlasted
 
 
 def _warn_of_loss(key: str) -> None:

@@ -1,133 +1,27 @@
-"""The runners, which perform the steps of recipes: one in threads, and one under asyncio."""
+"""The two runners: one for threads, and one for asyncio."""
 
 import asyncio
-import os
-import secrets
-import socket
+import sys
 import threading
-from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine, Generator
-from contextlib import closing, suppress
-from functools import partial
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager, suppress
 from math import inf
-from types import coroutine
-from typing import Any, Protocol, TypeVar, cast
-from weakref import WeakValueDictionary
+from typing import Any, cast
 
 from typing_extensions import override
 
+from multipaxos.client.asynchronous import at_most
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.shell import finish
 from multipaxos.client.watching import Change
-from multipaxos.recipes.crowds import Gate, paced
-from multipaxos.recipes.steps import (
-    GRACE_SECONDS,
-    Execute,
-    NextChange,
-    RecipeStep,
-    Signal,
-    Sleep,
-    Steps,
-    Wait,
-    Watch,
-    follow,
-)
-from multipaxos.system.clock import boot_seconds, wall_milliseconds
-from multipaxos.system.forking import tell_after_fork
-
-A = TypeVar("A")
-
-CALLS_MAX, JOBS_MAX = 8, 4
-"""So many calls, and so many jobs in the background, send requests to one store at a time."""
-_THREAD_NAME = "multipaxos recipe"
-
-
-class Job(Protocol):
-    """Steps that run in the background."""
-
-    def start(self) -> None:
-        """Begin to run."""
-
-    def stop(self) -> None:
-        """Perform no further step; do not wait for the current one."""
-
-
-class Runner(ABC):
-    """
-    What the recipes of one *store* need from their surroundings, apart from steps.
-
-    State: its *id*; the *name* of this process; the gates for calls and jobs; what recipes *share*.
-    """
-
-    def __init__(self, store: Any) -> None:
-        """Send requests to *store*."""
-        self.store = store
-        self.after_fork()
-        tell_after_fork(self)
-
-    def after_fork(self) -> None:
-        """Forget the parent's callers."""
-        self.id, self.name = self.new_id(), f"{socket.gethostname()}:{os.getpid()}"
-        self._calls, self._jobs = Gate(CALLS_MAX, self.signal), Gate(JOBS_MAX, self.signal)
-        self._shared: WeakValueDictionary[object, Any] = WeakValueDictionary()
-
-    def shared(self, name: object, make: Callable[[], A]) -> A:
-        """Return what the store's recipes share under *name*; *make* it if nobody has it."""
-        return cast("A", self._shared.get(name) or self._shared.setdefault(name, make()))
-
-    def paced(self, steps: Steps[A], *, is_job: bool = False) -> Steps[A]:
-        """Return *steps* that take turns with others. No crowd of calls delays a renewal."""
-        gate = self._jobs if is_job else self._calls
-        return paced(steps, gate, self.now, self.store.timeout_seconds)
-
-    def now(self) -> float:
-        """Return the boot time, so that a holder sees its lease end while its machine sleeps."""
-        return boot_seconds()
-
-    def time_of_day(self) -> float:
-        """Return the seconds on a clock that other machines roughly share. It may jump."""
-        return wall_milliseconds() / 1000
-
-    def new_id(self) -> str:
-        """Return a text that nobody else will ever draw."""
-        return secrets.token_hex(8)
-
-    @abstractmethod
-    def caller(self) -> object:
-        """Return the thread or task that is running."""
-
-    @abstractmethod
-    def has_ended(self, caller: Any) -> bool:
-        """Tell whether the thread or task *caller* has ended."""
-
-    @abstractmethod
-    def signal(self) -> Signal:
-        """Return a signal that is not set."""
-
-    @abstractmethod
-    def job(self, steps: Steps[None]) -> Job:
-        """Return a job for *steps* that has not started yet."""
-
-    def send(self, step: Execute) -> Any:
-        """Return what the store's ``execute`` returns for *step*."""
-        if step.timeout_seconds < self.store.timeout_seconds:
-            return self.store.execute(*step.command, timeout_seconds=step.timeout_seconds)
-        return self.store.execute(*step.command)
-
-
-@coroutine
-def _perform_all(
-    steps: Steps[A], perform: Callable[[RecipeStep], Awaitable[Any]]
-) -> Generator[Any, Any, A]:
-    """Await *perform* for each of *steps*, and return their result."""
-    return (yield from follow(steps, lambda step: perform(step).__await__()))
-
-
-# ------------------------------------------------------------------------------------------ threads
+from multipaxos.recipes.calls import GRACE_SECONDS, Call, Deadline, Job, Reply, Runner, Work
+from multipaxos.recipes.crowds import Signal
 
 
 class ThreadRunner(Runner):
-    """Performs steps in the calling thread, and jobs in threads of their own."""
+    """Blocks the calling thread, and runs jobs in threads of their own."""
+
+    is_async = False
 
     @override
     def caller(self) -> object:
@@ -142,133 +36,87 @@ class ThreadRunner(Runner):
         return threading.Event()
 
     @override
-    def job(self, steps: Steps[None]) -> "ThreadJob":
-        return ThreadJob(self, self.paced(steps, is_job=True))
+    def job(self, work: Work) -> "ThreadJob":
+        return ThreadJob(self, work)
 
-    def run(self, steps: Steps[A]) -> A:
-        """Perform *steps* in this thread, and return their result."""
-        return _Call(self).run(steps)
+    @override
+    def clean_up(self, work: Work) -> None:
+        with suppress(RuntimeError):  # The program is ending.
+            (job := self.job(work)).start()
+            if isinstance(sys.exception(), KeyboardInterrupt | SystemExit):
+                job.join(GRACE_SECONDS)  # It may end as soon as the call has raised.
 
+    @override
+    async def wait_for(self, signal: threading.Event, seconds: float) -> None:
+        signal.wait(min(seconds, threading.TIMEOUT_MAX))
 
-class _Call:
-    """One run of steps. State: its *watch*, if any."""
-
-    def __init__(self, runner: ThreadRunner) -> None:
-        self._runner = runner
-        self._watch: Any = None
-
-    def run(self, steps: Steps[A]) -> A:
-        try:
-            return finish(_perform_all(steps, self._perform))
-        except (KeyboardInterrupt, SystemExit):
-            # The program may be ending, so wait for the jobs that give up this call's keys.
-            before = threading.enumerate()
-            steps.close()
-            for thread in set(threading.enumerate()).difference(before):
-                if thread.name == _THREAD_NAME and thread.is_alive():
-                    thread.join(GRACE_SECONDS)
-            raise
-        finally:
-            steps.close()
-            self._end_watch()
-
-    async def _perform(self, step: RecipeStep) -> Any:
-        match step:
-            case Execute():
-                return self._runner.send(step)
-            case NextChange():
-                seconds = None if step.timeout_seconds == inf else step.timeout_seconds
-                return self._watch.next(seconds)
-            case Watch(key=key, prefix=prefix, from_link=link):
-                old = self._watch
-                self._watch = self._runner.store.watch(key, prefix=prefix, from_link=link)
-                return old and old.close()  # Only now, so that the new one gets its connection.
-            case Wait(signal=signal, seconds=seconds):
-                return signal.wait(min(seconds, threading.TIMEOUT_MAX))
-            case Sleep(seconds=seconds):
-                return self._sleep(min(seconds, threading.TIMEOUT_MAX))
-
-    def _sleep(self, seconds: float) -> None:
-        # gevent may replace this class after the import, so it is looked up only now.
-        threading.Event().wait(seconds)
-
-    def _end_watch(self) -> None:
-        if self._watch is not None:
-            self._watch.close()
+    @override
+    async def next_change(self, watch: Any, seconds: float) -> Change | None:
+        return cast("Change | None", watch.next(None if seconds == inf else seconds))
 
 
 class _Stopped(BaseException):
     """Ends the thread of a job that was stopped."""
 
 
-class ThreadJob(_Call):
-    """A run of *steps* in a new thread. State: whether it was stopped."""
+class ThreadJob(Call):
+    """*work* in a new thread. Nothing can cancel a thread, so it looks whether it was *stopped*."""
 
-    def __init__(self, runner: ThreadRunner, steps: Steps[None]) -> None:
-        """Perform nothing yet."""
-        super().__init__(runner)
-        self._steps = steps
-        self._is_stopped = threading.Event()
-        self._thread: threading.Thread | None = None
+    def __init__(self, runner: ThreadRunner, work: Work) -> None:
+        """Run nothing yet."""
+        super().__init__(runner, runner.jobs)
+        self._work = work
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="multipaxos recipe", daemon=True)
 
     def start(self) -> None:
-        """Perform the steps in a new thread."""
-        self._thread = threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True)
+        """Begin to run."""
         self._thread.start()
 
     def stop(self) -> None:
-        """Perform no further step; do not wait for the current one."""
-        self._is_stopped.set()
-        self._end_watch()
+        """End the work where it waits next; do not wait for that."""
+        self._stopped.set()
+        self._close(self._watch)
 
-    def join(self) -> None:
+    def join(self, seconds: float | None = None) -> None:
         """Wait for the job's thread, unless called from it."""
-        if self._thread is not None and self._thread is not threading.current_thread():
-            self._thread.join()
+        if self._thread is not threading.current_thread():
+            self._thread.join(seconds)
+
+    @override
+    async def execute(self, *command: str) -> Reply:
+        with self._unless_stopped():
+            return await super().execute(*command)
+
+    @override
+    async def next_change(self, end: Deadline) -> Change | None:
+        with self._unless_stopped():
+            return await super().next_change(end)
+
+    @override
+    async def sleep(self, seconds: float) -> None:
+        with self._unless_stopped():
+            await self.wait(self._stopped, seconds)
 
     def _run(self) -> None:
-        with suppress(_Stopped):
-            self.run(self._steps)
+        with suppress(_Stopped), self:
+            finish(self._work(self))
 
-    @override
-    async def _perform(self, step: RecipeStep) -> Any:
+    @contextmanager
+    def _unless_stopped(self) -> Iterator[None]:
+        if self._stopped.is_set():
+            raise _Stopped
         try:
-            return None if self._is_stopped.is_set() else await super()._perform(step)
+            yield
         finally:
-            if self._is_stopped.is_set():
+            if self._stopped.is_set():
                 raise _Stopped
-
-    @override
-    def _sleep(self, seconds: float) -> None:
-        self._is_stopped.wait(seconds)
-
-
-_restarts: dict[Job, Callable[[], None]] = {}
-
-
-def restart_after_fork(job: Job, restart: Callable[[], None] | None) -> None:
-    """Call *restart* for *job* in each forked process, after clients are reset; None ends that."""
-    if restart is None:
-        _restarts.pop(job, None)
-    else:
-        _restarts[job] = restart
-
-
-def _restart_all() -> None:
-    for restart in tuple(_restarts.values()):
-        restart()
-
-
-if hasattr(os, "register_at_fork"):
-    # Hooks run in this order, and that of the clients was registered when they were imported.
-    os.register_at_fork(after_in_child=_restart_all)
-
-
-# ------------------------------------------------------------------------------------------ asyncio
 
 
 class AsyncRunner(Runner):
-    """Performs steps in the calling task, and jobs in tasks of their own."""
+    """Suspends the calling task, and runs jobs in tasks of their own."""
+
+    is_async = True
 
     @override
     def caller(self) -> object:
@@ -286,28 +134,24 @@ class AsyncRunner(Runner):
         return asyncio.Event()
 
     @override
-    def job(self, steps: Steps[None]) -> Job:
-        return _AsyncJob(partial(self.run, self.paced(steps, is_job=True)))
+    def job(self, work: Work) -> Job:
+        return _AsyncJob(self, work)
 
-    async def run(self, steps: Steps[A]) -> A:
-        """Perform *steps*, and return their result."""
-        watches: list[Any] = []
-        try:
-            with closing(steps):
-                return await _perform_all(steps, partial(self._perform, watches))
-        finally:
-            for watch in watches:
-                await watch.close()
-
-    async def sleep(self, seconds: float) -> None:
-        """Wait *seconds*."""
-        await asyncio.sleep(seconds)
-
+    @override
     async def wait_for(self, signal: Any, seconds: float) -> None:
-        """Wait until *signal* is set, but at most *seconds*."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if seconds == inf else seconds):
-                await signal.wait()
+        await at_most(seconds, signal.wait())
+
+    @override
+    async def next_change(self, watch: Any, seconds: float) -> Change | None:
+        try:
+            return await at_most(seconds, anext(watch))
+        except StopAsyncIteration:
+            raise ClosedError("this client is closed") from None
+
+    async def run_job(self, work: Work) -> None:
+        """Do *work* as a job, in the calling task."""
+        with Call(self, self.jobs) as call:
+            await work(call)
 
     async def work_until(self, signal: Any, work: Awaitable[object]) -> None:
         """Await *work*, but cancel it once *signal* is set."""
@@ -321,42 +165,18 @@ class AsyncRunner(Runner):
         finally:
             waiting.cancel()
 
-    async def next_change(self, watch: Any, seconds: float) -> Change | None:
-        """Return the next change of *watch*, or None after *seconds*."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if seconds == inf else seconds):
-                change: Change | None = await anext(watch, None)
-                if change is None:
-                    raise ClosedError("this client is closed")
-                return change
-        return None
-
-    async def _perform(self, watches: list[Any], step: RecipeStep) -> Any:
-        match step:
-            case Execute():
-                return await self.send(step)
-            case Watch(key=key, prefix=prefix, from_link=link):
-                watches.append(self.store.watch(key, prefix=prefix, from_link=link))
-                return watches[1:] and await watches.pop(0).close()
-            case NextChange(timeout_seconds=seconds):
-                return await self.next_change(watches[0], seconds)
-            case Wait(signal=signal, seconds=seconds):
-                return await self.wait_for(signal, seconds)
-            case Sleep(seconds=seconds):
-                return await self.sleep(seconds)
-
 
 _tasks: set[asyncio.Task[None]] = set()
 """The running jobs: an event loop refers to its tasks only weakly."""
 
 
 class _AsyncJob:
-    def __init__(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        self._run = run
+    def __init__(self, runner: AsyncRunner, work: Work) -> None:
+        self._runner, self._work = runner, work
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task = asyncio.get_running_loop().create_task(self._runner.run_job(self._work))
         _tasks.add(self._task)
         self._task.add_done_callback(_tasks.discard)
 

@@ -7,12 +7,12 @@ True
 >>> store.get("jobs/backup") is None
 True
 """
-# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
+# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from typing import Self
 
-from multipaxos.recipes.recipe import Recipe, awaiting, blocking
-from multipaxos.recipes.steps import Steps
+from multipaxos.client.shell import blocking
+from multipaxos.recipes.recipe import Recipe
 from multipaxos.recipes.ties import SessionLeases
 
 
@@ -35,18 +35,26 @@ class BaseSession(Recipe):
         self.leases.keeps_all = True
         self.leases.start_keeper()
 
-    def _hold(self, key: str) -> Steps[bool]:
+    async def _hold(self, key: str) -> bool:
         """Take *key* if it is free, or renew it; return whether it is held."""
-        return (yield from self._hold_key(key, is_kept=False, on_lost=self.on_lost)) is not None
+        with self._call() as call:
+            return bool(await self._hold_key(key, is_kept=False, on_lost=self.on_lost, call=call))
 
-    def _renew(self) -> Steps[None]:
+    async def _renew(self) -> None:
         """Start a new lease for everything that is held. Raises if the cluster does not answer."""
-        return self.leases.renew_all()
+        with self._call() as call:
+            await self.leases.renew_all(call)
 
-    def _close(self) -> Steps[None]:
+    async def _release(self, key: str) -> bool:
+        """Release *key*; return whether it was held."""
+        with self._call() as call:
+            return await self._release_key(key, call)
+
+    async def _close(self) -> None:
         """Stop renewing, and release everything."""
         self.leases.keeps_all = False
-        yield from self.leases.release(*self.leases.holds)
+        with self._call() as call:
+            await self.leases.release(*self.leases.holds, call=call)
         self.leases.stop_idle_keeper()
 
 
@@ -59,7 +67,7 @@ class Session(BaseSession):
 
     hold = blocking(BaseSession._hold)
     renew = blocking(BaseSession._renew)
-    release = blocking(BaseSession._release_key)
+    release = blocking(BaseSession._release)
     close = blocking(BaseSession._close)
 
     def __enter__(self) -> Self:
@@ -74,10 +82,10 @@ class AsyncSession(BaseSession):
     """:class:`Session` for asyncio."""
 
     is_async = True
-    hold = awaiting(BaseSession._hold)
-    renew = awaiting(BaseSession._renew)
-    release = awaiting(BaseSession._release_key)
-    close = awaiting(BaseSession._close)
+    hold = BaseSession._hold
+    renew = BaseSession._renew
+    release = BaseSession._release
+    close = BaseSession._close
 
     async def __aenter__(self) -> Self:
         self.start()

@@ -16,11 +16,14 @@ from dataclasses import dataclass
 from typing_extensions import override
 
 from multipaxos.machines.lines import HEIR, WAITING, bell_key
+from multipaxos.machines.records import record_text
 from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.calls import (
+    Call,
+    offer,
+)
 from multipaxos.recipes.leases import IDLE_SECONDS, Hold, Leases, OnLost
 from multipaxos.recipes.line import Attempt, Blocked, Line, line_key, ticket_key
-from multipaxos.recipes.lock_record import LockRecord
-from multipaxos.recipes.steps import Deadline, NextChange, Sleep, Steps, Watch, execute, offer
 
 BELL_SECONDS = 0.25
 """How long a waiter relies on its bell, which stays silent if the holder dies, for example."""
@@ -37,20 +40,12 @@ class Bell:
     key: str
     link: int = 0
 
-    def hear(self, heir: str, link: int, end: Deadline) -> Steps[int | None]:
-        """Return the link, from *link* on, in which it rings for *heir*; None at the *end*."""
-        yield Watch(key=self.key, from_link=link)
-        while (seconds := end.seconds_left) > 0 and (change := (yield NextChange(seconds))):
-            if change.missed or change.value == heir:
-                return None if change.missed else int(change.link)
-        return None
-
-    def stay_connected(self) -> Steps[None]:
+    async def stay_connected(self, call: Call) -> None:
         """Watch for as long as heirs keep coming, so that their watches need no new connection."""
         link = 0
         while link != (link := self.link):
-            yield Watch(key=self.key, from_link=link)
-            yield Sleep(IDLE_SECONDS)
+            call.watch(link, key=self.key)
+            await call.sleep(IDLE_SECONDS)
         self.link = 0
 
 
@@ -81,7 +76,7 @@ class Succession:
 
     def freeing(self, hold: Hold) -> Command:
         """Return the command that frees the lock of *hold* on any chain."""
-        free = LockRecord(token=hold.token).text
+        free = record_text(hold.token)
         return ("SET", self.key, free) if self.has_record else ("DEL", self.key)
 
     def passing_on(self, hold: Hold) -> Command:
@@ -93,40 +88,37 @@ class Succession:
             hold.text,
         )
         if self.has_record:
-            return ("UNLOCK", *words, LockRecord(token=hold.token).text)
+            return ("UNLOCK", *words, record_text(hold.token))
         return ("RELEASE", *words)
 
-    def pass_on(self, hold: Hold) -> Steps[bool]:
+    async def pass_on(self, hold: Hold, call: Call) -> bool:
         """Release *hold*, to the next waiter if possible; return whether that was done."""
         self.has_held = True
-        reply = yield from offer(execute(*self.passing_on(hold)))
+        reply = await offer(call.execute(*self.passing_on(hold)))
         return reply is not None and reply.result is True
 
 
 class HeirLine(Line[Hold]):
     """A writer's way through the line of a lock. State: the hold that is *due* to it as an heir."""
 
-    def __init__(self, succession: Succession, attempt: Attempt[Hold], deadline: Deadline) -> None:
+    def __init__(self, succession: Succession, attempt: Attempt[Hold], call: Call) -> None:
         """Stand outside the line."""
-        super().__init__(succession.leases, succession.key, attempt, deadline)
+        super().__init__(succession.leases, succession.key, attempt, call)
         self._succession = succession
         self._due: Hold | None = None
 
     @override
-    def _arrive(self) -> Steps[Hold | Blocked]:
+    async def _take_shortcut(self) -> Hold | Blocked | None:
         # The first turn has shown that the key is a lock, and what its tokens have to exceed.
-        if self._succession.has_held and not self._deadline.is_over:
-            self._leave()
-            found = yield from self._enter_as_heir()
-            if found is not None:
-                return found
-        return (yield from super()._arrive())
+        if self._succession.has_held and not self._call.deadline.is_over:
+            return await self._enter_as_heir()
+        return None
 
     @override
-    def _enter(self) -> Steps[Hold | Blocked | None]:
-        return (yield from self._enter_as_heir()) or (yield from super()._enter())
+    async def _enter(self) -> Hold | Blocked | None:
+        return await self._enter_as_heir() or await super()._enter()
 
-    def _enter_as_heir(self) -> Steps[Hold | Blocked | None]:
+    async def _enter_as_heir(self) -> Hold | Blocked | None:
         """Return the lock if it comes soon, else Blocked; None if the chain refuses heirs."""
         leases, key, succession = self._leases, self._key, self._succession
         name, asked_at = f"{leases.runner.id}{HEIR}{leases.runner.new_id()}", leases.runner.now()
@@ -139,7 +131,7 @@ class HeirLine(Line[Hold]):
         words = (key, self._line_key, ticket.key, hold.text, leases.milliseconds)
         entering = ("LOCK" if succession.has_record else "ACQUIRE", *words)
         try:
-            reply = yield from offer(execute(*entering, deadline=self._deadline))
+            reply = await offer(self._call.execute(*entering))
         except BaseException:
             leases.abandon(hold, ticket)  # The command may have been applied.
             raise
@@ -147,50 +139,55 @@ class HeirLine(Line[Hold]):
             return None
         succession.time_write(leases.runner.now() - asked_at)
         if reply.result is True:
-            return (yield from self._inherit(hold, reply.link))
+            return await self._inherit(hold, reply.link)
         self._ticket = ticket
-        if reply.result is not None and (link := (yield from self._listen(name, *reply))):
-            return (yield from self._inherit(hold, link))
-        _, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
+        if reply.result is not None and (link := await self._listen(name, *reply)):
+            return await self._inherit(hold, link)
+        _, listing = await self._call.execute("GET", self._line_key)
         before, own, _ = (listing or "").partition(f"{name} ")
         self._listing, self._ahead = (before + own, before.split()) if own else ("", [])
         ticket.is_kept = True
         leases.add(ticket)
         return Blocked()
 
-    def _listen(self, name: str, link: int, ahead: int) -> Steps[int | None]:
+    async def _listen(self, name: str, link: int, ahead: int) -> int | None:
+        """Return the link, from *link* on, in which the bell rings for *name* in time."""
         runner, key = self._leases.runner, bell_key(self._key, name)
         bell = runner.shared(key, lambda: Bell(key))
         was_idle, bell.link = not bell.link, link
         if was_idle:
             with suppress(RuntimeError):  # The program or its event loop is ending.
-                runner.job(bell.stay_connected()).start()
-        end = Deadline.after(runner.now, self._succession.bell_seconds(ahead))
-        return bell.hear(name, link, min(end, self._deadline, key=lambda deadline: deadline.at))
+                runner.job(bell.stay_connected).start()
+        end = self._call.deadline.within(self._succession.bell_seconds(ahead))
+        self._call.watch(link, key=key)
+        while (change := await self._call.next_change(end)) and not change.missed:
+            if change.value == name:
+                return change.link
+        return None
 
-    def _inherit(self, hold: Hold, link: int) -> Steps[Hold | Blocked]:
+    async def _inherit(self, hold: Hold, link: int) -> Hold | Blocked:
         """Return *hold*, which was granted in *link*, or a new one if its lease is not fresh."""
         if self._leases.is_due(hold):
-            return (yield from self._take_anew(hold))
+            return await self._take_anew(hold)
         self._ticket, hold.token = None, link
         hold.release = (self._succession.freeing(hold), ("DEL", hold.ticket_key))
         self._leases.add(hold)
         return hold
 
-    def _take_anew(self, handed: Hold) -> Steps[Hold | Blocked]:
+    async def _take_anew(self, handed: Hold) -> Hold | Blocked:
         hold = self._leases.new_hold(self._key, is_kept=False, on_lost=handed.on_lost)
-        reply = yield from self._leases.take(
-            hold, {self._key: handed.text}, ticket=self._ticket, deadline=self._deadline
+        reply = await self._leases.take(
+            hold, {self._key: handed.text}, ticket=self._ticket, call=self._call
         )
         if reply is None:
             return Blocked()
-        self._ticket, hold.token = None, reply.link
+        self._ticket = None
         hold.release = (self._succession.freeing(hold),)
         return hold
 
     @override
-    def _take_turn(self, ticket: Hold) -> Steps[Hold | Blocked]:
-        found, due = (yield from super()._take_turn(ticket)), self._due
+    async def _take_turn(self, ticket: Hold) -> Hold | Blocked:
+        found, due = await super()._take_turn(ticket), self._due
         if isinstance(found, Blocked) and due and found.seen.get(self._key) == due.text:
-            return (yield from self._take_anew(due))
+            return await self._take_anew(due)
         return found

@@ -16,8 +16,11 @@ from typing_extensions import override
 
 from multipaxos.client.errors import RefusedError
 from multipaxos.machines.holds import ANCHORS
+from multipaxos.recipes.calls import (
+    Call,
+    offer,
+)
 from multipaxos.recipes.leases import ANCHOR, Hold, Leases, batches
-from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, offer, transact
 
 NAMED_MAX = 10
 """A session ties its holds once more are loose. Each renewal checks this many tied ones in turn."""
@@ -41,34 +44,34 @@ class SessionLeases(Leases):
         self._anchor: Hold | None = None
         self._heard = 0, -inf
 
-    def renew_all(self) -> Steps[None]:
+    async def renew_all(self, call: Call) -> None:
         """Start a new lease for everything that is held."""
-        return self._renew_and_tie(list(self._loose), NO_DEADLINE)
+        await self._renew_and_tie(list(self._loose), call)
 
     @override
-    def _renew_kept(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
-        return (self._renew_and_tie if self.keeps_all else self.renew)(holds, deadline)
+    async def _renew_kept(self, holds: Sequence[Hold], call: Call) -> None:
+        await (self._renew_and_tie if self.keeps_all else self.renew)(holds, call)
 
-    def _renew_and_tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
+    async def _renew_and_tie(self, holds: Sequence[Hold], call: Call) -> None:
         with self._lock:
             checked = list(islice(self._tied, NAMED_MAX))
             for hold in checked:
                 self._tied.move_to_end(hold)
-        yield from self.renew([*checked, *holds], deadline)
+        await self.renew([*checked, *holds], call)
         loose = [hold for hold in holds if self.is_held(hold) and hold is not self._anchor]
         loose = [hold for hold in loose if hold.listed_in is None]
         if len(loose) > NAMED_MAX:
-            yield from offer(self._tie(loose, deadline))
+            await offer(self._tie(loose, call))
 
-    def _tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
+    async def _tie(self, holds: Sequence[Hold], call: Call) -> None:
         if self._anchor is None:
             try:
-                yield from self._take_anchor(ANCHORS, deadline)
+                await self._take_anchor(ANCHORS, call)
             except RefusedError as error:
                 # The refusal names the user, which a client with a certificate does not know.
                 if not (refused := re.match(r"NOPERM user (\S+)", str(error))):
                     raise
-                yield from self._take_anchor(f"{ANCHORS}{refused[1]}/", deadline)
+                await self._take_anchor(f"{ANCHORS}{refused[1]}/", call)
         for some in batches(holds):
             with self._lock:
                 anchor = self._anchor
@@ -80,18 +83,18 @@ class SessionLeases(Leases):
             # The anchor is renewed, so that no key ends sooner than its holder was promised.
             ties = [("TIE", hold.key, anchor.key, hold.text) for hold in batch]
             commands = [*self._renewal_of(anchor), *ties]
-            reply = yield from transact({anchor.key: anchor.text}, *commands, deadline=deadline)
+            reply = await call.transact({anchor.key: anchor.text}, *commands)
             if reply.result is None:
                 return
             with self._lock:
                 for hold in filter(self._loose.__contains__, batch):
                     self._tied[hold], hold.until = self._loose.pop(hold), inf
 
-    def _take_anchor(self, prefix: str, deadline: Deadline) -> Steps[None]:
+    async def _take_anchor(self, prefix: str, call: Call) -> None:
         key = f"{prefix}{self.runner.new_id()}"
         anchor = Hold(key, ANCHOR, (("DEL", key),))
         # This ties nothing, but fails the transaction if the chain lacks the command.
-        yield from self.take(anchor, {}, ("TIE", key, key, ""), deadline=deadline)
+        await self.take(anchor, {}, ("TIE", key, key, ""), call=call)
         with self._lock:
             if self._anchor is None and anchor in self._loose:
                 self._anchor = anchor

@@ -11,7 +11,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.workers import Workers
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 from multipaxos.instruments.simulation.recipes.run import RecipeRun
-from multipaxos.recipes.steps import log
+from multipaxos.recipes.calls import log
 from multipaxos.trace import printable
 
 _UNHEARD = logging.NullHandler()

@@ -15,8 +15,8 @@ from typing_extensions import override
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.recipes.calls import GRACE_SECONDS
 from multipaxos.recipes.line import WAITERS_MAX
-from multipaxos.recipes.steps import GRACE_SECONDS
 
 EXCLUSION = "Exclusion"
 """No more callers trust a hold at one instant than its recipe admits; no period runs twice."""

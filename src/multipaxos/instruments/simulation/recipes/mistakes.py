@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from typing_extensions import override
@@ -18,9 +17,12 @@ from multipaxos.recipes import (
     AsyncLock,
     AsyncSession,
 )
-from multipaxos.recipes.leases import Hold
+from multipaxos.recipes.calls import (
+    Call,
+    Reply,
+)
+from multipaxos.recipes.leases import Hold, Leases
 from multipaxos.recipes.line import Blocked, Line
-from multipaxos.recipes.steps import Deadline, Steps, execute
 from multipaxos.recipes.succession import HeirLine
 from multipaxos.recipes.ties import SessionLeases
 
@@ -29,11 +31,11 @@ class WaitersLease(AsyncLock):
     """A waiter gives the holder only as long as its own lease."""
 
     @override
-    def _attempt(self, deadline: Deadline, *rest: Any, **more: Any) -> Steps[Hold | Blocked]:
-        found = yield from super()._attempt(deadline, *rest, **more)
+    async def _attempt(self, call: Call, *rest: Any, **more: Any) -> Hold | Blocked:
+        found = await super()._attempt(call, *rest, **more)
         if isinstance(found, Blocked) and self.key in found.seen:
             milliseconds = str(round(1000 * self.leases.lease_seconds))
-            yield from execute("PEXPIRE", self.key, milliseconds, "LT", deadline=deadline)
+            await call.execute("PEXPIRE", self.key, milliseconds, "LT")
         return found
 
 
@@ -41,21 +43,21 @@ class ObjectOwnsLock(AsyncLock):
     """A hold belongs to the lock object, and so to all tasks that share it."""
 
     @override
-    def _enter(self) -> Steps[int]:
+    async def __aenter__(self) -> int:
         hold = next(reversed(self._owners), None)
         if hold is not None and self.leases.is_held(hold):
             return hold.token
-        return (yield from super()._enter())
+        return await super().__aenter__()
 
 
 class EndlessLease(AsyncLock):
     """The chain never ends a lease, so a brief attempt never gets a dead holder's lock."""
 
     @override
-    def _attempt(self, deadline: Deadline, *rest: Any, **more: Any) -> Steps[Hold | Blocked]:
-        found = yield from super()._attempt(deadline, *rest, **more)
+    async def _attempt(self, call: Call, *rest: Any, **more: Any) -> Hold | Blocked:
+        found = await super()._attempt(call, *rest, **more)
         if isinstance(found, Hold):
-            yield from execute("PERSIST", self.key)
+            await call.execute("PERSIST", self.key)
         return found
 
 
@@ -63,38 +65,43 @@ class LastingRecord(AsyncLock):
     """A free lock keeps its newest token in its key."""
 
     @override
-    def _let_go(self, hold: Hold) -> Steps[bool]:
+    async def _let_go(self, hold: Hold, call: Call) -> bool:
         self._succession.has_record = True
-        return super()._let_go(hold)
+        return await super()._let_go(hold, call)
 
 
 class CountedTokens(LastingRecord):
     """Tokens are counted in the lock's key, which FLUSHDB deletes and a restore sets back."""
 
-    @override
-    def _take(self, *arguments: Any, above: int, **options: Any) -> Steps[Hold | Blocked]:
-        found = yield from super()._take(*arguments, above=above, **options)
-        if isinstance(found, Hold):
-            found.token = above + 1
-        return found
+    class Counting(Leases):
+        """Ignores the link that grants a hold."""
+
+        @override
+        async def take(self, hold: Hold, *rest: Any, above: int = 0, **more: Any) -> Reply | None:
+            reply = await super().take(hold, *rest, **more)
+            hold.token = above + 1
+            return reply
+
+    leases_type = Counting
 
 
 class NoPeriod(AsyncLock):
     """A job only takes the lock, which a quick run has released before a later host starts."""
 
     @override
-    def _begin_job(self, job: object, _: Any, timeout_seconds: Any) -> Steps[Hold | None]:
-        return super()._begin_job(job, None, timeout_seconds)
+    async def _begin(self, job: object, _: Any, timeout_seconds: Any) -> Hold | None:
+        return await super()._begin(job, None, timeout_seconds)
 
 
 class PeriodFirst(AsyncLock):
     """A job uses up its period in a write of its own, and then waits for the lock."""
 
     @override
-    def _begin_job(self, job: object, period: Any, timeout_seconds: Any) -> Steps[Hold | None]:
+    async def _begin(self, job: object, period: Any, timeout_seconds: Any) -> Hold | None:
         text = self.leases.new_hold(period.key, is_kept=False, on_lost=None).text
-        _, is_first = yield from execute("SET", period.key, text, "NX", "EX", "240")
-        hold = (yield from super()._begin_job(job, None, timeout_seconds)) if is_first else None
+        with self._call() as call:
+            _, is_first = await call.execute("SET", period.key, text, "NX", "EX", "240")
+        hold = await super()._begin(job, None, timeout_seconds) if is_first else None
         if is_first and hold is None:
             period.warn("is skipped")
         return hold
@@ -104,9 +111,9 @@ class ImpatientStandby(AsyncLock):
     """An unanswered request ends the wait."""
 
     @override
-    def _attempt(self, deadline: Deadline, *rest: Any, **more: Any) -> Steps[Hold | Blocked]:
+    async def _attempt(self, call: Call, *rest: Any, **more: Any) -> Hold | Blocked:
         try:
-            return (yield from super()._attempt(deadline, *rest, **more))
+            return await super()._attempt(call, *rest, **more)
         except UnknownOutcomeError as error:
             raise ClientError(str(error)) from error
 
@@ -123,11 +130,8 @@ class NoLine(AsyncLock):
     """Each waiter stands in a line of its own, so all race for the lock."""
 
     @override
-    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
-        def attempt(ticket: Hold | None) -> Steps[Hold | Blocked]:
-            return self._attempt(deadline, ticket)
-
-        return Line(self.leases, self.runner.new_id(), attempt, deadline).wait()
+    async def _wait_in_line(self, call: Call) -> Hold | None:
+        return await Line(self.leases, self.runner.new_id(), self._attempt, call).wait()
 
 
 class LeaseFromRing(AsyncLock):
@@ -137,13 +141,13 @@ class LeaseFromRing(AsyncLock):
         """Starts the lease anew, without asking the chain."""
 
         @override
-        def _inherit(self, hold: Hold, link: int) -> Steps[Hold | Blocked]:
+        async def _inherit(self, hold: Hold, link: int) -> Hold | Blocked:
             hold.until = self._leases.now() + self._leases.trusted_seconds
-            return super()._inherit(hold, link)
+            return await super()._inherit(hold, link)
 
     @override
-    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
-        return self.Careless(self._succession, partial(self._attempt, deadline), deadline).wait()
+    async def _wait_in_line(self, call: Call) -> Hold | None:
+        return await self.Careless(self._succession, self._attempt, call).wait()
 
 
 class ForgottenAnchor(AsyncSession):
@@ -153,8 +157,8 @@ class ForgottenAnchor(AsyncSession):
         """Forgets the anchor of a hold once the tie is made."""
 
         @override
-        def _tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
-            yield from super()._tie(holds, deadline)
+        async def _tie(self, holds: Sequence[Hold], call: Call) -> None:
+            await super()._tie(holds, call)
             for hold in self._tied:
                 hold.anchor = None
 
@@ -174,17 +178,17 @@ class PollWithoutRenewal(AsyncElection):
     """A leader's poll answers from memory, and starts no new lease."""
 
     @override
-    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[None]:
-        yield from ()
+    async def _renew_own(self, hold: Hold, call: Call) -> None:
+        pass
 
 
 class InventedAnswer(AsyncCounter):
     """A read without an answer counts as an empty key."""
 
     @override
-    def _read(self) -> Steps[int]:
+    async def read(self) -> int:
         try:
-            return (yield from super()._read())
+            return await super().read()
         except UnknownOutcomeError:
             return 0
 

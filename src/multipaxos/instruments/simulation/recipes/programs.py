@@ -12,8 +12,8 @@ from typing_extensions import override
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes.feed import Feed
+from multipaxos.recipes.calls import Work
 from multipaxos.recipes.runners import AsyncRunner
-from multipaxos.recipes.steps import Steps
 
 LATENCY_SECONDS = 0.003
 """The longest time that a message between a program and a server takes."""
@@ -153,6 +153,10 @@ class Program(AsyncRunner):
             if timer is not None:
                 timer.cancelled = True
 
+    async def sleep(self, seconds: float) -> None:
+        """Wait *seconds* on this clock."""
+        await self.wait(lambda: False, seconds)
+
     async def travel(self) -> None:
         """Wait as long as a message takes."""
         await self.sleep(self.rng.uniform(0, LATENCY_SECONDS))
@@ -176,8 +180,8 @@ class Program(AsyncRunner):
         return self.task
 
     @override
-    def job(self, steps: Steps[None]) -> Task:
-        return Task(self, lambda: self.run(self.paced(steps, is_job=True)))
+    def job(self, work: Work) -> Task:
+        return Task(self, partial(self.run_job, work))
 
     @override
     def has_ended(self, caller: Task) -> bool:
@@ -195,10 +199,6 @@ class Program(AsyncRunner):
     @override
     async def work_until(self, signal: TaskSignal, work: Awaitable[object]) -> None:
         await work  # A simulated job watches its lock itself.
-
-    @override
-    async def sleep(self, seconds: float) -> None:
-        await self.wait(lambda: False, seconds)
 
     @override
     async def next_change(self, watch: "SimulatedWatch", seconds: float) -> Change | None:

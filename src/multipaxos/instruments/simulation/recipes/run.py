@@ -40,9 +40,9 @@ from multipaxos.instruments.simulation.recipes.workloads import (
 )
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.quota import MIB, size_of
-from multipaxos.recipes.leases import holder_in
+from multipaxos.recipes.calls import log
+from multipaxos.recipes.lock_record import holder_in
 from multipaxos.recipes.periods import BEGUN, PERIOD
-from multipaxos.recipes.steps import log
 
 SECONDS = 25.0
 CALM_SECONDS = 12.0

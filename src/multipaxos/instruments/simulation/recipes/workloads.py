@@ -27,11 +27,11 @@ from multipaxos.recipes import (
     AsyncSession,
     LockLostError,
 )
+from multipaxos.recipes.calls import is_outage, is_refusal
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import WAITERS_MAX
 from multipaxos.recipes.ownership import Owned
 from multipaxos.recipes.periods import PERIOD
-from multipaxos.recipes.steps import is_outage, is_refusal
 from multipaxos.recipes.ties import NAMED_MAX
 
 TIMEOUTS = (0.0, 0.3, 1.5, 5.0, None)

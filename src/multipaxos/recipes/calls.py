@@ -1,0 +1,304 @@
+"""
+A recipe does all its waiting through a :class:`Call`: for answers, changes, signals and time.
+
+Recipes are written once, as coroutines, like the client (see :mod:`multipaxos.client.shell`). With
+a blocking store they never suspend. So the same code runs in threads, under asyncio and in the
+simulator.
+"""
+
+import logging
+import os
+import secrets
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf, isnan
+from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias, TypeVar, cast
+from weakref import WeakValueDictionary
+
+from multipaxos.chain.links import Chosen
+from multipaxos.client.calls import result_of
+from multipaxos.client.errors import (
+    CommandError,
+    NotReachableError,
+    RefusedError,
+    UnknownOutcomeError,
+)
+from multipaxos.client.request_state import TEMPORARY
+from multipaxos.client.shell import finish
+from multipaxos.client.watching import Change
+from multipaxos.errors import MultipaxosError
+from multipaxos.machines.patterns import literal
+from multipaxos.machines.pipelines import TRANSACTION, pack_transaction
+from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.crowds import Gate, Signal
+from multipaxos.system.clock import boot_seconds, wall_milliseconds
+from multipaxos.system.forking import tell_after_fork
+
+A = TypeVar("A")
+
+GRACE_SECONDS = 1.0
+"""How long requests may go on after a deadline. A single attempt has the store's timeout."""
+RETRY_SECONDS = 0.1
+"""The pause before a failed request is repeated."""
+CALLS_MAX, JOBS_MAX = 8, 4
+"""So many calls, and so many jobs in the background, send requests to one store at a time."""
+
+log = logging.getLogger("multipaxos.recipes")
+
+Work: TypeAlias = Callable[["Call"], Coroutine[Any, Any, None]]
+
+
+class Job(Protocol):
+    """Work that runs in the background."""
+
+    def start(self) -> None:
+        """Begin to run."""
+
+    def stop(self) -> None:
+        """End the work where it waits next; do not wait for that."""
+
+
+class Runner(ABC):
+    """
+    What the recipes of one *store* need from their surroundings.
+
+    State: its *id*; the *name* of this process; what recipes *share*; a gate for *calls*, and one
+    for *jobs*, so that no crowd of calls delays a renewal.
+    """
+
+    is_async: ClassVar[bool]
+
+    def __init__(self, store: Any) -> None:
+        """Send requests to *store*."""
+        self.store = store
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget the parent's callers."""
+        self.id, self.name = self.new_id(), f"{socket.gethostname()}:{os.getpid()}"
+        self.calls, self.jobs = Gate(CALLS_MAX, self.signal), Gate(JOBS_MAX, self.signal)
+        self._shared: WeakValueDictionary[object, Any] = WeakValueDictionary()
+
+    def shared(self, name: object, make: Callable[[], A]) -> A:
+        """Return what the store's recipes share under *name*; *make* it if nobody has it."""
+        return cast("A", self._shared.get(name) or self._shared.setdefault(name, make()))
+
+    def now(self) -> float:
+        """Return the boot time, so that a holder sees its lease end while its machine sleeps."""
+        return boot_seconds()
+
+    def time_of_day(self) -> float:
+        """Return the seconds on a clock that other machines roughly share. It may jump."""
+        return wall_milliseconds() / 1000
+
+    def new_id(self) -> str:
+        """Return a text that nobody else will ever draw."""
+        return secrets.token_hex(8)
+
+    def clean_up(self, work: Work) -> None:
+        """Start a job that gives up what a call has left behind."""
+        with suppress(RuntimeError):  # The program or its event loop is ending.
+            self.job(work).start()
+
+    @abstractmethod
+    def caller(self) -> object:
+        """Return the thread or task that is running."""
+
+    @abstractmethod
+    def has_ended(self, caller: Any) -> bool:
+        """Tell whether the thread or task *caller* has ended."""
+
+    @abstractmethod
+    def signal(self) -> Signal:
+        """Return a signal that is not set."""
+
+    @abstractmethod
+    def job(self, work: Work) -> Job:
+        """Return a job for *work* that has not started yet."""
+
+    @abstractmethod
+    async def wait_for(self, signal: Any, seconds: float) -> None:
+        """Wait until *signal* is set, but at most *seconds*."""
+
+    @abstractmethod
+    async def next_change(self, watch: Any, seconds: float) -> Change | None:
+        """Return the next change of *watch*, or None after *seconds*. May raise ClosedError."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deadline:
+    """The reading *at* which a call gives up on *clock*; requests get *grace_seconds* more."""
+
+    clock: Callable[[], float]
+    at: float
+    grace_seconds: float = 0.0
+
+    @classmethod
+    def after(cls, clock: Callable[[], float], timeout_seconds: float | None) -> "Deadline":
+        """Return the deadline of a call that waits *timeout_seconds*; None means for ever."""
+        if timeout_seconds is not None and isnan(timeout_seconds):
+            raise ValueError("timeout_seconds must be a number of seconds or None, not nan")
+        seconds = inf if timeout_seconds is None else max(0.0, timeout_seconds)
+        return cls(clock, clock() + seconds, GRACE_SECONDS if seconds else inf)
+
+    def within(self, seconds: float) -> "Deadline":
+        """Return the earlier of this deadline and the one in so many *seconds*."""
+        return Deadline(self.clock, min(self.at, self.clock() + seconds))
+
+    @property
+    def seconds_left(self) -> float:
+        """The time until the deadline; negative after it."""
+        return self.at - self.clock()
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the deadline has passed."""
+        return self.seconds_left <= 0
+
+
+class Reply(NamedTuple):
+    """A command's *result*, and the *link* that holds it or as of which it was read."""
+
+    link: int
+    result: Any
+
+
+class Call:
+    """
+    One call of a recipe's method, or one job; use it in a ``with`` block.
+
+    State: its *deadline*, without which a request still ends after the store's timeout; its *place*
+    at the *gate*, from each request until the next wait; its *watch*, if any.
+    """
+
+    def __init__(self, runner: Runner, gate: Gate, timeout_seconds: float | None = None) -> None:
+        """Begin now."""
+        self.deadline = Deadline.after(runner.now, timeout_seconds)
+        self._runner = runner
+        self._gate = gate
+        self._place: Signal | None = None
+        self._watch: Any = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._leave_gate()
+        self._close(self._watch)
+
+    async def execute(self, *command: str) -> Reply:
+        """Return the reply to *command*, or raise as the store's methods do."""
+        seconds, store = await self._await_turn(), self._runner.store
+        limit = {"timeout_seconds": seconds} if seconds < store.timeout_seconds else {}
+        outcome = store.execute(*command, **limit)
+        if self._runner.is_async:
+            outcome = await outcome
+        if isinstance(outcome, Chosen):
+            self._gate.answered_at = self._runner.now()
+        result: Any = result_of(outcome)
+        if command[0] == TRANSACTION and TOO_LARGE in (result or ()):
+            # The request was repeated, and the chain remembers only its short results.
+            raise UnknownOutcomeError(RESULT_LOST)
+        return Reply(outcome.link, result)
+
+    def transact(self, watched: Mapping[str, str | None], *commands: Command) -> Awaitable[Reply]:
+        """Run *commands* atomically if the *watched* keys have these values; else give None."""
+        return self.execute(*pack_transaction(watched, commands))
+
+    async def names_under(self, prefix: str) -> list[str]:
+        """Return the rest of each key that starts with *prefix*, in order."""
+        _, keys = await self.execute("KEYS", f"{literal(prefix)}*")
+        return sorted(key.removeprefix(prefix) for key in keys)
+
+    def watch(self, from_link: int, *, key: str | None = None, prefix: str | None = None) -> None:
+        """Watch *key*, or all keys with *prefix*, instead of whatever this call watched before."""
+        self._leave_gate()
+        old = self._watch
+        self._watch = self._runner.store.watch(key, prefix=prefix, from_link=from_link)
+        self._close(old)  # Only now, so that the new one gets its connection.
+
+    async def next_change(self, end: Deadline) -> Change | None:
+        """Return the watch's next change, or None at the *end*. May raise ClosedError."""
+        self._leave_gate()
+        seconds = end.seconds_left
+        return await self._runner.next_change(self._watch, seconds) if seconds > 0 else None
+
+    async def wait(self, signal: Signal, seconds: float) -> None:
+        """Wait until *signal* is set, but at most *seconds*."""
+        self._leave_gate()
+        await self._runner.wait_for(signal, max(0.0, seconds))
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait *seconds*."""
+        await self.wait(self._runner.signal(), seconds)
+
+    async def persist(self, attempt: Callable[[], Awaitable[A]]) -> A:
+        """Return the result of *attempt*, repeating it through outages until the deadline."""
+        while True:
+            try:
+                return await attempt()
+            except MultipaxosError as error:
+                await self.outlast(error)
+
+    async def outlast(self, error: MultipaxosError) -> None:
+        """Pause for the next attempt; raise *error* if it is no outage, or if time is up."""
+        if not is_outage(error) or self.deadline.is_over:
+            raise error
+        await self.sleep(min(RETRY_SECONDS, self.deadline.seconds_left))
+
+    async def _await_turn(self) -> float:
+        """
+        Wait for a place at the gate; return the seconds that are left for a request.
+
+        The wait also ends when nobody has had an answer for the store's timeout. So overload only
+        delays a request.
+        """
+        runner, gate = self._runner, self._gate
+        began, seconds = runner.now(), self.deadline.seconds_left + self.deadline.grace_seconds
+        if seconds <= 0:
+            raise NotReachableError("there was no time left to ask a server")
+        place = self._place = self._place or gate.enter()
+        while (left := seconds - (runner.now() - began)) > 0:
+            if place.is_set():
+                return left
+            patience = max(began, gate.answered_at) + runner.store.timeout_seconds - runner.now()
+            if patience <= 0:
+                break
+            await runner.wait_for(place, min(left, patience))
+        raise NotReachableError("this program's earlier requests are still unanswered")
+
+    def _leave_gate(self) -> None:
+        place, self._place = self._place, None
+        if place is not None:
+            self._gate.leave(place)
+
+    def _close(self, watch: Any) -> None:
+        if watch is not None and (closing := watch.close()):
+            finish(closing)  # Under asyncio, too, a watch closes at once.
+
+
+def is_outage(error: MultipaxosError) -> bool:
+    """Tell whether *error* means only that the cluster did not serve in time."""
+    if isinstance(error, RefusedError):
+        return error.code in TEMPORARY
+    return isinstance(error, NotReachableError | UnknownOutcomeError)
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Tell whether *error* says that nothing was done, as when the chain is too old or full."""
+    return isinstance(error, CommandError | RefusedError) and not is_outage(error)
+
+
+async def offer(work: Awaitable[A]) -> A | None:
+    """Return the result of *work*; None if the chain refuses one of its requests."""
+    try:
+        return await work
+    except MultipaxosError as error:
+        if not is_refusal(error):
+            raise
+        return None
