@@ -71,6 +71,7 @@ def test_no_server_setting_affects_the_state() -> None:
     "module, name, value",
     [
         (ledger, "RESULT_CHARACTERS_MAX", 1024),
+        (ledger, "TAKEN_BYTES_MAX", 16 * 1024),
         (ledger, "PIPELINED_CHARACTERS_MAX", 64),
         (ledger, "PIPELINED_RESULTS_MAX", 128),
         (syntax, "KEY_CHARACTERS_MAX", 4096),

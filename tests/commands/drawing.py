@@ -75,10 +75,12 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     "pattern": (b"*", b"?", b"q*", b"[ab]*", b"*:[^1]", b"??", b"\xc3*", MARK + b"*", b"*w=="),
     "prefix": (b"", b"q", b"q/", b"a", b"\xc3", MARK, MARK + b"Q"),
     "cursor": (b"0",),
+    "timeout": (b"0.001", b"0.001", b".001", b"1e-3", b"-1"),
+    "channel": KEYS,
     "type": (b"string", b"list", b"zset"),
     **dict.fromkeys(("element", "pivot", "member", "field"), MEMBERS),
     **dict.fromkeys(("score", "weight"), SCORES),
-    **dict.fromkeys(("value", "expected", "new"), VALUES),
+    **dict.fromkeys(("value", "expected", "new", "message"), VALUES),
 }
 """Arguments that mean more with certain words. Any other gets a number."""
 

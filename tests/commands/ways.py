@@ -1,5 +1,6 @@
 """The ways in which commands reach a server, on one server in virtual time."""
 
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from json import loads
@@ -74,6 +75,9 @@ class Store:
         self.began = server.replica.instance, server.replica.snapshot
         server.change_log.listen(self, self._note)
         server.driver.host = replace(server.driver.host, on_learned=self._learn)
+        add = server.port.waiters.add
+        # Nobody else would push, so a wait times out at once, and all ways take the same time.
+        server.port.waiters.add = lambda waiter: add(_impatient(waiter))  # type: ignore[method-assign]
         self.reader: Any = hiredis.Reader()
         self._transport, self._sequence = Transport(), 0
         connection: Any = server.port.buildProtocol(None)
@@ -127,6 +131,11 @@ class Store:
 
     def _note(self, news: Any) -> None:
         self.changes += [(bytes_of(key or ""), plain(value)) for key, value in news.changes]
+
+
+def _impatient(waiter: Any) -> Any:
+    waiter.wait = waiter.wait._replace(seconds=sys.float_info.min)
+    return waiter
 
 
 class _Promise(Deferred[Any]):

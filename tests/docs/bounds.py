@@ -57,7 +57,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<machines.numbers.FLOAT_EXPONENT_MAX> digits before the point."
         ),
         "A string extended by `SETRANGE`: <machines.strings.STRING_BYTES_MAX> bytes.",
-        "A result that is remembered for retries: <chain.ledger.RESULT_CHARACTERS_MAX> characters.",
+        (
+            "A result that is remembered for retries: <chain.ledger.RESULT_CHARACTERS_MAX> "
+            "characters; with a pop: <chain.ledger.TAKEN_BYTES_MAX> bytes as JSON."
+        ),
         (
             "Nesting depth of a result: <machines.state_machine.RESULT_DEPTH_MAX>; of a state: "
             "<machines.guard.STATE_DEPTH_MAX>."
@@ -120,9 +123,14 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "in a client id: <chain.fields.CLIENT_LENGTH_MAX>."
         ),
         (
-            "Subscriptions per connection: "
-            "<runtime.redis.commands.subscriptions.SUBSCRIPTIONS_MAX>, each with "
-            "<runtime.redis.commands.subscriptions.NAME_CHARACTERS_MAX> characters."
+            "Distinct patterns of a server's subscribers: "
+            "<runtime.redis.port.channels.PATTERNS_MAX>, each with "
+            "<runtime.redis.commands.subscriptions.NAME_CHARACTERS_MAX> characters. A channel may "
+            "be as long as a key."
+        ),
+        (
+            "Messages that a subscriber has yet to read: "
+            "<runtime.redis.port.channels.BACKLOG_BYTES_MAX> bytes."
         ),
         "A sequence or link number: <chain.fields.INTEGER_MAX>.",
         (
@@ -287,6 +295,7 @@ INTERNAL = frozenset(
         "LOCK_BYTES_MAX",
         "LOG_BYTES_MAX",
         "MESSAGE_CHARACTERS_MAX",
+        "CUT_OFF_SECONDS_MAX",
         "OFFERS_MAX",
         "PACKET_BYTES_MAX",
         "PATIENCE_MAX",

@@ -25,6 +25,8 @@ from tests.commands.drawing import HELD, Drawing, Words, fillings_for
 from tests.commands.test_every_way import SERVED, WAYS, has_wrong_number
 from tests.commands.ways import Store, encoded, plain, script_of
 
+from multipaxos.machines.blocking import COMMANDS as BLOCKING
+from multipaxos.machines.blocking import wait_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.shapes import MAP, SET
 from multipaxos.machines.syntax import NO_TIME_OF_DAY
@@ -137,6 +139,8 @@ def redis() -> Iterator[Redis]:
             path,
             "--save",
             "",
+            "--hz",
+            "500",
             "--databases",
             "1",
         ]
@@ -157,6 +161,11 @@ def fault_of(command: Words) -> str | None:
     return None if fault == NO_TIME_OF_DAY else fault
 
 
+def waits_long(command: Words) -> bool:
+    """Tell whether the valid *command* is a blocking pop whose timeout an odd word has replaced."""
+    return command[0].decode() in BLOCKING and wait_of((*map(text_of, command),)).seconds != 0.001
+
+
 def for_both(command: Words) -> list[Words]:
     """Return what to send for *command* so that Redis should agree, which may be nothing."""
     declared = SERVED[command[0].decode()]
@@ -168,7 +177,7 @@ def for_both(command: Words) -> list[Words]:
         return []
     if command[0] in NEWER and len(command) > 1 + len(syntax.needed):
         return []
-    if fault_of(command) and command[0] in LOOKING_FIRST:
+    if command[0] in LOOKING_FIRST if fault_of(command) else waits_long(command):
         return []
     if command[0].endswith(b"SCAN"):  # Cursors differ, so all is asked for at once.
         options = dict(zip(command[3::2], command[4::2], strict=True)) | {b"COUNT": b"1000"}
@@ -238,8 +247,8 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
     shared = {
         name: one
         for (name, one), info in zip(SERVED.items(), known, strict=True)
-        # Without an element, these would wait.
-        if info and (way == "transaction" or Typed(b"+", b"blocking") not in info[2])
+        # Before 7.2, Redis did not let scripts call these.
+        if info and (way != "script" or Typed(b"+", b"blocking") not in info[2])
     }
     drawing, ours = Drawing(Random(f"{way} {version}"), shared, milliseconds=DAY), Store()
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.

@@ -131,7 +131,7 @@ class Service:
     config = built_in_config()
     uptime_seconds = 0.0
     change_log = ChangeLog(7)
-    replica: Any = SimpleNamespace(machine=machine)
+    replica: Any = SimpleNamespace(machine=machine, is_outsider=False)
     """Has the machine in the chain's version; a test of backups sets a real one."""
 
     def __init__(
@@ -184,6 +184,9 @@ class Service:
     def affordable(self, commands: Sequence[Command]) -> int:
         """Afford thirty reads of the long value, or any other commands."""
         return min(len(commands), 30) if "long" in commands[0] else len(commands)
+
+    def watch_majority(self) -> None:
+        """Do nothing: the test says when it is lost."""
 
     def lose_majority(self) -> None:
         """Find that too few others answer."""

@@ -274,7 +274,7 @@ def test_a_master_shows_how_long_its_lease_runs() -> None:
 def test_open_client_connections_are_counted() -> None:
     """The port itself knows them."""
     server = Watched()
-    connection: Any = object()
+    connection: Any = server.port.buildProtocol(None)
     server.port.connections.add(connection)
     shown = server.samples()
     server.port.connections.discard(connection)

@@ -10,7 +10,7 @@ from tests.runtime.clients import Service, request
 from multipaxos.configuration.address import Address
 from multipaxos.machines.patterns import matcher
 from multipaxos.runtime.loop.slices import SLICE_SECONDS
-from multipaxos.runtime.redis.commands.subscriptions import SUBSCRIPTIONS_MAX
+from multipaxos.runtime.redis.port.channels import PATTERNS_MAX
 from multipaxos.runtime.redis.port.connection import IDLE_SECONDS_MAX
 
 NEW_MASTER = Address(host="10.0.0.2", port=7002)
@@ -104,17 +104,22 @@ def test_a_silent_subscriber_stays_connected() -> None:
     assert client.transport.is_open()
 
 
-def test_subscriptions_are_bounded() -> None:
-    """A command that would exceed the limit changes nothing."""
-    client = Subscriber(*(f"SUBSCRIBE {number}" for number in range(SUBSCRIPTIONS_MAX - 1)))
+def test_patterns_are_bounded() -> None:
+    """Each message meets them all. A command that would exceed a limit changes nothing."""
+    client = Subscriber(*(f"PSUBSCRIBE {number}" for number in range(PATTERNS_MAX - 1)))
 
-    refused, last = client.ask("PSUBSCRIBE a b", "PSUBSCRIBE c")
+    *refused, last = client.ask(
+        "PSUBSCRIBE a b",
+        f"PSUBSCRIBE {'?' * 257}",
+        "PSUBSCRIBE" + f" {'?' * 256}" * 30,
+        "PSUBSCRIBE c",
+    )
 
-    assert refused.startswith("REFUSED")
-    assert last == ["psubscribe", "c", SUBSCRIPTIONS_MAX]
+    assert [each.split()[0] for each in refused] == ["REFUSED"] * 3
+    assert last == ["psubscribe", "c", PATTERNS_MAX]
 
 
-def test_patterns_are_matched_when_they_are_subscribed_to() -> None:
+def test_patterns_are_compiled_when_they_are_subscribed_to() -> None:
     """Otherwise a failover would compile those of all clients at once. Wide ranges still match."""
     wide = "+[a-\uffff]w[^é-ü]*"
     subscriber = Subscriber(f"PSUBSCRIBE {wide} é* {'?' * 15}*")

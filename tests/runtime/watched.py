@@ -20,6 +20,7 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
+from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.node import Node
@@ -90,6 +91,7 @@ class Watched:
         server: Any = self
         self.config = config
         self.logins = Logins(config, server.reactor, server.log)
+        self.change_log = ChangeLog(0)
         self.port = ClientPort(
             server,
             clock=self.reactor,
@@ -110,7 +112,7 @@ class Watched:
             clock=clock,
             observer=self.watching,
         )
-        self.monitor.listen(server, self._serve, lambda: len(self.port.connections))
+        self.monitor.listen(server, self._serve, self.port)
 
     def note_save(self, seconds: float) -> None:
         """Count a save, as a server does."""

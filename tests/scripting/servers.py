@@ -29,8 +29,7 @@ from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.ports import Host
 from multipaxos.runtime.redis.commands.script_messages import (
     Batch,
-    Fetch,
-    ListKeys,
+    Inquiry,
     Report,
     Stop,
     Stopped,
@@ -81,7 +80,7 @@ class LocalWorker:
         self._index = self._index if self._stop else index
         return True
 
-    def ask(self, question: Fetch | ListKeys) -> Any:
+    def ask(self, question: Inquiry) -> Any:
         """Ask the lane."""
         self._on_report(question)
         return self._answer
@@ -108,7 +107,7 @@ class LocalWorker:
 class Server:
     """What the client port and the scripts use of a server."""
 
-    value_bytes_max = 2**21
+    value_bytes_max, lacks_majority = 2**21, False
     read_stale, stale_steps = Node.read_stale, Node.stale_steps
 
     def __init__(self, cluster: "Cluster", uid: str, state: DurableState | None = None) -> None:
@@ -126,10 +125,10 @@ class Server:
         self.uid, self.config, self.log = uid, replace(config, **cluster.settings), KeptLog()
         self.logins = Logins(self.config, reactor, itself.log)
         self.scripts = Scripts(itself, LocalWorker)
+        self.change_log = ChangeLog(self.replica.instance)
         self.port = ClientPort(
             itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, observer=None
         )
-        self.change_log = ChangeLog(self.replica.instance)
         self.requests = Requests(
             self.replica, reactor, self.port.slices, self.change_log, is_plain=False
         )
@@ -153,6 +152,9 @@ class Server:
     def instance(self) -> int:
         """The link in progress."""
         return self.replica.instance
+
+    def watch_majority(self) -> None:
+        """Do nothing: this server never finds it missing."""
 
     def _untyped(self) -> Any:
         return self

@@ -65,6 +65,8 @@ class WithOwnKeys(Drawing):
     def _argument(self, syntax: Syntax, name: str) -> bytes:
         if name in ("pattern", "prefix"):
             return self.rng.choice((b"*", b"ann*", b"bob/", b"[ab]*/*", b"?nn/*", b"ann\\*"))
+        if name == "timeout":
+            return b"0.001"
         return OWN if name.endswith("key") else super()._argument(syntax, name)
 
 
@@ -80,6 +82,8 @@ def forbidden(name: str) -> list[Words]:
     found: dict[object, Words] = {}
     for words in drawn:
         places = [place for place, word in enumerate(words) if word == OWN]
+        if {*MACHINE.keys(tuple(map(text_of, words)))} - {OWN.decode()}:
+            continue  # An odd word stands for a key.
         if not places and declared.form.first_key is None:
             found[words[1:3] if declared.reads else ()] = words
         for place in places:

@@ -21,9 +21,11 @@ from multipaxos.chain.links import (
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
 from multipaxos.machines.conversions import SWITCHED, is_too_late
-from multipaxos.machines.pipelines import PIPELINE, TRANSACTION
-from multipaxos.machines.sizes import TOO_LARGE, characters_of
+from multipaxos.machines.keyed import TAKING
+from multipaxos.machines.pipelines import PIPELINE, TRANSACTION, commands_of
+from multipaxos.machines.sizes import TOO_LARGE, characters_of, fits_message
 from multipaxos.machines.state_machine import (
+    SIXTH_VERSION,
     Command,
     Result,
     StateMachine,
@@ -34,6 +36,8 @@ from multipaxos.machines.units import apply_within
 
 RESULT_CHARACTERS_MAX = 1024
 """A longer text is not remembered as a result: sessions must stay small beside the state."""
+TAKEN_BYTES_MAX = 16 * 1024
+"""The limit, as JSON, if the request takes something away, like a pop: nobody can read it again."""
 PIPELINED_CHARACTERS_MAX = 64
 """The limit for each result of a pipeline whose results are too long together."""
 PIPELINED_RESULTS_MAX = 128
@@ -139,7 +143,11 @@ def _apply_updates(
             if not is_read:
                 done.append(command)
                 sessions.pop(request_id.client, None)
-                if result is not True and characters_of(result) > RESULT_CHARACTERS_MAX:
+                if (
+                    result is not True
+                    and characters_of(result) > RESULT_CHARACTERS_MAX
+                    and not is_kept_as_taken(machine, command, result)
+                ):
                     result = _shortened(
                         result, is_pipeline=_is_pipeline(command, charter, quota_mib)
                     )
@@ -170,6 +178,16 @@ def _amended(after: Snapshot, charter: Charter, version: int, newest: StateMachi
     value = newest.of_version(charter.rules.machine_version).upgraded_from(version, after.value)
     is_master_left = after.master is not None and charter.member(after.master.uid) is None
     return replace(after, value=value, master=None if is_master_left else after.master)
+
+
+def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) -> bool:
+    """Tell whether a session keeps a long *result*, because *command* has taken something away."""
+    return (
+        machine.is_built_in
+        and machine.version >= SIXTH_VERSION
+        and any(one[0] in TAKING for one in commands_of(command))
+        and fits_message(result, TAKEN_BYTES_MAX)
+    )
 
 
 def _is_pipeline(command: Command, charter: Charter | None, quota_mib: int) -> bool:

@@ -39,6 +39,7 @@ class Declaration:
     - *tells_time*: its result depends on the time.
     - *shape*: its reply is more than plain, or has another *shape_with* an optional word.
     - *is_exempt*: it ends or passes on a hold, so the quota never refuses it.
+    - *publishes*: it changes no key, but counts as a write.
     - *waits*: tells whether its client has to wait for another's write anyway.
     - *announces*: returns what watchers are told beside its changes.
     """
@@ -54,6 +55,7 @@ class Declaration:
     shape: Shape = PLAIN
     shape_with: Mapping[str, Shape] = field(default_factory=dict)
     is_exempt: bool = False
+    publishes: bool = False
     waits: Callable[[Entries, Command], bool] | None = None
     announces: Callable[[Entries, Entries, Command, Coding], tuple[Change, ...]] | None = None
 
@@ -74,7 +76,7 @@ class Declaration:
         self.walks = isgeneratorfunction(self.function)
         self.builds = not (self.reads or self.is_light)
         self.plain_words = 0 if self.is_exempt or self.builds else self.syntax.plain_words
-        self.clears = not self.reads and self.form.first_key is None
+        self.clears = not (self.reads or self.publishes) and self.form.first_key is None
 
     def shape_of(self, command: Command) -> Shape:
         """Return the shape of the reply to the valid *command*."""

@@ -13,11 +13,13 @@ from itertools import repeat
 from typing import NamedTuple, NoReturn
 
 from multipaxos.machines import (
+    blocking,
     hashes,
     lifetimes,
     lines,
     listing,
     lists,
+    messages,
     pipelines,
     ranges,
     sets,
@@ -55,7 +57,19 @@ class Version(NamedTuple):
     coding: Coding
 
 
-_MODULES = (strings, lifetimes, listing, lines, lists, hashes, sets, sorted_sets, ranges)
+_MODULES = (
+    strings,
+    lifetimes,
+    listing,
+    lines,
+    lists,
+    hashes,
+    sets,
+    sorted_sets,
+    ranges,
+    blocking,
+    messages,
+)
 _TODAY = Table({name: one for module in _MODULES for name, one in module.COMMANDS.items()})
 VERSIONS = [Version(_TODAY, TODAY)]
 """All versions, the oldest first."""

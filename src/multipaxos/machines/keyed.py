@@ -47,6 +47,8 @@ HEAVY = frozenset(name for name, declared in COMMANDS.items() if not declared.is
 CLEARING = frozenset(name for name, declared in COMMANDS.items() if declared.clears)
 """Those that change keys without naming them."""
 ANNOUNCING = frozenset(name for name, declared in COMMANDS.items() if declared.announces)
+TAKING = frozenset(name for name, declared in COMMANDS.items() if declared.returns_old)
+"""Those whose result may be all that is left of a value."""
 DRAWN = frozenset(name for name, declared in COMMANDS.items() if declared.syntax.draws)
 """Those that need a random number, which must be the same on all servers."""
 

@@ -54,6 +54,8 @@ THIRD_VERSION = 3
 """The version of the built-in machines that added fingerprints, and keeps absolute expiry times."""
 FOURTH_VERSION = 4
 """The version that packs binary values, and bounds the work of a request."""
+SIXTH_VERSION = 6
+"""The version that added collections, and remembers more of what a command takes away."""
 
 NOTHING = "\1"
 """Marks a missing entry in a digest."""

@@ -145,7 +145,7 @@ KINDS: Mapping[str, Kind] = {
     **dict.fromkeys(_ELEMENTS, as_value),
 }
 """The kinds that many commands share, by the argument's name."""
-VALUES = ("value", "expected", "new", *_ELEMENTS)
+VALUES = ("value", "expected", "new", "message", *_ELEMENTS)
 """The names of the arguments that may be packed: see :mod:`multipaxos.machines.texts`."""
 SUPPLIED = ("now", "draw", "bytes_max")
 """The names of the last arguments that servers fill in."""

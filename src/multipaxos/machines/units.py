@@ -19,6 +19,7 @@ from multipaxos.machines import earlier
 from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
 from multipaxos.machines.keyspace import KEY_WORK, Keyspace, TooCostlyError
+from multipaxos.machines.messages import has_published
 from multipaxos.machines.pages import STRING
 from multipaxos.machines.patterns import work_to_compile
 from multipaxos.machines.pipelines import (
@@ -254,7 +255,8 @@ def apply_within(
         after, result = apply_safely(machine, state, command)
         fits = after is state or size_of(after) - size <= room
     if fits:
-        return after, result, () if after is state else (command,)
+        has_effect = after is not state or has_published(machine, command, result)
+        return after, result, (command,) if has_effect else ()
     steps = machine.steps(command)
     if steps == (command,):
         return state, over_quota(quota_mib), ()

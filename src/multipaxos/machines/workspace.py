@@ -17,6 +17,7 @@ from multipaxos.machines.expiry import Entries, Entry, Expiry, Span, expiry_of, 
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace import Keyspace, Spared
+from multipaxos.machines.messages import is_message
 from multipaxos.machines.pages import HIDDEN, STRING, Page, size_of_page
 from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.pipelines import AT, expect, expect_value, knows_fingerprints
@@ -123,6 +124,7 @@ class Workspace(Keyspace):
         key = keys[0] if len(keys) == 1 else None
         before = None if key is None else self._entries.get(key)
         (result,) = self.machine.results_in(self, (command,))
+        self._stores += is_message(self.machine, command)
         if self._stores == stores:
             return result
         after, work = None if key is None else self._entries.get(key), self.spent - work

@@ -77,7 +77,7 @@ class Server(Node):
             port = self._encrypted(port, resp.error("ERR this server takes clients with TLS only"))
         self._tcp = self._listen_tcp(self.options.client_address, port)
         if self.monitor:
-            self.monitor.listen(self, self._serve_http, lambda: len(self.port.connections))
+            self.monitor.listen(self, self._serve_http, self.port)
         is_open_to_epoll = hasattr(select, "epoll") and self.certificate is None
         if is_open_to_epoll and self.options.owns_process and not self.is_plain:
             served = self.monitor.metrics.served if self.monitor else lambda *_: None

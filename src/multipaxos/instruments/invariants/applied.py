@@ -7,7 +7,7 @@ from multipaxos.chain.links import DecidedLink, Nothing, Session, Snapshot
 from multipaxos.instruments.invariants.model import ChainModel, Done
 from multipaxos.instruments.invariants.names import AGREEMENT, APPLIED_ONCE, RESOLVED_MEANS_CHOSEN
 from multipaxos.instruments.invariants.quorums import in_words
-from multipaxos.instruments.invariants.results import is_remembered_as, remembered
+from multipaxos.instruments.invariants.results import is_remembered_as, remembered, same
 from multipaxos.instruments.invariants.shown import shown, shown_apart, shown_result, states_apart
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.votes import Votes
@@ -163,7 +163,7 @@ def _agree(session: Session | None, done: Done | None) -> bool:
     return (
         session.sequence == done.sequence
         and session.link == done.link
-        and is_remembered_as(done.result, session.result)
+        and (same if done.is_kept else is_remembered_as)(done.result, session.result)
     )
 
 

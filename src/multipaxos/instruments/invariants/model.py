@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from immutables import Map
 
-from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.ledger import charter_of, is_kept_as_taken
 from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapshot, Update, Updates
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -21,6 +21,8 @@ class Done(NamedTuple):
     sequence: int
     link: int
     result: Result
+    is_kept: bool = False
+    """Whether a session must keep the result even if it is long."""
 
 
 class Prefix(NamedTuple):
@@ -81,7 +83,10 @@ class ChainModel:
         self.first, self._charter = first, snapshot.charter
         self.machine = self._newest_machine.of_version(version_of_machine(self._charter))
         self._forgotten_before = snapshot.forgotten_before
-        held = {name: Done(s.sequence, s.link, s.result) for name, s in snapshot.sessions.items()}
+        held = {
+            name: Done(s.sequence, s.link, s.result, is_kept=True)
+            for name, s in snapshot.sessions.items()
+        }
         sessions = self._sessions = Map(held)
         self._clients = dict.fromkeys(held)
         self.prefixes = [
@@ -164,7 +169,8 @@ class ChainModel:
             self._charter, result = amend(self._charter, number, update.command)
         else:
             value, result, _ = apply_within(self._quota_mib, self.machine, value, update.command)
-        done = self.done[update.request_id] = Done(sequence, number, result)
+        is_kept = is_kept_as_taken(self.machine, update.command, result)
+        done = self.done[update.request_id] = Done(sequence, number, result, is_kept)
         self._sessions = self._sessions.set(client, done)
         self._clients[client] = self._clients.pop(client, None)
         changed.append(client)

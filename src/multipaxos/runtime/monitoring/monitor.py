@@ -12,6 +12,7 @@ from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.monitoring.readings import Readings
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.trace import TraceObserver
 
 Serve: TypeAlias = Callable[[Address, Any, bytes], Any]
@@ -45,12 +46,10 @@ class Monitor:
         """Measure a save that took so many *seconds*."""
         self.metrics.save_seconds.observe(seconds)
 
-    def listen(self, server: Node, serve: Serve, connections: Callable[[], int]) -> None:
-        """Start serving the metrics of *server*; NotStartedError if that fails."""
+    def listen(self, server: Node, serve: Serve, port: ClientPort) -> None:
+        """Start serving the metrics of *server* and its *port*; NotStartedError if that fails."""
         self._server = server
-        readings = Readings(
-            server, is_ready=lambda: self.why_not_ready() is None, connections=connections
-        )
+        readings = Readings(server, port, is_ready=lambda: self.why_not_ready() is None)
         self.metrics.registry.register(readings)
         ProcessCollector(registry=self.metrics.registry)
         self._http = HttpPort(self, reactor=server.reactor)

@@ -16,6 +16,7 @@ from multipaxos.machines.quota import MIB, size_of
 from multipaxos.runtime.node.health import room_for
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.strategies.comparison import differing_peers
 
 SILENCE_SECONDS_MAX = 15.0
@@ -25,24 +26,24 @@ SILENCE_SECONDS_MAX = 15.0
 class Readings(Collector):
     """The gauges of one *server*."""
 
-    def __init__(
-        self, server: Node, *, is_ready: Callable[[], bool], connections: Callable[[], int]
-    ) -> None:
-        """Query *server*, *is_ready* and the number of *connections* at each scrape."""
+    def __init__(self, server: Node, port: ClientPort, *, is_ready: Callable[[], bool]) -> None:
+        """Query *server*, its client *port* and *is_ready* at each scrape."""
         self._server = server
         self._is_ready = is_ready
-        self._connections = connections
+        self._port = port
 
     @override
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics except the event counters."""
-        server, replica = self._server, self._server.replica
+        server, replica, port = self._server, self._server.replica, self._port
         held_seconds = 0.0 if replica.lease is None else self._seconds_left(replica.lease)
         yield self._identity()
         yield _gauge("ready", "Whether the server can decide links: 1 or 0.", self._is_ready())
         yield _gauge("link_in_progress", "The link in progress.", replica.instance)
         yield _gauge("queue_length", "Updates waiting at this server.", len(replica.queue))
-        yield _gauge("connections_open", "Connections of clients.", self._connections())
+        yield _gauge("connections_open", "Connections of clients.", len(port.connections))
+        yield _gauge("clients_blocked", "Clients that wait in a blocking pop.", len(port.waiters))
+        yield _gauge("clients_subscribed", "Clients that have a subscription.", port.subscribers())
         yield _gauge(
             "is_master", "Whether the server holds a master's lease: 1 or 0.", held_seconds > 0
         )

@@ -86,6 +86,8 @@ class ChangeLog:
         self._listeners: dict[object, Callable[[Changes], None]] = {}
         self.on_link: Callable[[Collection[str] | None], None] | None = None
         """If set, it gets the keys that each link names, or None if any may have changed."""
+        self.on_news: Callable[[Changes | Applied, Collection[str] | None], None] | None = None
+        """If set, it gets each link itself too, and each jump past links."""
         self.is_closed = False
 
     def take(self, news: Changes | Applied) -> None:
@@ -93,6 +95,8 @@ class ChangeLog:
         keys = news.machine.keys_of_all(news.commands) if isinstance(news, Applied) else None
         if self.on_link is not None:
             self.on_link(keys)
+        if self.on_news is not None:
+            self.on_news(news, keys)
         if keys is None and isinstance(news, Applied) and _is_large(news.before):
             self._free(news.before)
             if not self._listeners:  # Watchers would get a gap after all the work.

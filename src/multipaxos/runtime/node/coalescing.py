@@ -8,10 +8,12 @@ gives its request an id may retry under that id, so such requests go alone.
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
+from operator import itemgetter
 from typing import Generic, TypeVar
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.machines import pipelines
+from multipaxos.machines.keyed import TAKING
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Result, StateMachine
 
@@ -88,6 +90,10 @@ class Coalescer(Generic[K]):
 
     def _groups(self, commands: dict[K, Command]) -> Iterator[tuple[dict[K, Command], bool]]:
         """Yield groups of writes, then groups of reads, which a master answers without a link."""
+        if not TAKING.isdisjoint(map(itemgetter(0), commands.values())):
+            # Each pop goes alone: a session would not keep the elements of many.
+            yield from (({key: one}, False) for key, one in commands.items() if one[0] in TAKING)
+            commands = {key: one for key, one in commands.items() if one[0] not in TAKING}
         is_read = self._machine.is_read
         reads = {key: command for key, command in commands.items() if is_read(command)}
         writes = {key: commands[key] for key in commands if key not in reads} if reads else commands

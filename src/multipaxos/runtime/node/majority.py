@@ -53,7 +53,7 @@ class Majority:
         self._replica = replica
         self._last_heard = last_heard
         self._seconds = seconds
-        self._ask_around = ask_around
+        self.ask_around = ask_around
         self._was_seen = False
         self._progress = replica.instance, replica.renewed_at
         self._since = seconds()
@@ -83,8 +83,8 @@ class Majority:
             self._reset()
             return False
         was_asked = self._has_asked_around or self._has_pending_work()
-        if self._ask_around is not None:
-            self._ask_around()
+        if self.ask_around is not None:
+            self.ask_around()
             self._has_asked_around = True
         self._failed_checks += was_asked
         return was_asked and self._failed_checks == VAIN_LOOKS_MAX
@@ -114,7 +114,7 @@ class Majority:
     def _is_responding(self) -> bool:
         replica = self._replica
         return (
-            (self._ask_around is None and not self._has_pending_work())
+            (self.ask_around is None and not self._has_pending_work())
             or (replica.instance, replica.renewed_at) != self._progress
             or replica.quorums.can_decide([replica.uid, *self._heard()])
         )

@@ -306,6 +306,10 @@ class Node:
         """How long the server has been running."""
         return 0.0 if self._started_at is None else self.clock.seconds() - self._started_at
 
+    def watch_majority(self) -> None:
+        """From now on, find out whether a majority answers even while no request waits."""
+        self._majority.ask_around = self._ask_around
+
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's local state; return None while it has no memory."""
         replica = self.replica

@@ -15,6 +15,7 @@ from itertools import compress, repeat
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.keyed import COMMANDS, HEAVY
+from multipaxos.machines.messages import PUBLISH
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.node.logins import Login
@@ -31,8 +32,8 @@ SOCKETS_TOGETHER = 128
 """So many sockets are read in one turn, so that votes and timers do not wait for long."""
 READ_BYTES = 16 * 1024
 """A longer request is left to its connection ..."""
-LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads) | ACTS
-"""... and so are acts to be logged, and costly reads: a whole turn's are answered at once."""
+LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads) | ACTS | {PUBLISH}
+"""... and so are acts to be logged, messages, and costly reads, whose replies would add up."""
 
 
 @dataclass(slots=True, eq=False)

@@ -1,12 +1,13 @@
 """A connection's state, and the actions that a connection can perform."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeAlias
 
 from immutables import Map
 
 from multipaxos.chain.links import RequestID
+from multipaxos.machines.blocking import COMMANDS as BLOCKING
 from multipaxos.machines.declarations import Commands
 from multipaxos.machines.keyed import COMMANDS, declared_in
 from multipaxos.machines.shapes import PLAIN, Shape
@@ -31,8 +32,8 @@ class ConnectionState:
     Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
     *is_spoilt*. *watched* maps keys to the conditions that they are unchanged, and is None once one
     has changed. *transaction_bytes* is the size of the conditions and the queue. The client is
-    subscribed to *channels* and *patterns*, each with the channels that it matches. If *is_packed*
-    is true, it takes packed values in JSON; if it *wants codes*, errors with codes.
+    subscribed to so many *channels* and *patterns*. If *is_packed* is true, it takes packed values
+    in JSON; if it *wants codes*, errors with codes.
     """
 
     number: int = 0
@@ -45,8 +46,8 @@ class ConnectionState:
     is_spoilt: bool = False
     watched: Map[str, Command] | None = field(default_factory=Map)
     transaction_bytes: int = 0
-    channels: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    patterns: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    channels: int = 0
+    patterns: int = 0
     name: str = ""
     library_name: str = ""
     library_version: str = ""
@@ -66,7 +67,7 @@ class ConnectionState:
     @property
     def subscriptions(self) -> int:
         """The number of channels and patterns."""
-        return len(self.channels) + len(self.patterns)
+        return self.channels + self.patterns
 
     @property
     def is_only_listening(self) -> bool:
@@ -86,7 +87,7 @@ class Rules:
     Each argument may take up to *value_bytes_max* bytes as JSON. *names* maps the common spellings
     of the machine's commands to their canonical names; to the number of words with which one that
     has a short key needs no check; to whether a value follows that key; and to whether it reads.
-    The replies to its *shaped* commands are not all plain.
+    The replies to its *shaped* commands are not all plain, and the *blocking* ones may wait.
     """
 
     machine: StateMachine
@@ -94,6 +95,7 @@ class Rules:
     connections_max: int = 0
     names: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
     shaped: Commands = field(init=False, repr=False)
+    blocking: frozenset[str] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Index the machine's commands by their upper-case and lower-case names."""
@@ -105,9 +107,11 @@ class Rules:
         }
         ours = declared_in(self.machine)
         drawn = {name for name, one in ours.items() if one.syntax.draws}
+        blocking = frozenset(ours.keys() & BLOCKING)
+        object.__setattr__(self, "blocking", blocking)
         cases = {
             written.encode(): (name, *plain.get(name, (0, False)), self.machine.is_read((name,)))
-            for name in self.machine.forms.keys() - drawn
+            for name in self.machine.forms.keys() - drawn - blocking
             for written in (name, name.lower())
         }
         object.__setattr__(self, "names", cases)
@@ -173,6 +177,12 @@ class Propose(NamedTuple):
     is_packed: bool = False
 
 
+class Block(NamedTuple):
+    """Wait until the blocking pop of *propose* finds something, or its time is up."""
+
+    propose: Propose
+
+
 class Evaluate(NamedTuple):
     """Perform *step* with a script: its *source*, or the cached one if that is None."""
 
@@ -209,6 +219,15 @@ class Watch:
     is_packed: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Subscribe:
+    """Subscribe to the channels or patterns in *names*. If it *ends* that, no name means all."""
+
+    names: tuple[str, ...]
+    is_pattern: bool
+    ends: bool
+
+
 class Ask(NamedTuple):
     """Have the port answer the command *name* about the server, which has these *words*."""
 
@@ -241,7 +260,18 @@ Question: TypeAlias = Say | ReadStale | Ask
 """An action that a transaction may hold, and that needs no link."""
 
 Action: TypeAlias = (
-    Question | Become | Welcome | LogIn | Propose | Evaluate | Watch | WatchKeys | Execute | Quit
+    Question
+    | Become
+    | Welcome
+    | LogIn
+    | Propose
+    | Block
+    | Evaluate
+    | Subscribe
+    | Watch
+    | WatchKeys
+    | Execute
+    | Quit
 )
 
 Queued: TypeAlias = tuple[()] | tuple["Queued", Action]

@@ -27,6 +27,7 @@ from multipaxos.runtime.redis.commands import (
 )
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Block,
     ConnectionState,
     Evaluate,
     Propose,
@@ -206,7 +207,8 @@ def _interpret(
     if known in TABLE and not is_of_state:
         return TABLE.interpret(Request(known, arguments, session, rules))
     command = own_commands.machine_command(name, arguments, rules)
-    return Propose(None, command, rules.encoding_of(command, session.encoding))
+    propose = Propose(None, command, rules.encoding_of(command, session.encoding))
+    return Block(propose) if known in rules.blocking and session.queued is None else propose
 
 
 # ----------------------------------------------------------------------------------------- COMMAND

@@ -5,6 +5,8 @@ A command of the state machine needs what :mod:`multipaxos.runtime.node.rights` 
 declaration. Any other command declares what it *needs*, and its action names the keys.
 """
 
+import re
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import lru_cache
 from hashlib import blake2b
@@ -15,11 +17,12 @@ from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.machines.texts import text_of
-from multipaxos.runtime.node.rights import ALL_RIGHTS, EVERY_KEY, Rights
+from multipaxos.runtime.node.rights import ALL_RIGHTS, EVERY_KEY, LIMITING, Rights
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Ask,
     Become,
+    Block,
     Evaluate,
     Execute,
     LogIn,
@@ -28,6 +31,7 @@ from multipaxos.runtime.redis.commands.actions import (
     ReadStale,
     RefusedError,
     Say,
+    Subscribe,
     Watch,
     WatchKeys,
     Welcome,
@@ -38,15 +42,20 @@ from multipaxos.runtime.redis.commands.script_messages import Call
 OF_A_USER = "user:"
 """Begins the names under which the chain knows the clients of named users."""
 
+_OF_SENTINEL_CLIENTS = re.compile(r"\[?[-+]|switch-master$|\*$")
+"""The names that Sentinel's clients subscribe to, which any user may."""
 
-def permitted(action: Action, rights: Rights, machine: StateMachine) -> Action:
+
+def permitted(  # noqa: C901 - a case for each action
+    action: Action, rights: Rights, machine: StateMachine
+) -> Action:
     """Return *action*, confined to *rights*, or raise RefusedError."""
     if rights is ALL_RIGHTS:
         return action
     match action:
         case Propose():
             return _proposal(action, rights, machine)
-        case ReadStale(command=command):
+        case ReadStale(command=command) | Block(Propose(command=command)):
             require(rights.refusal(command, machine))
         case WatchKeys(keys=keys):
             require(rights.refusal_of_keys(keys, reads=True))
@@ -59,11 +68,22 @@ def permitted(action: Action, rights: Rights, machine: StateMachine) -> Action:
             # The worker checks each command that the script calls.
             declared = step.arguments[: step.key_count] if isinstance(step, Call) else ()
             require(rights.refusal_of_keys(map(text_of, declared), reads=True))
-        case Say() | Ask() | Become() | Welcome() | LogIn() | Quit() | Execute():
+        case Subscribe(names=names, is_pattern=is_pattern, ends=False):
+            _listening(names, rights, "pattern" if is_pattern else "channel")
+        case Ask("PUBSUB|NUMSUB", names):
+            require(rights.refusal_of_keys(names, reads=True))
+        case Subscribe() | Say() | Ask() | Become() | Welcome() | LogIn() | Quit() | Execute():
             pass  # These name no keys. The actions of a transaction were checked one by one.
         case _:
             assert_never(action)
     return action
+
+
+def _listening(names: Iterable[str], rights: Rights, kind: str) -> None:
+    """Check subscriptions to channels or patterns. Each message is checked again."""
+    for name in names:
+        if not _OF_SENTINEL_CLIENTS.match(name):
+            require(rights.refusal_of_prefix(LIMITING[kind](name), reads=True))
 
 
 def _proposal(propose: Propose, rights: Rights, machine: StateMachine) -> Propose:

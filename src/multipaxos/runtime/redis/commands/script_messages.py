@@ -121,6 +121,12 @@ class ListKeys(Message):
     are_held: bool
 
 
+class Receivers(Message):
+    """Asks how many of this server's subscriptions cover *channel*."""
+
+    channel: str
+
+
 class Done(Message):
     """
     The first tasks of a batch have run.
@@ -142,4 +148,5 @@ class Stopped(Message):
     reason: Stop
 
 
-Report: TypeAlias = Fetch | ListKeys | Done | Stopped
+Inquiry: TypeAlias = Fetch | ListKeys | Receivers
+Report: TypeAlias = Inquiry | Done | Stopped

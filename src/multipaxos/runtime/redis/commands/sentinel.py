@@ -1,5 +1,5 @@
 """
-Emulates Redis Sentinel: reports the master's address. :mod:`subscriptions` announces a new one.
+Emulates Redis Sentinel: reports the master's address. The port's channels announce a new one.
 
 Sentinel clients fail over unmodified. They treat our servers as sentinels, and the cluster's name
 as the service name.
@@ -44,7 +44,7 @@ class Source(Protocol):
 def sentinel_reply(asked: Ask, source: Source, session: ConnectionState) -> resp.Reply:
     """Return the reply to a SENTINEL subcommand."""
     own = own_address(session)
-    master = master_of(source, own)
+    master = followed_by(source) or own
     encoding, question = session.encoding, asked.name.removeprefix("SENTINEL|")
     if asked.words not in ((), (source.cluster,)):
         is_address = question == "GET-MASTER-ADDR-BY-NAME"
@@ -65,10 +65,10 @@ def sentinel_reply(asked: Ask, source: Source, session: ConnectionState) -> resp
             return resp.array([state(address, flags="slave") for address in replicas])
 
 
-def master_of(source: Source, own: Address) -> Address:
-    """Return where clients should write: the master, or this server if there is none."""
+def followed_by(source: Source) -> Address | None:
+    """Return the master that *source* follows; None if clients should write to *source* itself."""
     role = source.role()
-    return role.master if role.master is not None and role.is_followed else own
+    return role.master if role.is_followed else None
 
 
 def _state(

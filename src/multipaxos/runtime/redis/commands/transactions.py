@@ -28,6 +28,7 @@ from multipaxos.runtime.redis.commands.actions import (
     ReadStale,
     RefusedError,
     Say,
+    Subscribe,
     Watch,
     WatchKeys,
     Welcome,
@@ -50,7 +51,7 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = Become, Welcome, LogIn, Watch, Quit, Execute, WatchKeys
+_ALONE = Become, Welcome, LogIn, Subscribe, Watch, Quit, Execute, WatchKeys
 """Actions not allowed in a transaction: they change the connection or use the protocol directly."""
 _ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
 

@@ -63,14 +63,18 @@ class Budget(Generic[K]):
         self.hold(client, 0)
         self.refer(client, None)
 
+    def evict(self, client: K) -> None:
+        """Disconnect *client*, which holds too much."""
+        self.forget(client)
+        self.evicted += 1
+        self._evict(client)
+
     def _make_room(self) -> None:
         while self.used_bytes > self.bytes_max:
             sizes = Counter(self._held)
             sizes.update({one: sum(parts.values()) for one, (_, parts) in self._parts.items()})
             ((largest, _),) = sizes.most_common(1)
-            self.forget(largest)
-            self.evicted += 1
-            self._evict(largest)
+            self.evict(largest)
 
 
 def _parts_of(result: Result) -> dict[int, int]:

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.port.backups import BackupSender
+from multipaxos.runtime.redis.port.channels import Subscriber
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals
@@ -15,7 +16,8 @@ class Client:
     One client of *port*.
 
     *intake* holds its unserved bytes and its session, *proposals* its pending request, *output* its
-    unsent replies, and *backups* the backup that it is fetching, if any.
+    unsent replies, *backups* the backup that it is fetching, if any, and *subscriber* its
+    subscriptions.
     """
 
     port: PortContext
@@ -23,3 +25,4 @@ class Client:
     proposals: Proposals
     output: Output
     backups: BackupSender
+    subscriber: Subscriber

@@ -17,6 +17,7 @@ from multipaxos.runtime.loop.slices import SLICE_SECONDS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Block,
     ConnectionState,
     Propose,
 )
@@ -25,6 +26,7 @@ from multipaxos.runtime.redis.port.backups import (
     BackupSender,
 )
 from multipaxos.runtime.redis.port.budget import FREE_BYTES
+from multipaxos.runtime.redis.port.channels import BACKLOG_BYTES_MAX, Subscriber
 from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.dispatch import Dispatcher
@@ -99,6 +101,13 @@ class ClientConnection(Protocol):
             proposals=self.proposals,
             output=self.output,
             backups=BackupSender(self.port),
+            subscriber=Subscriber(
+                self.port.channels,
+                self.intake,
+                self.output,
+                on_growth=self._count_memory,
+                close=self.close,
+            ),
         )
         self._dispatcher = Dispatcher(
             self.client, on_reply=self._reply, on_push=self._begin_silence, close=self.close
@@ -130,7 +139,9 @@ class ClientConnection(Protocol):
         self._input_has_ended = True
         waited_seconds = self.port.clock.seconds() - self._silent_since
         is_waiting = self.proposals.pending is not None or self._dispatcher.end_waiting is not None
-        if is_waiting and waited_seconds >= GIVEN_UP_SECONDS:
+        if self._dispatcher.waiter is not None:
+            self.close()
+        elif is_waiting and waited_seconds >= GIVEN_UP_SECONDS:
             self.abort()
         else:
             self._serve()
@@ -162,6 +173,7 @@ class ClientConnection(Protocol):
         self._begin_silence()
         if self._dispatcher.feed is not None:
             self._dispatcher.feed.resume()
+        self.client.subscriber.flush()
         self._serve()
 
     def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
@@ -180,6 +192,7 @@ class ClientConnection(Protocol):
 
     def _long_reply_ended(self) -> None:
         self.port.budget.refer(self, None)
+        self.client.subscriber.flush()
         self._replied()
 
     def _replied(self) -> None:
@@ -204,12 +217,19 @@ class ClientConnection(Protocol):
             self._input_has_ended = True
             if self._recall is not None and self._recall.active():
                 self._recall.reset(0)
+            waiter = self._dispatcher.waiter
+            if waiter is not None and waiter.pop is None:
+                self.close()
+            elif waiter is not None:
+                waiter.is_up = True
             self._serve()
 
     def close(self) -> None:
         """Close after flushing the output."""
         self._is_closing = True
+        self.client.subscriber.flush()
         self._dispatcher.end_feeds()
+        self._dispatcher.stop_waiting()
         self.tcp.unregisterProducer()
         self.tcp.loseConnection()
 
@@ -225,6 +245,7 @@ class ClientConnection(Protocol):
         if self._is_free:
             self.output.send(EVICTED)
         self._is_closing = True
+        self.client.subscriber.stop()
         self.tcp.pauseProducing()
         # Defer it: the driver may be in the middle of an event.
         self.port.clock.callLater(0, self.abort)
@@ -247,7 +268,7 @@ class ClientConnection(Protocol):
             while self._is_free:
                 unserved_bytes = len(self.intake) + self.intake.session.transaction_bytes
                 action = self.intake.next_action()
-                if action is None:
+                if action is None or (self._input_has_ended and type(action) is Block):
                     if self._input_has_ended:
                         self.close()
                     break
@@ -255,6 +276,8 @@ class ClientConnection(Protocol):
                 self.port.requests += 1
                 if self.port.io_worker is not None:
                     self._count_simple(action)
+                if self.client.subscriber.backlog_bytes:
+                    self.client.subscriber.flush()  # No message may follow an UNSUBSCRIBE.
                 self._dispatcher.perform(action)
                 self._served_bytes = unserved_bytes - (left_bytes := len(self.intake))
                 if left_bytes and self._is_free:
@@ -278,10 +301,14 @@ class ClientConnection(Protocol):
 
     def _count_memory(self) -> None:
         """Tell the port's budget what this client holds, its pending request included."""
-        if self.proposals.pending is None:
+        if self.proposals.pending is None and self._dispatcher.waiter is None:
             self._served_bytes = 0
+        subscriber = self.client.subscriber
         held = len(self.intake) + self.intake.session.transaction_bytes + self.output.held_bytes
-        self.port.budget.hold(self, 0 if self._is_closing else held + self._served_bytes)
+        held += self._served_bytes + subscriber.held_bytes
+        self.port.budget.hold(self, 0 if self._is_closing else held)
+        if subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
+            self.port.budget.evict(self)
 
     def _regulate_input(self) -> None:
         self._count_memory()
@@ -289,7 +316,9 @@ class ClientConnection(Protocol):
             return
         # Keep reading while a request is pending, to notice a disconnect. Apply backpressure once
         # the buffer holds more than the largest allowed request.
-        is_full = self.output.is_full or len(self.intake) > self.intake.bytes_max
+        # A waiter is always read, or it could leave unnoticed; the budget bounds its buffer.
+        is_long = len(self.intake) > self.intake.bytes_max and self._dispatcher.waiter is None
+        is_full = self.output.is_full or is_long
         if is_full != self._input_is_stopped:
             self._input_is_stopped = is_full
             if is_full:
@@ -303,8 +332,8 @@ class ClientConnection(Protocol):
 
     def _check_silence(self) -> None:
         is_idle = self.proposals.pending is None and self._recall is None
-        if is_idle and self._dispatcher.switches is not None:
-            self._begin_silence()  # A subscriber has no reason to send anything.
+        if is_idle and (self.intake.session.subscriptions or self._dispatcher.waiter is not None):
+            self._begin_silence()  # A subscriber or a waiter has no reason to send anything.
         allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
         left_seconds = self._silent_since + allowed_seconds - self.port.clock.seconds()
         if left_seconds <= 0:
@@ -335,7 +364,7 @@ class ClientConnection(Protocol):
             and action.encoding is not None
             and not len(self.intake)
             and not self.intake.session.watched
-            and self._dispatcher.switches is None
+            and not self.intake.session.subscriptions
         )
         self._simple_in_a_row = self._simple_in_a_row + 1 if is_simple else 0
 

@@ -15,7 +15,9 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
 from multipaxos.runtime.redis.port.budget import Budget
+from multipaxos.runtime.redis.port.channels import Channels
 from multipaxos.runtime.redis.port.recorder import Recorder
+from multipaxos.runtime.redis.port.waiters import Waiters
 from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
@@ -60,8 +62,9 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
     """
     The client port, as its connections see it. :class:`ClientPort` adds the connections.
 
-    State: the *budget* for the clients' memory; the queue of watchers to notify; the number of
-    *requests*; and *has_lost_majority*: true if that ever happened, so that requests must check.
+    State: the *budget* for the clients' memory; the queue of watchers to notify; the subscribers'
+    *channels*; the *waiters* of blocking pops; the number of *requests*; and
+    *has_lost_majority*: true if that ever happened, so that requests must check.
     """
 
     def __init__(
@@ -92,6 +95,8 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
         self._telling = Slices(clock)
         self._to_be_told: deque[Callable[[], None]] = deque()
         self.budget: Budget[Any] = Budget(int(CLIENTS_SHARE * memory_bytes()), self.evict)
+        self.channels = Channels(service, clock, self.tell_soon)
+        self.waiters = Waiters(service, clock)
         self.io_worker: BatchServer | None = None
         self.requests = 0
         self.has_lost_majority = False
@@ -108,6 +113,10 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
     def evict(self, connection: Any) -> None:
         """Disconnect the client that holds the most memory."""
 
+    @abstractmethod
+    def watch_contact(self) -> None:
+        """Make sure that no waiter or subscriber stays for long at a server that is cut off."""
+
     @property
     @abstractmethod
     def backups(self) -> int:
@@ -120,6 +129,21 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
     @abstractmethod
     def info(self) -> Info:
         """Return the INFO sections on the server, its clients and their requests."""
+
+    def record(
+        self, session: ConnectionState, command: Command, request_id: RequestID
+    ) -> Callable[[Outcome], None]:
+        """Show a request to the metrics and the audit log; return what gets its outcome."""
+        if self.observer is not None:
+            self.observer.called(request_id, command)
+
+        def ended(outcome: Outcome) -> None:
+            if self.observer is not None:
+                self.observer.returned(request_id, command, outcome)
+            if self.recorder.is_auditing:
+                self.recorder.ended([(session, command)], outcome)
+
+        return ended
 
     def tell_soon(self, tell: Callable[[], None]) -> None:
         """Queue a call to *tell*: thousands of clients may be watching a busy key."""

@@ -4,17 +4,19 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from multipaxos.chain.links import Chosen
+from multipaxos.chain.links import Chosen, Outcome, Refused
+from multipaxos.machines.blocking import wait_of
 from multipaxos.machines.syntax import SYNTAX
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.logins import Attempt, Login
 from multipaxos.runtime.node.long_reads import LOOK, MAY_WALK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
+    NO_MAJORITY,
     Action,
     Ask,
     Become,
-    ConnectionState,
+    Block,
     Evaluate,
     Execute,
     LogIn,
@@ -22,17 +24,24 @@ from multipaxos.runtime.redis.commands.actions import (
     Question,
     Quit,
     ReadStale,
+    RefusedError,
+    Subscribe,
     Watch,
     WatchKeys,
     Welcome,
 )
-from multipaxos.runtime.redis.commands.subscriptions import SwitchFeed
 from multipaxos.runtime.redis.port.backups import BACKUPS_MAX, TOO_MANY_BACKUPS
 from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.evaluation import evaluate
-from multipaxos.runtime.redis.port.execution import execute, propose_beside_watch, watch_keys
-from multipaxos.runtime.redis.port.proposals import OnReply
+from multipaxos.runtime.redis.port.execution import (
+    execute,
+    no_array,
+    propose_beside_watch,
+    watch_keys,
+)
+from multipaxos.runtime.redis.port.proposals import OnReply, replies_to
 from multipaxos.runtime.redis.port.replies import reply_at_once, stale_reply, welcome
+from multipaxos.runtime.redis.port.waiters import Waiter
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
 
 WRONG_PASSWORD = resp.error("WRONGPASS invalid username-password pair or user is disabled.")
@@ -42,8 +51,8 @@ class Dispatcher:
     """
     Performs one client's actions.
 
-    State: the *feed* of a watcher, or a subscriber's feed of *switches*; and *end_waiting*, which
-    cancels a stale read of all keys, or the check of a password.
+    State: the *feed* of a watcher, the *waiter* of a blocking pop; and *end_waiting*, which
+    cancels that, a stale read of all keys, or the check of a password.
     """
 
     def __init__(
@@ -60,7 +69,7 @@ class Dispatcher:
         self._proposals, self._output = client.proposals, client.output
         self._on_reply, self._on_push, self._close = on_reply, on_push, close
         self.feed: WatchFeed | None = None
-        self.switches: SwitchFeed | None = None
+        self.waiter: Waiter | None = None
         self.end_waiting: Callable[[], object] | None = None
 
     def perform(self, action: Action) -> None:  # noqa: C901, PLR0912 - a case for each action
@@ -71,8 +80,14 @@ class Dispatcher:
         match action:
             case Propose():
                 self._propose(action)
+            case Block(propose):
+                self._block(propose)
+            case Subscribe():
+                self._subscribe(action)
             case Become(session=session, reply=reply):
-                self._become(session)
+                if self._intake.session.subscriptions and not session.subscriptions:
+                    self._client.subscriber.stop()
+                self._intake.become(session)
                 self._output.send(reply)
             case Welcome(session=session):
                 self._intake.become(session)
@@ -99,16 +114,18 @@ class Dispatcher:
 
     def end_feeds(self) -> None:
         """Push nothing more to the client."""
-        self._end_subscription()
-        feed, self.feed = self.feed, None
-        if feed is not None:
-            feed.stop()
+        self._client.subscriber.stop()
+        self._end_watch()
+
+    def stop_waiting(self) -> None:
+        """Cancel what the client waits for at this server."""
+        if self.end_waiting is not None:
+            self.end_waiting()
+        self.end_waiting = self.waiter = None
 
     def give_up(self) -> None:
         """Cancel what the client waits for. A request that is already proposed continues."""
-        if self.end_waiting is not None:
-            self.end_waiting()
-            self.end_waiting = None
+        self.stop_waiting()
         self._output.stop()
         self._proposals.give_up()
 
@@ -179,6 +196,31 @@ class Dispatcher:
         else:
             self._proposals.submit_together([first])
 
+    def _block(self, propose: Propose) -> None:
+        port, session, command = self._port, self._intake.session, propose.command
+
+        def ended(outcome: Outcome | None) -> None:
+            self.end_waiting = self.waiter = None
+            reply = no_array(session) if outcome is None else replies_to([propose], outcome)
+            self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
+
+        if port.has_lost_majority and port.service.lacks_majority:
+            ended(Refused(reason=NO_MAJORITY))
+            return
+        self.waiter = Waiter(
+            command, wait_of(command), ended, partial(port.record, session, command)
+        )
+        self.end_waiting = partial(port.waiters.remove, self.waiter)
+        port.waiters.add(self.waiter)
+        port.watch_contact()
+
+    def _subscribe(self, action: Subscribe) -> None:
+        try:
+            self._output.send(self._client.subscriber.change(action))
+        except RefusedError as error:
+            self._output.send(resp.error(str(error)))
+        self._port.watch_contact()
+
     def _watch(self, watch: Watch) -> None:
         service = self._port.service
         try:
@@ -189,7 +231,7 @@ class Dispatcher:
                 instance=lambda: service.instance,
                 encoding=self._intake.session.encoding,
                 write=self._write_push,
-                on_gap=self.end_feeds,
+                on_gap=self._end_watch,
                 soon=self._port.tell_soon,
             )
         except ChangesMissingError as error:
@@ -199,23 +241,10 @@ class Dispatcher:
         self._output.send(resp.OK)
         feed.start()
 
-    def _become(self, session: ConnectionState) -> None:
-        self._intake.become(session)
-        if not session.subscriptions:
-            self._end_subscription()
-        elif self.switches is None:
-            self.switches = SwitchFeed(
-                self._port.service,
-                lambda: self._intake.session,
-                clock=self._port.clock,
-                may_write=lambda: not self._output.is_writing,
-                write=self._write_push,
-            )
-
-    def _end_subscription(self) -> None:
-        switches, self.switches = self.switches, None
-        if switches is not None:
-            switches.stop()
+    def _end_watch(self) -> None:
+        feed, self.feed = self.feed, None
+        if feed is not None:
+            feed.stop()
 
     def _write_push(self, push: resp.Reply) -> None:
         # A watcher sends no requests, so it counts as active as long as it reads.

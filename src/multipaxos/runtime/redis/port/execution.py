@@ -112,7 +112,7 @@ def execute(client: Client, transaction: Execute) -> None:
         if isinstance(result, tuple):
             results = iter(result)
             return _replies(actions, lambda one: _pieces_of(one, next(results)), port, session)
-        return _aborted(session) if result is None else session.encoding.result(result)
+        return no_array(session) if result is None else session.encoding.result(result)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
@@ -140,14 +140,15 @@ def _execute_scripts(client: Client, actions: Sequence[Action], session: Connect
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         error = error_of(outcome)
         if error is not None or job.replies is None:
-            return error or _aborted(session)
+            return error or no_array(session)
         replies = iter(job.replies)
         return _replies(actions, lambda _: [next(replies)], client.port, session)
 
     client.proposals.run(job, reply_to)
 
 
-def _aborted(session: ConnectionState) -> resp.Reply:
+def no_array(session: ConnectionState) -> resp.Reply:
+    """Return the reply of a transaction that was aborted, or of a wait that has timed out."""
     return resp.NO_ARRAY if session.encoding.version < resp.NEWER_VERSION else resp.NOTHING
 
 

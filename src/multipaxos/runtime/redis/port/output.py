@@ -13,7 +13,7 @@ class Output:
     The way from a connection to its client.
 
     State: *is_full*, true while the transport's buffer is full; the rest of a reply that comes in
-    pieces, and the function that cancels the work on it; and the size of the last write.
+    pieces, and the function that cancels the work on it; and the size of the last writes.
     """
 
     def __init__(self, tcp: TcpTransport, slices: Slices, on_end: Callable[[], None]) -> None:
@@ -33,13 +33,13 @@ class Output:
 
     @property
     def held_bytes(self) -> int:
-        """About how much waits in the transport's buffer: the write that filled it."""
+        """About how much waits in the transport's buffer: all from the write that filled it."""
         return self._last_bytes if self.is_full else 0
 
     def send(self, reply: resp.Reply | resp.Pieces) -> None:
         """Write *reply*, or as much of it as is at hand."""
         if isinstance(reply, bytes):
-            self._last_bytes = len(reply)
+            self._last_bytes = self.held_bytes + len(reply)
             send(self._tcp, reply)
             return
         self._rest = reply

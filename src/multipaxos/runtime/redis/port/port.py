@@ -1,13 +1,15 @@
 """The TCP port for clients."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any, cast
 
 from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory, Protocol
 from typing_extensions import override
 
-from multipaxos.runtime.loop.reactor import TcpTransport, discard_unsent
+from multipaxos.chain.effects import Applied, Changes
+from multipaxos.machines.messages import can_publish, messages_in
+from multipaxos.runtime.loop.reactor import TcpTransport, Timeout, discard_unsent
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import ConnectionState
@@ -18,10 +20,16 @@ from multipaxos.runtime.redis.port.replies import info_of
 CONNECTIONS_MAX = 10_000
 REVOKED_SECONDS = 1.0
 """A client whose login is revoked has this long to get the replies that it waits for."""
+CUT_OFF_SECONDS_MAX = 5
+"""Once a server has known for this long that it is cut off, its waiters and subscribers must go."""
 
 
 class ClientPort(PortContext, Factory):
-    """Creates and tracks client connections. State: the open *connections*; counters for INFO."""
+    """
+    Creates and tracks client connections.
+
+    State: the open *connections*; counters for INFO; and the timer of :meth:`watch_contact`.
+    """
 
     noisy = False
 
@@ -33,7 +41,9 @@ class ClientPort(PortContext, Factory):
         self.connections: set[ClientConnection] = set()
         self._opened = 0
         self._turned_away = 0
+        self._contact: Timeout | None = None
         service.logins.on_revoked = self._end_revoked
+        service.change_log.on_news = self._hear
 
     @property
     def connections_max(self) -> int:
@@ -74,11 +84,19 @@ class ClientPort(PortContext, Factory):
     def sessions(self) -> Iterable[ConnectionState]:
         return (connection.intake.session for connection in self.connections)
 
+    @override
+    def watch_contact(self) -> None:
+        if self._contact is None:
+            self._contact = Timeout()
+            self.service.watch_majority()
+            self._check_contact(self._contact, 0)
+
     def majority_lost(self) -> None:
         """Fail all pending requests that have no client-supplied id."""
         self.has_lost_majority = True
         for connection in tuple(self.connections):
             connection.proposals.majority_lost()
+        self.waiters.majority_lost()
         if self.io_worker is not None:
             self.io_worker.majority_lost()
 
@@ -91,16 +109,24 @@ class ClientPort(PortContext, Factory):
                 "connected_clients": len(self.connections),
                 "maxclients": self.connections_max,
                 "blocked_clients": blocked
+                + len(self.waiters)
                 + (0 if self.io_worker is None else len(self.io_worker.waiting)),
+                "pubsub_clients": self.subscribers(),
             },
             "Stats": {
                 "total_connections_received": self._opened,
                 "rejected_connections": self._turned_away,
                 "evicted_clients": self.budget.evicted,
+                "pubsub_channels": len(self.channels.by_channel),
+                "pubsub_patterns": len(self.channels.by_pattern),
                 "acl_access_denied_auth": self.service.logins.wrong,
                 "total_commands_processed": self.requests,
             },
         }
+
+    def subscribers(self) -> int:
+        """Return how many clients have a subscription."""
+        return sum(bool(session.subscriptions) for session in self.sessions())
 
     def finish(self) -> None:
         """Close each connection as soon as its requests are answered."""
@@ -113,6 +139,27 @@ class ClientPort(PortContext, Factory):
             connection.abort()
         if self.io_worker is not None:
             self.io_worker.close()
+        if self._contact is not None:
+            self._contact.cancel()
+
+    def _hear(self, news: Changes | Applied, keys: Collection[str] | None) -> None:
+        """Tell waiters and subscribers of a link that names *keys*, or of a jump past some."""
+        self.waiters.stir(keys)
+        if isinstance(news, Changes):
+            self.waiters.pops.note_jump()
+            if self.channels and can_publish(self.service.replica.machine):
+                self.channels.interrupt()
+        elif self.channels:
+            for channel, text in messages_in(news.machine, news.commands):
+                self.channels.publish(channel, text)
+
+    def _check_contact(self, timer: Timeout, seconds_without: int) -> None:
+        if seconds_without > CUT_OFF_SECONDS_MAX:
+            self.waiters.interrupt()
+            self.channels.interrupt()
+        is_cut_off = self.service.lacks_majority or self.service.replica.is_outsider
+        seconds_without = seconds_without + 1 if is_cut_off else 0
+        timer.set(self.clock, 1, lambda: self._check_contact(timer, seconds_without))
 
     def _end_revoked(self) -> None:
         revoked = {each for each in self.connections if each.intake.session.is_revoked}

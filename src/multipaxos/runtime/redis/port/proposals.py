@@ -9,6 +9,7 @@ from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.machines import pipelines
+from multipaxos.machines.messages import PUBLISH, is_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.redis.commands import resp
@@ -83,6 +84,7 @@ class Proposals:
         session, recorder = self._intake.session, self._port.recorder
         job.task.is_audited = recorder.is_auditing
         job.on_writes = partial(recorder.script_wrote, session)
+        job.receivers = self._port.channels.receivers
         self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
 
     def majority_lost(self) -> None:
@@ -144,6 +146,8 @@ class Proposals:
             self._port.observer.returned(asked.request_id, asked.command, outcome)
         if self._port.recorder.is_auditing:
             self._audit(asked, outcome)
+        if PUBLISH in asked.command and self._port.channels and isinstance(outcome, Chosen):
+            outcome = self._with_receivers(asked.command, outcome)
         if asked.reply_to is not None:
             reply = asked.reply_to(outcome)
         elif isinstance(outcome, Chosen) or asked.proposes[0].request_id is None:
@@ -151,6 +155,17 @@ class Proposals:
         else:
             reply = not_done(outcome, with_code=self._intake.session.wants_codes)
         self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
+
+    def _with_receivers(self, request: Command, outcome: Chosen) -> Chosen:
+        """Return *outcome* with this server's subscribers as the result of each PUBLISH."""
+
+        def counted(command: Command, result: Result) -> Result:
+            if command[0] in pipelines.NAMES and isinstance(result, tuple):
+                return tuple(map(counted, pipelines.commands_of(command), result))
+            is_sent = result == 0 and is_message(self._port.rules.machine, command)
+            return self._port.channels.receivers(command[1]) if is_sent else result
+
+        return Chosen(link=outcome.link, result=counted(request, outcome.result))
 
     def _audit(self, asked: Asked, outcome: Outcome) -> None:
         if asked.job is None:  # A job reports its own writes, even if its client has left.

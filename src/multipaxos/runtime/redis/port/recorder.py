@@ -13,6 +13,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.escapes import readable
 from multipaxos.machines.keyed import CLEARING
+from multipaxos.machines.messages import touched_by
 from multipaxos.machines.pipelines import NAMES, TRANSACTION, commands_of
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.texts import bytes_of
@@ -70,7 +71,7 @@ class Recorder:
                 if command[0] == MULTIPAXOS:
                     writes.append((session, (" ".join(command[:3]),)))
                 elif command[0] in machine.forms and not machine.is_read(command):
-                    writes.append((session, (command[0], *machine.keys(command))))
+                    writes.append((session, (command[0], *touched_by(machine, command))))
         self._audit(writes, outcome)
 
     def script_wrote(

@@ -67,7 +67,7 @@ def reply_at_once(
         return resp.error(f"ERR {error}")
 
 
-def _answer(  # noqa: C901, PLR0911 - a case for each question
+def _answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
     asked: Ask, port: PortContext, session: ConnectionState
 ) -> resp.Reply:
     service, words = port.service, [word.lower() for word in asked.words]
@@ -90,6 +90,8 @@ def _answer(  # noqa: C901, PLR0911 - a case for each question
         case "CLIENT|LIST":
             lines = map(client_line, _clients(port, words))
             return session.encoding.verbatim("".join(f"{line}\n" for line in lines))
+        case "PUBSUB|CHANNELS" | "PUBSUB|NUMSUB" | "PUBSUB|NUMPAT":
+            return port.channels.describe(asked, session.login.rights)
         case "SCRIPT|EXISTS":
             known = map(port.scripts.cache.get, words)
             return resp.array([resp.integer(source is not None) for source in known])
@@ -113,9 +115,11 @@ def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:
     """Return the sessions that CLIENT LIST with these *words* shows."""
     sessions = sorted(port.sessions(), key=attrgetter("number"))
     match words:
-        case [] | ["type", "normal"]:
+        case []:
             return sessions
-        case ["type", "master" | "replica" | "slave" | "pubsub"]:
+        case ["type", "normal" | "pubsub" as kind]:
+            return [each for each in sessions if bool(each.subscriptions) == (kind == "pubsub")]
+        case ["type", "master" | "replica" | "slave"]:
             return []
         case ["type", kind]:
             raise RefusedError(f"ERR Unknown client type '{kind}'")

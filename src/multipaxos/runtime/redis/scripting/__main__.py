@@ -23,8 +23,7 @@ from multipaxos.runtime.redis.commands.script_messages import (
     MEMORY_BYTES_MAX,
     SECONDS_MAX,
     Batch,
-    Fetch,
-    ListKeys,
+    Inquiry,
     Stop,
     Stopped,
 )
@@ -92,7 +91,7 @@ class Child:
         _set_timers(processor_seconds=self._processor_seconds, seconds=SECONDS_MAX)
         return True
 
-    def ask(self, question: Fetch | ListKeys) -> Any:
+    def ask(self, question: Inquiry) -> Any:
         """Return the server's answer to *question*."""
         self._questions += 1
         if self._processor_seconds and self._questions > QUICK_QUESTIONS:

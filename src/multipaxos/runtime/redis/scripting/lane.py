@@ -28,6 +28,7 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Done,
     Fetch,
     ListKeys,
+    Receivers,
     Report,
     Stop,
     Stopped,
@@ -87,7 +88,7 @@ class Job:
     step, or is None if a watched key has changed; its result is None, or a Failure in their place.
     The job may rely on what is *current* without asking whether it is stale. It runs at a time that
     is *ahead_seconds* in the future. *on_writes* gets the reported *writes* once they may have
-    been applied, even if nobody waits.
+    been applied, even if nobody waits. *receivers* counts the subscribers of a channel.
     """
 
     task: Task
@@ -103,6 +104,7 @@ class Job:
     ahead_seconds: float = 0.0
     writes: list[Command] | None = None
     on_writes: Callable[[list[Command], Outcome], None] = lambda *_: None
+    receivers: Callable[[str], int] = lambda _: 0
 
     def finish(self, outcome: Outcome) -> None:
         """Tell the *outcome*, if anybody waits for it."""
@@ -297,6 +299,8 @@ class Lane:
                 worker.send(_some_entries(attempt.entries, keys))
             case ListKeys(are_held=are_held):
                 worker.send(_all_keys(attempt, are_held=are_held))
+            case Receivers(channel=channel):
+                worker.send(attempt.jobs[0].receivers(channel))
             case Stopped(index=index, reason=reason):
                 self._on_stop(attempt.jobs.pop(min(index, len(attempt.jobs) - 1)), reason)
                 self._has_run(attempt)

@@ -8,6 +8,7 @@ from multipaxos.machines.conversions import asked_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.earlier import with_durations
 from multipaxos.machines.keyed import CLEARING, KeyedMachine
+from multipaxos.machines.messages import is_message, touched_by
 from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.state_machine import Command, Failure, Result
@@ -27,7 +28,9 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Call,
     Done,
     Fetch,
+    Inquiry,
     ListKeys,
+    Receivers,
     ScriptStep,
     Stop,
     Task,
@@ -49,7 +52,7 @@ READ_ONLY = Failure("ERR Write commands are not allowed from read-only scripts."
 class Server(Protocol):
     """The server, as its worker sees it. It holds the state on which the batch runs."""
 
-    def ask(self, question: Fetch | ListKeys) -> Any:
+    def ask(self, question: Inquiry) -> Any:
         """Return the answer to *question*."""
 
     def begin(self, index: int) -> bool:
@@ -167,8 +170,10 @@ class Worker:
     def _apply(self, command: Command) -> Result:
         machine = self._rules.machine
         if (self._task.is_audited or command[0] in CLEARING) and not machine.is_read(command):
-            self._writes[command[0], *machine.keys(command)] = None
-        return self._workspace.apply(command)
+            self._writes[command[0], *touched_by(machine, command)] = None
+        result = self._workspace.apply(command)
+        is_sent = result == 0 and is_message(machine, command)
+        return self._server.ask(Receivers(command[1])) if is_sent else result
 
     def _dated(self, command: Command) -> Command:
         command = self._rules.machine.dated(command, self._wall_microseconds // 1000)

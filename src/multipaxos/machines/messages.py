@@ -1,0 +1,66 @@
+"""
+PUBLISH changes nothing. Its message is in the link, where each server finds it for its subscribers.
+
+So a message has its place in the chain's order, and shares the fate of its transaction or script.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.sizes import TOO_LARGE
+from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
+from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, FailedError
+from multipaxos.machines.texts import as_escaped
+
+PUBLISH = "PUBLISH"
+SWITCH, REPLICA = OF_SENTINEL = "+switch-master", "+slave"
+"""The channels on which servers announce a new master. node-redis hears only the second."""
+
+COMMANDS = Table()
+
+
+def _channel(name: str) -> str:
+    if name in OF_SENTINEL:
+        raise FailedError(f"ERR only servers publish on {name}: clients follow it to a new master")
+    if len(as_escaped(name)) > KEY_CHARACTERS_MAX:
+        raise FailedError(f"ERR a channel has at most {KEY_CHARACTERS_MAX} characters")
+    return name
+
+
+@COMMANDS.writes(
+    f"{PUBLISH} channel message", kinds={"channel": _channel}, is_light=True, publishes=True
+)
+def _publish(_keys: Keyspace, _name: str, _message: str) -> Result:
+    """Return 0. The server that was asked counts its own subscribers instead."""
+    return 0
+
+
+def can_publish(machine: StateMachine) -> bool:
+    """Tell whether *machine* has this PUBLISH, and not one of its own."""
+    return machine.forms.get(PUBLISH) == COMMANDS[PUBLISH].form
+
+
+def is_message(machine: StateMachine, command: Command) -> bool:
+    """Tell whether *command* is a valid PUBLISH."""
+    return command[0] == PUBLISH and can_publish(machine) and machine.refusal(command) is None
+
+
+def has_published(machine: StateMachine, request: Command, result: Result) -> bool:
+    """Tell whether *request*, which had this *result*, ran and held a message."""
+    if PUBLISH not in request or result is None:
+        return False
+    has_run = result == TOO_LARGE or not isinstance(result, Failure)
+    return has_run and any(messages_in(machine, [request]))
+
+
+def messages_in(machine: StateMachine, requests: Iterable[Command]) -> Iterator[Command]:
+    """Yield the channel and the text of each message that the applied *requests* publish."""
+    for request in requests:
+        yield from (one[1:] for one in commands_of(request) if is_message(machine, one))
+
+
+def touched_by(machine: StateMachine, command: Command) -> tuple[str, ...]:
+    """Return the keys that *command* names, or the channel on which it publishes."""
+    return command[1:2] if is_message(machine, command) else machine.keys(command)

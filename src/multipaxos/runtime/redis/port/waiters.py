@@ -1,0 +1,208 @@
+"""
+Blocking pops: a wait at this server, then an ordinary pop.
+
+The chain knows nothing of waiters. When a link leaves n elements at a key, this server proposes
+pops for the first n in its line. One who gets nothing, because another server was quicker, keeps
+its place.
+
+Invariant (Linearizable, I11): a waiter gets nil only if its keys were empty at some moment of its
+wait. Its own pop has shown that, or this server's state, after a read that began during the wait.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.machines.blocking import Wait
+from multipaxos.machines.expiry import by_key
+from multipaxos.machines.pages import elements_at
+from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
+from multipaxos.runtime.node.long_reads import LOOK, Submitter
+from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
+from multipaxos.runtime.redis.port.pops import Pop, Pops
+
+POPS_TOGETHER = 128
+"""So many waiters of a server have a pop under way. More would fill the protocol's queue."""
+
+
+@dataclass(slots=True, eq=False)
+class Waiter:
+    """
+    A client whose *command* has this *wait*. *on_outcome* gets its end: None if nothing was found.
+
+    *record* is called for each of its pops, and returns what gets that pop's outcome. State: its
+    *pop*, if one is under way; whether this server's state *is_current*, that is no older than the
+    wait; and whether its time *is_up*.
+    """
+
+    command: Command
+    wait: Wait
+    on_outcome: Callable[[Outcome | None], None]
+    record: Callable[[RequestID], Callable[[Outcome], None]]
+    pop: Pop | None = None
+    is_current: bool = False
+    is_up: bool = False
+    timeout: Timeout = field(default_factory=Timeout)
+
+
+class Waiters:
+    """
+    A server's waiters.
+
+    State: all of them; the line at each key, for each type; the keys whose lines are to be served;
+    those whose turn it is, and those whose pop is under way; those who are new, and wait for a
+    read; and whether a read or the next step is on its way.
+    """
+
+    def __init__(self, server: Node, clock: Scheduler) -> None:
+        """Serve the waiters of *server*."""
+        self.pops = Pops(server, clock)
+        self._server, self._clock = server, clock
+        self._reader = Submitter("waiters", server, server.replica, clock)
+        self._all: dict[Waiter, None] = {}
+        self._lines: dict[str, dict[str, OrderedDict[Waiter, None]]] = {}
+        self._stirred: dict[str, None] = {}
+        self._called: OrderedDict[Waiter, None] = OrderedDict()
+        self._popping: set[Waiter] = set()
+        self._new: dict[Waiter, None] = {}
+        self._is_reading = self._is_planned = False
+
+    def __len__(self) -> int:
+        """Return how many wait."""
+        return len(self._all)
+
+    def add(self, waiter: Waiter) -> None:
+        """Put *waiter* at the end of the line at each of its keys."""
+        self._all[waiter] = self._new[waiter] = None
+        for key in waiter.wait.keys:
+            self._lines.setdefault(key, {}).setdefault(waiter.wait.type, OrderedDict())[waiter] = (
+                None
+            )
+        if waiter.wait.seconds:
+            waiter.timeout.set(self._clock, waiter.wait.seconds, partial(self._time_up, waiter))
+        self.stir(waiter.wait.keys)
+
+    def remove(self, waiter: Waiter) -> None:
+        """End the wait of *waiter*, who takes nothing any more."""
+        del self._all[waiter]
+        self._new.pop(waiter, None)
+        self._called.pop(waiter, None)
+        self._popping.discard(waiter)
+        waiter.timeout.cancel()
+        for key in waiter.wait.keys:
+            lines = self._lines[key]
+            del lines[waiter.wait.type][waiter]
+            if not any(lines.values()):
+                del self._lines[key]
+        if waiter.pop is not None:
+            self.pops.withdraw(waiter.pop)
+        self.stir(waiter.wait.keys)
+
+    def stir(self, keys: Collection[str] | None) -> None:
+        """Serve the lines at *keys* soon, or all lines if that is None."""
+        if self._lines:
+            waited_for = self._lines if keys is None else filter(self._lines.__contains__, keys)
+            self._stirred.update(dict.fromkeys(waited_for))
+            if (self._stirred or self._called) and not self._is_planned:
+                # Deferred: the driver may be in the middle of an event.
+                self._is_planned = True
+                self._clock.callLater(0, self._step)
+
+    def majority_lost(self) -> None:
+        """Refuse those who wait for a read, like any other reader."""
+        unread = [one for one in self._all if not one.is_current and one.pop is None]
+        self._end_each(unread, Refused(reason=NO_MAJORITY))
+
+    def interrupt(self) -> None:
+        """End all waits, because this server does not learn of pushes."""
+        self._end_each(self._popping, Unknown(reason=NO_MAJORITY))
+        self._end_each(self._all, Refused(reason=NO_MAJORITY))
+
+    # -- whose turn it is --------------------------------------------------------------------------
+
+    def _step(self) -> None:
+        self._is_planned = False
+        stirred, self._stirred = self._stirred, {}
+        for key in filter(self._lines.__contains__, stirred):
+            found, count = self._elements_at(key)
+            for waiter in islice(self._lines[key].get(found or "", ()), count):
+                if waiter.pop is None:
+                    self._called[waiter] = None
+        while self._called and len(self._popping) < POPS_TOGETHER:
+            self._pop(self._called.popitem(last=False)[0])
+        self._read()
+
+    def _elements_at(self, key: str) -> tuple[str | None, int]:
+        snapshot = self._server.replica.snapshot
+        return elements_at(by_key(snapshot.value), key, snapshot.time)
+
+    def _types_at(self, waiter: Waiter) -> set[str | None]:
+        return {self._elements_at(key)[0] for key in waiter.wait.keys} - {None}
+
+    def _call(self, waiter: Waiter) -> None:
+        """Let *waiter* pop out of turn."""
+        self._called[waiter] = None
+        self.stir(())
+
+    def _pop(self, waiter: Waiter) -> None:
+        request_id, popped = self.pops.next_id(), partial(self._popped, waiter)
+        waiter.pop = Pop(request_id, waiter.command, waiter.record(request_id), popped)
+        self._popping.add(waiter)
+        self._new.pop(waiter, None)
+        self.pops.submit(waiter.pop)
+
+    def _popped(self, waiter: Waiter, outcome: Outcome) -> None:
+        waiter.pop, waiter.is_current = None, True
+        self._popping.remove(waiter)
+        if not isinstance(outcome, Chosen) or outcome.result is not None:
+            self._end(waiter, outcome)
+        elif waiter.is_up:
+            self._end(waiter, None)
+        else:
+            self.stir(waiter.wait.keys)
+
+    # -- finding nothing ---------------------------------------------------------------------------
+
+    def _read(self) -> None:
+        """Make sure that the state is current for those who are new. They share one read."""
+        if self._new and not self._is_reading:
+            self._is_reading, new, self._new = True, self._new, {}
+            self._reader.submit(LOOK, partial(self._has_read, new))
+
+    def _has_read(self, new: Iterable[Waiter], outcome: Outcome) -> None:
+        self._is_reading = False
+        for waiter in new:
+            if waiter not in self._all or waiter.pop is not None or waiter.is_current:
+                continue
+            waiter.is_current = True
+            is_known = waiter.command[0] in self._server.replica.machine.forms
+            if not isinstance(outcome, Chosen):
+                self._end(waiter, outcome)
+            elif self._types_at(waiter) - {waiter.wait.type} or not is_known:
+                self._call(waiter)  # Its pop will have the error.
+            elif waiter.is_up:
+                self._time_up(waiter)
+        self._read()
+
+    def _time_up(self, waiter: Waiter) -> None:
+        waiter.is_up = True
+        if waiter.pop is not None or not waiter.is_current:
+            return  # The answer that is on its way ends the wait.
+        if waiter.wait.type in self._types_at(waiter):
+            self._call(waiter)
+        else:
+            self._end(waiter, None)
+
+    def _end(self, waiter: Waiter, outcome: Outcome | None) -> None:
+        self.remove(waiter)
+        waiter.on_outcome(outcome)
+
+    def _end_each(self, waiters: Iterable[Waiter], outcome: Outcome) -> None:
+        for waiter in tuple(waiters):
+            if waiter in self._all:  # A reply may evict another client.
+                self._end(waiter, outcome)

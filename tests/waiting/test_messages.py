@@ -1,0 +1,271 @@
+"""A subscriber gets each message once and in the chain's order, or is disconnected."""
+
+from typing import Any
+
+import pytest
+from tests.users.server import Client
+from tests.waiting.cluster import Cluster
+
+from multipaxos.chain.messages import Envelope, Forward
+from multipaxos.runtime.redis.port.channels import BACKLOG_BYTES_MAX
+
+MEGABYTE = "x" * 2**20
+PUBLISHING = "redis.call('SET', 'k', ARGV[1]); return redis.call('PUBLISH', 'news', ARGV[1])"
+
+
+def heard(client: Client) -> list[Any]:
+    """Return the texts of all messages that *client* has got."""
+    pushes = (one for one in client.read() if isinstance(one, list))
+    return [one[-1] for one in pushes if one[0] in ("message", "pmessage")]
+
+
+def test_all_servers_deliver_in_one_order(cluster: Cluster) -> None:
+    """Whichever servers the publishers use, and whether a channel or a pattern was named."""
+    subscribers = [cluster.connect(uid, "SUBSCRIBE A B", "PSUBSCRIBE [C]") for uid in "ABC"]
+
+    for uid in "ABC":
+        cluster.connect(uid, *(f"PUBLISH {uid} {uid}{number}" for number in range(200)))
+    cluster.run()
+
+    first, *others = map(heard, subscribers)
+    assert others == [first, first]
+    assert sorted(first, key=lambda text: text[0]) == [f"{u}{n}" for u in "ABC" for n in range(200)]
+
+
+def test_publish_counts_the_subscriptions_at_its_own_server(cluster: Cluster) -> None:
+    """By every way in."""
+    for uid in "AAB":
+        cluster.connect(uid, "SUBSCRIBE news", "PSUBSCRIBE n* other")
+    client, publish = cluster.connect("A"), ("PUBLISH", "news", "x")
+
+    assert [cluster.ask("PUBLISH news x", uid) for uid in "ABC"] == [4, 2, 0]
+    assert client.ask_all(publish, ("EXISTS", "k"), ("PUBLISH", "no", "x")) == [4, 0, 2]
+    assert client.ask_all(("WATCH", "k"), publish, ("MULTI",), publish, ("EXEC",))[1::3] == [4, [4]]
+    assert client.ask("EVAL", PUBLISHING, "0", "x") == 4
+    assert client.ask("MULTIPAXOS", "PROPOSE", "c", "1", "0", *publish)[1] == "4"
+
+
+def test_a_message_shares_the_fate_of_its_transaction_or_script(cluster: Cluster) -> None:
+    """It is not delivered if a watched key has changed, or if the quota refuses the writes."""
+    subscriber, client = cluster.connect("B", "SUBSCRIBE news"), cluster.connect("A")
+    cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
+
+    def transact(text: str, value: str) -> Any:
+        commands = ("PUBLISH", "news", text), ("SET", "k", value)
+        return client.ask_all(("MULTI",), *commands, ("EXEC",))[-1]
+
+    client.ask("WATCH", "k")
+    cluster.ask("SET k changed")
+    assert transact("watched", "v") is None
+    assert transact("too large", MEGABYTE).startswith("-OOM")
+    assert client.ask("EVAL", PUBLISHING, "0", MEGABYTE).startswith("-OOM")
+    assert transact("kept", "v") == [0, "OK"]
+    assert client.ask_all(("SET", "k", MEGABYTE), ("PUBLISH", "news", "pipelined"))[1] == 0
+    cluster.run()
+
+    assert heard(subscriber) == ["kept", "pipelined"]
+
+
+def test_a_script_that_runs_again_publishes_once(cluster: Cluster) -> None:
+    """Scripts of different servers conflict on a key, and all but one start over."""
+    script = "local n = redis.call('INCR', 'n'); redis.call('PUBLISH', 'news', n)"
+    subscriber = cluster.connect("C", "SUBSCRIBE news")
+
+    for uid in "ABC" * 5:
+        cluster.connect(uid).send(("EVAL", script, "0"))
+    cluster.run(1)
+
+    assert heard(subscriber) == [str(number) for number in range(1, 16)]
+
+
+def test_a_retry_is_not_delivered_again(cluster: Cluster) -> None:
+    """Not even if it reaches two servers at once."""
+    subscriber = cluster.connect("C", "SUBSCRIBE news")
+
+    for uids in ("AB", "C"):
+        for uid in uids:
+            cluster.connect(uid, "MULTIPAXOS PROPOSE c 1 0 PUBLISH news once")
+        cluster.run()
+
+    assert heard(subscriber) == ["once"]
+
+
+def test_a_subscription_survives_a_failover(cluster: Cluster) -> None:
+    """A message that the old master never saw is delivered too."""
+    one, other = cluster.followers
+    subscriber = cluster.connect(one, "SUBSCRIBE news")
+    cluster.ask("PUBLISH news before")
+
+    cluster.cut_off.add(cluster.master)
+    cluster.ask("PUBLISH news during", other)
+    cluster.run(20)
+
+    assert heard(subscriber) == ["before", "during"]
+    assert subscriber.transport.is_open()
+
+
+@pytest.mark.parametrize("jumps", [False, True])
+def test_a_server_that_lags_delivers_late_or_disconnects(cluster: Cluster, jumps: bool) -> None:
+    """A snapshot has no messages. Sentinel's subscribers have missed nothing."""
+    late = cluster.followers[0]
+    subscriber = cluster.connect(late, "SUBSCRIBE news")
+    of_sentinel = cluster.connect(late, "SUBSCRIBE +switch-master")
+    cluster.cut_off.add(late)
+    for text in "123":
+        cluster.ask(f"PUBLISH news {text}")
+    if jumps:
+        cluster.forget_links()
+
+    cluster.cut_off.clear()
+    cluster.ask("PUBLISH news 4")
+    cluster.run(3)
+
+    assert heard(subscriber) == ([] if jumps else [*"1234"])
+    assert subscriber.transport.is_open() is not jumps
+    assert of_sentinel.transport.is_open()
+
+
+def test_a_server_that_stays_cut_off_disconnects(cluster: Cluster) -> None:
+    """Otherwise its subscribers would hear nothing for ever."""
+    subscribers = [cluster.connect(uid, "SUBSCRIBE news") for uid in "ABC"]
+
+    cluster.cut_off.add("B")
+    cluster.run(15)
+
+    assert [one.transport.is_open() for one in subscribers] == [True, False, True]
+
+
+def test_subscribing_costs_no_link_and_no_request(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Celery does it for each task, with thousands of results outstanding."""
+    sent: list[Envelope] = []
+    monkeypatch.setattr(cluster, "send", sent.append)
+    names = [f"celery-task-meta-{number}" for number in range(3000)]
+    client = cluster.connect(cluster.followers[0], *(f"SUBSCRIBE {name}" for name in names))
+
+    client.send(*(("UNSUBSCRIBE", name) for name in names))
+    cluster.run()
+
+    assert [count for _, _, count in client.read()] == [*range(1, 3000), *range(3000, -1, -1)]
+    assert not any(isinstance(one.message, Forward) for one in sent)
+    assert not client.site.server.port.channels
+
+
+def test_no_message_follows_the_end_of_its_subscription(cluster: Cluster) -> None:
+    """In RESP2, the client would take it for the reply to its next command."""
+    client = cluster.connect("A", "SUBSCRIBE news")
+    cluster.connect("A", "PUBLISH news last")
+    cluster.run_until(lambda: client.connection.client.subscriber.backlog_bytes)
+
+    client.send(("UNSUBSCRIBE",), ("PING",))
+    cluster.ask("PUBLISH news late", "A")
+    cluster.run()
+
+    assert client.read()[1:] == [["message", "news", "last"], ["unsubscribe", "news", 0], "PONG"]
+
+
+def test_in_resp3_a_message_waits_for_the_end_of_a_long_reply(cluster: Cluster) -> None:
+    """The client stops reading in the middle of that reply."""
+    client = cluster.connect("A", "HELLO 3", "SUBSCRIBE news")
+    client.read()
+    client.ask("SET", "k", MEGABYTE)
+    client.replies = []
+    client.send(("MGET", "k", "k", "k"))
+    cluster.run_until(lambda: client.transport.written)
+    client.connection.pauseProducing()
+
+    cluster.ask("PUBLISH news x")
+    cluster.run()
+    client.connection.resumeProducing()
+    cluster.run()
+
+    assert client.transport.written.endswith(b">3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\nx\r\n")
+    assert client.read()[0] == [MEGABYTE] * 3
+
+
+@pytest.mark.parametrize("limit", ["backlog", "budget"])
+def test_a_slow_subscriber_is_never_skipped(cluster: Cluster, limit: str) -> None:
+    """It gets all that it missed while it did not read, until that is too much to keep."""
+    port = cluster.servers["A"].port
+    slow, quick = (cluster.connect("A", "SUBSCRIBE news") for _ in range(2))
+    if limit == "budget":
+        port.budget.bytes_max = 4 * 2**20
+
+    def publish(count: int) -> None:
+        for _ in range(count):
+            port.channels.publish("news", MEGABYTE)
+            cluster.run(0)
+
+    slow.connection.pauseProducing()
+    publish(3)
+    assert heard(slow) == []
+    slow.connection.resumeProducing()
+    slow.connection.pauseProducing()
+    count = 4 if limit == "budget" else BACKLOG_BYTES_MAX // 2**20
+    publish(count)
+    cluster.run()
+
+    assert (len(heard(slow)), slow.transport.is_open()) == (3, False)
+    assert (len(heard(quick)), quick.transport.is_open()) == (3 + count, True)
+    assert (port.budget.evicted, port.budget.used_bytes) == (1, 0)
+
+
+def test_no_client_can_announce_a_master(cluster: Cluster) -> None:
+    """Sentinel's clients would follow it to any address."""
+    subscriber, client = cluster.connect("A", "PSUBSCRIBE *"), cluster.connect("A")
+    forged = ("PUBLISH", "+switch-master", "x")
+
+    replies = [
+        client.ask(*forged),
+        client.ask_all(("MULTI",), forged, ("SET", "k", "v"), ("EXEC",))[-1][0],
+        client.ask("EVAL", "return redis.call('PUBLISH', '+slave', 'x')", "0"),
+        client.ask("MULTIPAXOS", "PROPOSE", "c", "1", "0", "TRANSACTION", "3", *forged),
+    ]
+    cluster.run()
+
+    assert all(reply.startswith("-ERR only servers publish on +") for reply in replies)
+    assert heard(subscriber) == []
+
+
+def test_a_message_is_no_change(cluster: Cluster) -> None:
+    """Watchers are not told of it, and a key with the channel's name is not touched."""
+    watcher = cluster.connect("B", f"MULTIPAXOS WATCH {cluster.servers['B'].instance} 0")
+    client = cluster.connect("A", "SET news old", "WATCH news")
+    cluster.run()
+    watcher.read().clear()
+    client.read()
+
+    cluster.ask("PUBLISH news new")
+    cluster.run()
+
+    assert client.ask_all(("MULTI",), ("GET", "news"), ("EXEC",))[-1] == ["old"]
+    assert watcher.read() == []
+
+
+def test_binary_channels_and_messages_arrive_as_they_were_sent(cluster: Cluster) -> None:
+    """Patterns match bytes. A script sends the same bytes as a client."""
+    channel, text = b"\xc3\xa9\xff", b"\0mpx64:\xff\x00"
+    subscriber, client = cluster.connect("B"), cluster.connect("A")
+    subscriber.ask_all(("SUBSCRIBE", channel), ("PSUBSCRIBE", b"??\xff"))
+
+    client.ask("PUBLISH", channel, text)
+    client.ask("EVAL", "redis.call('PUBLISH', ARGV[1], ARGV[2])", "0", channel, text)
+    cluster.run()
+
+    assert subscriber.transport.take().count(b"$3\r\n%b\r\n$9\r\n%b\r\n" % (channel, text)) == 4
+
+
+def test_pubsub_and_info_describe_this_server(cluster: Cluster) -> None:
+    """Subscriptions end with their connection."""
+    cluster.connect("A", "SUBSCRIBE one two", "PSUBSCRIBE t*")
+    cluster.connect("A", "SUBSCRIBE two", "PSUBSCRIBE t*")
+    cluster.connect("A", "SUBSCRIBE gone", "PSUBSCRIBE g*").connection.connectionLost()
+    cluster.connect("B", "SUBSCRIBE elsewhere")
+
+    assert cluster.ask("PUBSUB CHANNELS", "A") == ["one", "two"]
+    assert cluster.ask("PUBSUB CHANNELS t*", "A") == ["two"]
+    assert cluster.ask("PUBSUB NUMSUB two gone", "A") == ["two", 2, "gone", 0]
+    assert cluster.ask("PUBSUB NUMPAT", "A") == 1
+    assert cluster.ask("CLIENT LIST TYPE pubsub", "A").count("flags=P") == 2
+    assert {"pubsub_clients:2", "pubsub_channels:2"} < {*cluster.ask("INFO", "A").split()}

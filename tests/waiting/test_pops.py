@@ -1,0 +1,408 @@
+"""Blocking pops: an element goes to exactly one caller, and a caller that has left takes none."""
+
+from collections import Counter
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from tests.users.server import Client
+from tests.waiting.cluster import Cluster, leave, running
+
+from multipaxos.runtime.redis.port.connection import ANSWER_SECONDS_MAX
+from multipaxos.runtime.redis.port.waiters import POPS_TOGETHER
+
+POPS = {
+    "BLPOP none q 0": ("RPUSH q a b c", ["q", "a"]),
+    "BRPOP q none 0": ("RPUSH q a b c", ["q", "c"]),
+    "BLMOVE q to LEFT RIGHT 0": ("RPUSH q a b c", "a"),
+    "BRPOPLPUSH q to 0": ("RPUSH q a b c", "c"),
+    "BLMPOP 0 2 none q RIGHT COUNT 2": ("RPUSH q a b c", ["q", ["c", "b"]]),
+    "BZPOPMIN none q 0": ("ZADD q 1 a 2.5 b", ["q", "a", "1"]),
+    "BZPOPMAX q 0": ("ZADD q 1 a 2.5 b", ["q", "b", "2.5"]),
+    "BZMPOP 0 1 q MIN COUNT 2": ("ZADD q 1 a 2.5 b", ["q", [["a", "1"], ["b", "2.5"]]]),
+}
+"""Each blocking pop, with a push and what it then returns."""
+
+
+def waiting(cluster: Cluster, uid: str, *commands: str) -> Client:
+    """Return a client of *uid* that has sent *commands*, and waits."""
+    client = cluster.connect(uid, *commands)
+    cluster.run()
+    assert client.read() == []
+    return client
+
+
+def contents(cluster: Cluster, push: str) -> Any:
+    """Return what is at the key that *push* has filled."""
+    return cluster.ask("LRANGE q 0 -1" if "PUSH" in push else "ZRANGE q 0 -1 WITHSCORES")
+
+
+def is_popping(cluster: Cluster, uid: str) -> bool:
+    """Tell whether the protocol at *uid* has a pop."""
+    return any(one.command[0][0] == "B" for one in cluster.servers[uid].replica.queue.values())
+
+
+# ------------------------------------------------------------------------------------------ waking
+
+
+@pytest.mark.parametrize("pop", POPS)
+def test_a_push_at_one_server_ends_the_wait_at_another(cluster: Cluster, pop: str) -> None:
+    """Commands that were sent behind the pop wait their turn."""
+    client, (push, expected) = waiting(cluster, "B", pop, "PING"), POPS[pop]
+
+    cluster.ask(push, "C")
+    cluster.run()
+
+    assert client.read() == [expected, "PONG"]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["RPUSH other x", "RENAME other q"],
+        ["RPUSH other x", "COPY other q"],
+        ["RPUSH other x", "LMOVE other q LEFT LEFT"],
+        ["BLMOVE other q LEFT LEFT 0", "RPUSH other x"],
+        ["MULTI\nRPUSH q gone\nDEL q\nRPUSH q x\nEXEC"],
+        ["EVAL redis.call('RPUSH','q','x') 0"],
+        ["SET q text PX 150", "ZADD z 1 a", "RPUSH q x"],
+        ["ZADD q 1 a", "FLUSHALL", "RPUSH q x"],
+    ],
+    ids=lambda commands: commands[-1].split()[0] + str(len(commands)),
+)
+def test_however_an_element_arrives(cluster: Cluster, commands: list[str]) -> None:
+    """A value of another type that comes and goes does not end the wait."""
+    client = waiting(cluster, "B", "BLPOP q 0")
+
+    for each in commands:
+        cluster.connect("C", *each.splitlines())
+        cluster.run()
+
+    assert client.read() == [["q", "x"]]
+
+
+def test_a_snapshot_wakes_waiters(cluster: Cluster) -> None:
+    """Their server never sees the push."""
+    late = cluster.followers[0]
+    client = waiting(cluster, late, "BLPOP q 0")
+    cluster.cut_off.add(late)
+    cluster.ask("RPUSH q x")
+    cluster.ask("SET k v")
+    cluster.forget_links()
+
+    cluster.cut_off.clear()
+    cluster.run(3)
+
+    assert client.read() == [["q", "x"]]
+    assert len(cluster.links[late]) < len(cluster.links[cluster.master])
+
+
+def test_the_waiters_of_a_server_are_served_in_order(cluster: Cluster) -> None:
+    """One who loses an element to another server keeps its place."""
+    first, second = (waiting(cluster, cluster.followers[0], "BLPOP q 0") for _ in range(2))
+    rival = waiting(cluster, cluster.master, "BLPOP q 0")
+
+    for push in ("RPUSH q a", "RPUSH q b c"):
+        cluster.ask(push)
+        cluster.run()
+
+    assert [one.read() for one in (rival, first, second)] == [[["q", each]] for each in "abc"]
+
+
+def test_a_waiter_at_two_keys_leaves_the_second_to_the_next(cluster: Cluster) -> None:
+    """It was first in both lines."""
+    both, one = waiting(cluster, "A", "BLPOP a b 0"), waiting(cluster, "A", "BLPOP b 0")
+
+    cluster.connect("B", "MULTI", "RPUSH a 1", "RPUSH b 2", "EXEC")
+    cluster.run()
+
+    assert (both.read(), one.read()) == ([["a", "1"]], [["b", "2"]])
+
+
+def test_an_error_ends_one_wait_and_takes_nothing(cluster: Cluster) -> None:
+    """A key of the wrong type is noticed at once, and a wrong destination when an element comes."""
+    cluster.ask("SET text x")
+    mover, next_one = (
+        waiting(cluster, "B", "BRPOPLPUSH q text 0"),
+        waiting(cluster, "B", "BLPOP q 0"),
+    )
+
+    assert cluster.ask("BLPOP q text 0", "C").startswith("-WRONGTYPE")
+    cluster.ask("RPUSH q x")
+    cluster.run()
+
+    assert mover.read()[0].startswith("-WRONGTYPE")
+    assert next_one.read() == [["q", "x"]]
+
+
+def test_nothing_blocks_in_a_transaction_or_a_script(cluster: Cluster) -> None:
+    """As in Redis."""
+    client = cluster.connect("B")
+
+    replies = client.ask_all(("MULTI",), *(tuple(pop.split()) for pop in POPS), ("EXEC",))
+
+    assert replies[-1] == [None] * len(POPS)
+    assert client.ask("EVAL", "return redis.call('BLPOP', 'q', 0) == false", "0") == 1
+
+
+# ------------------------------------------------------------------------------------------- costs
+
+
+@pytest.mark.parametrize("uids, pops", [("B", 1), ("ABC", 3)])
+def test_a_push_costs_one_pop_for_each_server_with_waiters(
+    cluster: Cluster, uids: str, pops: int
+) -> None:
+    """However many wait. To begin a wait, and to time out, costs no link."""
+    clients = [cluster.connect(uids[each % len(uids)], "BLPOP q 5") for each in range(1000)]
+    cluster.run(1)
+    assert cluster.applied() == []
+
+    cluster.ask("RPUSH q x")
+    cluster.run(5)
+
+    assert cluster.applied() == ["RPUSH", *["BLPOP"] * pops]
+    assert Counter(repr(one.read()) for one in clients) == {"[['q', 'x']]": 1, "[None]": 999}
+
+
+def test_many_elements_go_to_many_waiters_in_order(cluster: Cluster) -> None:
+    """More wait than may have a pop under way."""
+    numbers = [*map(str, range(2 * POPS_TOGETHER + 1))]
+    clients = [cluster.connect(cluster.followers[0], "BLPOP q 0") for _ in numbers]
+
+    cluster.ask(f"RPUSH q {' '.join(numbers)}")
+    cluster.run()
+
+    assert [one.read() for one in clients] == [[["q", number]] for number in numbers]
+
+
+# ---------------------------------------------------------------------------------------- timeouts
+
+
+@pytest.mark.parametrize("version, nil", [("2", b"*-1\r\n"), ("3", b"_\r\n")])
+def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: bytes) -> None:
+    """Not before its time."""
+    client = cluster.connect("B")
+    client.ask("HELLO", version)
+
+    client.send(("BRPOPLPUSH", "q", "to", "0.25"))
+    cluster.run(0.249)
+    assert client.transport.take() == b""
+    cluster.run(0.002)
+
+    assert client.transport.take() == nil
+
+
+def test_a_waiter_is_not_idle(tmp_path: Path) -> None:
+    """It may wait for longer than any other request."""
+    with running(tmp_path, has_master=False) as cluster:
+        client = waiting(cluster, "B", "BLPOP q 0")
+
+        cluster.run(ANSWER_SECONDS_MAX + 1)
+        cluster.ask("RPUSH q x")
+        cluster.run()
+
+        assert client.read() == [["q", "x"]]
+
+
+def test_a_server_that_lags_does_not_answer_nil(cluster: Cluster) -> None:
+    """The element was there before the wait began."""
+    late = cluster.followers[0]
+    cluster.cut_off.add(late)
+    cluster.ask("RPUSH q x")
+
+    client = waiting(cluster, late, "BLPOP q 0.01")
+    cluster.cut_off.clear()
+    cluster.run(3)
+
+    assert client.read() == [["q", "x"]]
+
+
+@pytest.mark.parametrize("has_master", [True, False])
+def test_a_server_that_is_cut_off_says_so(tmp_path: Path, has_master: bool) -> None:
+    """To those who were waiting, and to those who come."""
+    with running(tmp_path, has_master=has_master) as cluster:
+        early = waiting(cluster, "B", "BLPOP q 0")
+
+        cluster.cut_off.add("B")
+        cluster.run(15)
+
+        assert early.read()[0].startswith("-CLUSTERDOWN")
+        assert cluster.ask("BLPOP q 1", "B").startswith("-CLUSTERDOWN")
+
+
+def test_a_pop_whose_outcome_is_open_outlasts_the_timeout(cluster: Cluster) -> None:
+    """Its server hears nothing and sends it again and again, but it takes one element."""
+    deaf = cluster.followers[0]
+    cluster.ask("RPUSH q a b")
+    cluster.run()
+    cluster.deaf.add(deaf)
+
+    client = waiting(cluster, deaf, "BLPOP q 0.01")
+    cluster.run(3)
+    assert client.read() == []
+    cluster.deaf.clear()
+    cluster.run(3)
+
+    assert client.read() == [["q", "a"]]
+    assert cluster.ask("LRANGE q 0 -1") == ["b"]
+
+
+@pytest.mark.parametrize("pop", ["BRPOP q 1", "RPOP q", "MULTI\nGET k\nLMOVE q to LEFT LEFT\nEXEC"])
+def test_a_task_reaches_its_caller_even_through_a_snapshot(cluster: Cluster, pop: str) -> None:
+    """The chain remembers a longer result of a pop than of other commands, for each caller."""
+    deaf, task = cluster.followers[0], "x" * 10_000
+    cluster.ask(f"RPUSH q {task} {task}")
+    cluster.run()
+    cluster.deaf.add(deaf)
+    clients = [cluster.connect(deaf, *pop.splitlines()) for _ in range(2)]
+    cluster.run()
+    cluster.ask("SET k v")
+    cluster.forget_links()
+
+    cluster.deaf.clear()
+    cluster.run(3)
+
+    assert [repr(one.read()).count(task) for one in clients] == [1, 1]
+    assert len(cluster.links[deaf]) < len(cluster.links[cluster.master])
+
+
+@pytest.mark.parametrize(
+    "task, is_kept", [("x" * 16_000, True), ("\1" * 3000, False)], ids=["plain", "escaped"]
+)
+def test_a_retry_gets_what_it_has_popped(cluster: Cluster, task: str, is_kept: bool) -> None:
+    """Unless that would take too much of a message."""
+    cluster.ask(f"ZADD z 1 {task}")
+
+    first, again = (cluster.ask("MULTIPAXOS PROPOSE c 1 0 ZPOPMIN z", uid) for uid in "AB")
+
+    assert (again == first) is is_kept
+
+
+def test_a_wait_survives_a_failover(cluster: Cluster) -> None:
+    """At the next master and at the other server."""
+    clients = [waiting(cluster, uid, "BLPOP q 0") for uid in cluster.followers]
+
+    cluster.cut_off.add(cluster.master)
+    cluster.run(20)
+    cluster.ask("RPUSH q a b")
+    cluster.run()
+
+    assert sorted(one.read() for one in clients) == [[["q", "a"]], [["q", "b"]]]
+
+
+# ----------------------------------------------------------------------------------------- leaving
+
+
+def test_a_waiter_that_has_left_takes_nothing(cluster: Cluster) -> None:
+    """Nor does a pop that it had sent behind another request."""
+    gone, stays = waiting(cluster, "B", "BLPOP q 0"), waiting(cluster, "B", "BLPOP q 0")
+    hasty = cluster.connect("B", "RPUSH q a b", "BLPOP q 0")
+
+    leave(gone)
+    leave(hasty)
+    cluster.run()
+
+    assert (gone.read(), hasty.read(), stays.read()) == ([], [2], [["q", "a"]])
+    assert cluster.applied() == ["RPUSH", "BLPOP"]
+
+
+def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster) -> None:
+    """The old master still has it, and passes it on when it returns: in vain."""
+    old, asked = cluster.master, cluster.followers[0]
+    cluster.ask("RPUSH q x")
+    cluster.run()
+    client = cluster.connect(asked, "BLMOVE q to LEFT LEFT 0")
+    cluster.run_until(lambda: is_popping(cluster, asked))
+    cluster.cut_off.add(old)
+    cluster.run()
+    assert is_popping(cluster, old)
+
+    leave(client)
+    cluster.run(10)
+    cluster.cut_off.clear()
+    cluster.run(10)
+
+    assert cluster.ask("LRANGE q 0 -1") == ["x"]
+    assert "LMOVE" not in cluster.applied(), "nothing had to be put back"
+
+
+@pytest.mark.parametrize("pop", POPS)
+def test_what_was_popped_as_its_caller_left_is_put_back(cluster: Cluster, pop: str) -> None:
+    """At the same end, or with the same score."""
+    asked, (push, _) = cluster.followers[0], POPS[pop]
+    cluster.ask(push)
+    before, client = contents(cluster, push), cluster.connect(asked, pop)
+    cluster.run_until(lambda: is_popping(cluster, asked))
+
+    leave(client)
+    cluster.run()
+
+    assert pop.split(maxsplit=1)[0] in cluster.applied()
+    assert (client.read(), contents(cluster, push), cluster.ask("EXISTS to")) == ([], before, 0)
+
+
+@pytest.mark.parametrize("jumps", [False, True])
+def test_an_unknown_pop_is_put_back_when_its_server_returns(cluster: Cluster, jumps: bool) -> None:
+    """Its caller was told to try elsewhere."""
+    asked = cluster.followers[0]
+    cluster.ask("RPUSH q x")
+    cluster.run()
+    client = cluster.connect(asked, "BLPOP q 1")
+    cluster.run_until(lambda: is_popping(cluster, asked))
+    cluster.cut_off.add(asked)
+    cluster.run(15)
+    assert client.read()[0].startswith("-UNKNOWN")
+    assert cluster.ask("DEL q") == 0
+    if jumps:
+        cluster.forget_links()
+
+    cluster.cut_off.clear()
+    cluster.run(5)
+
+    assert cluster.ask("LRANGE q 0 -1") == ["x"]
+
+
+def test_a_server_that_stops_ends_the_waits(cluster: Cluster) -> None:
+    """A pop that is under way is answered first."""
+    idle, port = waiting(cluster, "B", "BLPOP other 0"), cluster.servers["B"].port
+    cluster.ask("RPUSH q x")
+    served = cluster.connect("B", "BLPOP q 0")
+    cluster.run_until(lambda: is_popping(cluster, "B"))
+    assert "blocked_clients:2" in cluster.ask("INFO clients", "B")
+
+    port.finish()
+    cluster.run()
+
+    assert (idle.read(), served.read(), len(port.waiters)) == ([], [["q", "x"]], 0)
+    assert idle.transport.closed == served.transport.closed == "after writing"
+
+
+def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
+    """Push, pop, leave and lose messages at random; then account for each element."""
+    pushers: list[Client] = []
+    clients: list[Client] = []
+    for number in range(steps):
+        uid = rng.choice("ABC")
+        pushers.append(cluster.connect(uid, f"MULTIPAXOS PROPOSE c{number} 1 0 RPUSH q {number}"))
+        clients.append(cluster.connect(rng.choice("ABC"), f"BLPOP q {rng.choice((0, 0.01, 1))}"))
+        cluster.run(rng.choice((0, 0.001, 0.002, 0.003, 0.3)))
+        if rng.random() < 0.4:
+            leave(rng.choice(clients[-3:]))
+        if rng.random() < 0.1:
+            cluster.cut_off, cluster.deaf = rng.choice([({uid}, set()), (set(), {uid})])
+        elif rng.random() < 0.1:
+            cluster.cut_off, cluster.deaf = set(), set()
+    cluster.cut_off, cluster.deaf = set(), set()
+    cluster.run(10)
+
+    assert all(isinstance(one.read()[0], list) for one in pushers)
+    taken = [reply[1] for one in clients for reply in one.read() if isinstance(reply, list)]
+    assert sorted(map(int, taken + cluster.ask("LRANGE q 0 -1"))) == [*range(steps)]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: int) -> None:
+    """Callers leave at any moment, and servers are cut off or hear nothing."""
+    with running(tmp_path, has_master=seed > 0, seed=seed) as cluster:
+        check_under_faults(cluster, Random(seed), 100)
