@@ -1,0 +1,107 @@
+"""
+Run Redis' own tests of collections and messages against a follower of three servers.
+
+It needs tclsh, and a checkout of Redis 7.0. The tests are copied, and the checkout stays as it is.
+"""
+
+import argparse
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import multipaxos
+
+UNITS = ("hash", "set", "zset", "list", "list-2", "list-3", "scan", "pubsub")
+OPTIONS = ("--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
+NEEDS_MORE = re.compile(r"(?:unknown (?:sub)?|wn (?:sub)?)command '(\w+)'|DB index is out of range")
+"""The errors of a test that does not apply. Redis' runner cuts off their first ten characters."""
+OUTCOME = re.compile(r"^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)", re.M | re.S)
+
+
+@contextmanager
+def follower(directory: Path, first_port: int) -> Iterator[int]:
+    """Run three servers, and yield the client port of one that is not the master."""
+    ports = dict(zip("ABC", range(first_port, first_port + 3), strict=True))
+    config = directory / "cluster.toml"
+    config.write_text(
+        'cluster = "main"\n'
+        + "".join(
+            f'[servers.{uid}]\npeer = "127.0.0.1:{port + 3}"\nclient = "127.0.0.1:{port}"\n'
+            for uid, port in ports.items()
+        )
+    )
+    command = [sys.executable, "-m", "multipaxos", "cluster", "--elect-master", "--quiet"]
+    command += ["--config", str(config), "--state-dir", str(directory / "state")]
+    with (
+        (directory / "servers.log").open("wb") as log,
+        subprocess.Popen(command, stdout=log, stderr=log) as servers,  # noqa: S603 - ourselves
+    ):
+        try:
+            with multipaxos.connect(config, timeout_seconds=60) as store:
+                store.size()
+                while (master := store.status()["master"]) is None:
+                    time.sleep(0.1)
+            yield next(port for uid, port in ports.items() if uid != master)
+        finally:
+            servers.terminate()
+
+
+def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str]:
+    """Run the tests of *unit*, print those that fail, and count all outcomes."""
+    name = f"unit/{unit}" if unit in ("scan", "pubsub") else f"unit/type/{unit}"
+    command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", str(port)]
+    command += [*OPTIONS, "--tags", "-needs:debug -needs:repl", "--single", name, *others]
+    log = directory / f"{unit}.log"
+    with log.open("wb") as file:
+        subprocess.run(command, cwd=directory, stdout=file, check=False)  # noqa: S603 - the user's
+    counts: Counter[str] = Counter()
+    output = re.sub(r"\x1b\[[0-9;]*m", "", log.read_text(encoding="latin-1"))
+    for outcome, text in OUTCOME.findall(output):
+        lacking = NEEDS_MORE.search(text) if outcome == "err" else None
+        if outcome == "ok":
+            counts["passed"] += 1
+        elif lacking or outcome in ("ignore", "skip"):
+            counts["not applicable"] += 1
+            if lacking:
+                print(f"  needs {lacking[1] or 'a second database'}:", text.splitlines()[0])
+        else:
+            counts["failed"] += 1
+            print("  FAILED:", *(line[:200] for line in text.splitlines()[:2]), sep="\n    ")
+    return counts
+
+
+def main() -> int:
+    """Return 1 if any test has failed."""
+    parser = argparse.ArgumentParser(description=__doc__, epilog="Other options go to its runner.")
+    parser.add_argument("checkout", type=Path, help="Redis' source, with its folder tests")
+    parser.add_argument("--unit", action="append", choices=UNITS, help="default: all")
+    parser.add_argument("--port", type=int, default=26440, help="the first of six (default: 26440)")
+    options, others = parser.parse_known_args()
+    if not (options.checkout / "tests" / "test_helper.tcl").is_file():
+        parser.error(f"{options.checkout} is not a checkout of Redis")
+    if shutil.which("tclsh") is None:
+        parser.error("tclsh is missing: apt-get install tcl")
+
+    directory = Path(tempfile.mkdtemp(prefix="redis-suite-"))
+    helper = shutil.copytree(options.checkout / "tests", directory / "tests") / "test_helper.tcl"
+    tuning = f"\nsource {{{Path(__file__).resolve().with_name('tuning.tcl')}}}\nif {{$::client}} {{"
+    helper.write_text(helper.read_text().replace("\nif {$::client} {", tuning))
+    print(f"The logs are in {directory}.", flush=True)
+    failed = 0
+    with follower(directory, options.port) as port:
+        for unit in options.unit or UNITS:
+            counts = run(unit, directory, port, others)
+            print(f"{unit}:", ", ".join(f"{n} {what}" for what, n in counts.items()), flush=True)
+            failed += counts["failed"] + (not counts)
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
