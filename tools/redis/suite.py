@@ -22,7 +22,7 @@ UNITS = ("hash", "set", "zset", "list", "list-2", "list-3", "scan", "pubsub")
 OPTIONS = ("--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
 NEEDS_MORE = re.compile(r"(?:unknown (?:sub)?|wn (?:sub)?)command '(\w+)'|DB index is out of range")
 """The errors of a test that does not apply. Redis' runner cuts off their first ten characters."""
-OUTCOME = re.compile(r"^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)", re.M | re.S)
+OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
 
 
 @contextmanager
@@ -57,13 +57,14 @@ def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str
     """Run the tests of *unit*, print those that fail, and count all outcomes."""
     name = f"unit/{unit}" if unit in ("scan", "pubsub") else f"unit/type/{unit}"
     command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", str(port)]
-    command += [*OPTIONS, "--tags", "-needs:debug -needs:repl", "--single", name, *others]
+    command += [*OPTIONS, "--tags", "-needs:debug -needs:repl", "--timeout", "3600"]
+    command += ["--single", name, *others]
     log = directory / f"{unit}.log"
     with log.open("wb") as file:
         subprocess.run(command, cwd=directory, stdout=file, check=False)  # noqa: S603 - the user's
     counts: Counter[str] = Counter()
     output = re.sub(r"\x1b\[[0-9;]*m", "", log.read_text(encoding="latin-1"))
-    for outcome, text in OUTCOME.findall(output):
+    for outcome, text in OUTCOME.findall(output.partition("The End")[0]):
         lacking = NEEDS_MORE.search(text) if outcome == "err" else None
         if outcome == "ok":
             counts["passed"] += 1
@@ -91,8 +92,8 @@ def main() -> int:
 
     directory = Path(tempfile.mkdtemp(prefix="redis-suite-"))
     helper = shutil.copytree(options.checkout / "tests", directory / "tests") / "test_helper.tcl"
-    tuning = f"\nsource {{{Path(__file__).resolve().with_name('tuning.tcl')}}}\nif {{$::client}} {{"
-    helper.write_text(helper.read_text().replace("\nif {$::client} {", tuning))
+    tuning, start = Path(__file__).with_name("tuning.tcl").read_text(), "\nif {$::client} {"
+    helper.write_text(helper.read_text().replace(start, f"\n{tuning}{start}"))
     print(f"The logs are in {directory}.", flush=True)
     failed = 0
     with follower(directory, options.port) as port:

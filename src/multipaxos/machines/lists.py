@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice
+from itertools import groupby, islice
 
 from multipaxos.machines.collections import List
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.selections import POSITIVE, SOME, between, signed
+from multipaxos.machines.selections import FEW, POSITIVE, READ_TOGETHER, SOME, between, signed
 from multipaxos.machines.shapes import ARRAY
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.syntax import FailedError, at_least, whole
@@ -136,8 +136,10 @@ def _set(keys: Keyspace, key: str, index: str, element: str) -> Result:
 def _trim(keys: Keyspace, key: str, start: int, stop: int) -> Result:
     items = List(keys, key)
     begin, end = between(start, stop, len(items))
-    if begin == end:
+    if end - begin < len(items) // FEW:
+        kept = items.range(begin, end)
         keys.delete(key)
+        items.splice(0, 0, kept)
     else:
         items.splice(end, len(items))
         items.splice(0, begin)
@@ -169,8 +171,11 @@ def _insert(keys: Keyspace, key: str, where: str, pivot: str, element: str) -> R
 def _remove(keys: Keyspace, key: str, count: int, element: str) -> Result:
     items = List(keys, key)
     places = sorted(islice(_places(items, element, backwards=count < 0), abs(count) or None))
-    for place in reversed(places):
-        items.splice(place, place + 1)
+    for _, near in groupby(reversed(places), lambda place: place // READ_TOGETHER):
+        some = [*near]
+        first, last = some[-1], some[0]
+        others = [one for one in items.range(first, last + 1) if one != element]
+        items.splice(first, last + 1, others)
     return len(places)
 
 

@@ -16,7 +16,7 @@ NO_FLOAT = "ERR value is not a valid float"
 
 _FLOAT = re.compile(r"[+-]?(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]{1,5})?")
 _INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
-_ZEROS_MAX = 7
+_ZEROS = 7
 """Redis writes a score with an exponent rather than with so many zeros or decimal places ..."""
 _NEAR_ONE = 4
 """... unless its order of magnitude is nearer than this to that of 1."""
@@ -79,9 +79,10 @@ def text_of_double(number: float) -> str:
     """
     if number.is_integer() and abs(number) <= (INTEGER_MAX + 1) // 2:
         return str(int(number))
-    if isinf(number):
-        return str(number)
-    shortest = Decimal(repr(number).removesuffix(".0"))
+    text = repr(number)
+    if isinf(number) or ("e" not in text and len(text) - text.index(".") <= _ZEROS):
+        return text
+    shortest = Decimal(text)
     exponent = int(shortest.as_tuple().exponent)
-    is_plain = -_ZEROS_MAX < exponent <= _ZEROS_MAX or abs(shortest.adjusted()) < _NEAR_ONE
+    is_plain = -_ZEROS < exponent <= _ZEROS or abs(shortest.adjusted()) < _NEAR_ONE
     return f"{shortest:f}" if is_plain else f"{shortest:e}"

@@ -8,7 +8,7 @@ from multipaxos.machines.collections import SortedSet
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.numbers import double
-from multipaxos.machines.selections import between
+from multipaxos.machines.selections import FEW, between
 from multipaxos.machines.sorted_sets import WITH_SCORES, Scored, listed, replace
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.syntax import FailedError, whole
@@ -141,8 +141,10 @@ def _count(by: str, keys: Keyspace, key: str, low: str, high: str) -> Result:
 
 def _remove(by: str | None, keys: Keyspace, key: str, low: str, high: str) -> Result:
     members, ranks = _ranks(by, keys, key, low, high)
-    if len(ranks) == len(members):
-        keys.delete(key)  # That takes no work, however many there are.
+    if len(members) - len(ranks) < len(members) // FEW:
+        kept = members.range(0, ranks.start) + members.range(ranks.stop, len(members))
+        keys.delete(key)
+        members.update(kept)
     else:
         members.remove(listed(members.range(ranks.start, ranks.stop), None))
     return len(ranks)

@@ -15,7 +15,7 @@ from multipaxos.machines.syntax import SYNTAX, FailedError, at_least, whole
 
 T = TypeVar("T")
 
-DRAW_WORK = 2000
+DRAW_WORK = 5000
 """The work of drawing a position."""
 POSITIVE = at_least(0, "ERR value is out of range, must be positive")
 """The kind of the number of elements to pop from one key ..."""
@@ -24,6 +24,8 @@ SOME = at_least(1, "ERR count should be greater than 0")
 LIMIT = at_least(0, "ERR LIMIT can't be negative")
 """The kind of the number at which counting stops; 0 is none."""
 READ_TOGETHER = 256
+FEW = 4
+"""If less than one in so many elements stays, the key is deleted, which is free, and refilled."""
 SCAN = "key cursor [MATCH pattern] [COUNT count]"
 """The arguments of a scan."""
 
