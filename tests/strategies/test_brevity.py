@@ -230,15 +230,28 @@ def test_the_next_accept_announces_the_decision() -> None:
     assert hand.timeout(Timer.TELL) == Outbox()
 
 
-def test_the_decision_is_announced_at_once_if_a_remote_client_waits() -> None:
-    """It is answered by its own server, when that knows."""
+def test_the_decision_is_announced_at_once_to_the_server_whose_client_waits() -> None:
+    """Its own server answers it, once that knows. The others may hear with the next link."""
     hand = server()
     hand.receive(Forward(updates=(write("x"),)))
     hand.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
 
     outbox = hand.receive(Accepted(acceptor="B", proposal_id=A2, value=None))
 
-    assert greetings(outbox) == [("B", A2), ("C", A2)]
+    assert greetings(outbox) == [("B", A2)]
+    assert timers(outbox)[Timer.TELL] == hand.value.settings.tell_seconds
+    assert greetings(hand.timeout(Timer.TELL)) == [("C", A2)]
+
+
+def test_no_timer_runs_if_clients_wait_at_all_other_servers() -> None:
+    """Nobody is left to be told."""
+    hand = server(servers=("A", "B"))
+    hand.receive(Forward(updates=(write("x"),)))
+    hand.receive(Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None))
+
+    outbox = hand.receive(Accepted(acceptor="B", proposal_id=A2, value=None))
+
+    assert greetings(outbox) == [("B", A2)]
     assert Timer.TELL not in timers(outbox)
 
 

@@ -1,5 +1,6 @@
 """Brevity: acceptances go only to a distinguished learner, the proposer."""
 
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -20,15 +21,15 @@ class DistinguishedLearner(SpeedHooks):
     Every server is asked to accept, and a number stands for one value (OneValuePerNumber). So an
     acceptance needs no value; and a server that accepted the decided proposal needs only its number
     to know the link. Each message says which number decided the previous link; usually that message
-    is the next Accept. If none follows, the others are told after *tell_seconds*, or at once if one
-    of their clients waits. With n servers a link takes 2(n - 1) messages; telling all takes
+    is the next Accept. If none follows, the others are told after *tell_seconds*; one whose client
+    waits is told at once. With n servers a link takes 2(n - 1) messages; telling all takes
     (n + 1)(n - 1), most of them with the value. (Paxos Made Simple, 2.3: a distinguished learner)
 
     State:
 
     - *_resolved_by*: the proposal that resolved the current link.
-    - *_of_others*: the queued requests of other servers' clients.
-    - *_to_tell*: the link that the others have yet to hear this server is at; None if they know.
+    - *_origins*: the server that each queued request came from, unless it is this one.
+    - *_untold*: the peers that have yet to hear of the last decision, while the timer runs.
     """
 
     strategy = Strategy("brevity", is_plain=False, for_masters=True)
@@ -36,8 +37,8 @@ class DistinguishedLearner(SpeedHooks):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._resolved_by: ProposalID | None = None
-        self._of_others: set[RequestID] = set()
-        self._to_tell: int | None = None
+        self._origins: dict[RequestID, PeerID] = {}
+        self._untold: tuple[PeerID, ...] = ()
 
     @override
     def tell_acceptance(self, accepted: Accepted) -> None:
@@ -89,38 +90,24 @@ class DistinguishedLearner(SpeedHooks):
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         super().take_update(update, origin=origin)
         if origin != self.uid and update.request_id in self.queue:
-            self._of_others.add(update.request_id)
+            self._origins[update.request_id] = origin
 
     @override
     def resolve(self, resolution: Resolution) -> None:
         number, link = self.instance, resolution.value
-        others_wait = self._others_wait_for(link)
+        waiting = self._servers_waiting_for(link)
         self._resolved_by = resolution.proposal_id
         super().resolve(resolution)
         self._resolved_by = None
         if resolution.proposal_id.uid == self.uid and self.instance == number + 1:
-            self._announce(link, at_once=others_wait)
-
-    def _others_wait_for(self, link: Link) -> bool:
-        waiting = self._of_others
-        return bool(waiting) and any(update.request_id in waiting for update in updates_in(link))
-
-    def _announce(self, link: Link, *, at_once: bool) -> None:
-        """Tell the others that *link* is decided, unless the next Accept has done that."""
-        if self.paxos.asked_to_accept:
-            return
-        if at_once:
-            self._tell_all()
-        else:
-            self._to_tell = self.instance
-            self.set_timer(Timer.TELL, self.seconds_to_tell(link))
+            self._announce(link, waiting)
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         self.decided_by, self._resolved_by = self._resolved_by, None
         self._stop_waiting()
         super().advance_instance(instance, snapshot, learned=learned)
-        self._of_others.intersection_update(self.queue)
+        self._forget_origins()
 
     @override
     def send_accept(self, accept: Accept) -> None:
@@ -129,22 +116,43 @@ class DistinguishedLearner(SpeedHooks):
 
     def timeout_tell(self) -> None:
         """Tell the others what was decided, unless a later message did."""
-        if self._to_tell == self.instance:
-            self._tell_all()
+        untold, self._untold = self._untold, ()
+        self._tell_decision(untold)
 
     def _chain_of(self, link: Link) -> str:
         # A server may found a chain twice, if it lost its memory, and use one number in both.
         return link.chain_id if isinstance(link, Founding) else self.chain_id
 
-    def _tell_all(self) -> None:
-        self._to_tell = None
-        for uid in self.peers:
+    def _servers_waiting_for(self, link: Link) -> Collection[PeerID]:
+        if not self._origins:
+            return ()
+        asked = (update.request_id for update in updates_in(link))
+        return {self._origins[key] for key in asked if key in self._origins}
+
+    def _forget_origins(self) -> None:
+        if self._origins:
+            self._origins = {key: uid for key, uid in self._origins.items() if key in self.queue}
+
+    def _announce(self, link: Link, waiting: Collection[PeerID]) -> None:
+        """Tell the *waiting* servers of *link* now, and the rest soon, unless an Accept did."""
+        if self.paxos.asked_to_accept:
+            return
+        self._untold = self.peers
+        if waiting:
+            self._tell_decision([uid for uid in self._untold if uid in waiting])
+            self._untold = tuple(uid for uid in self._untold if uid not in waiting)
+        if self._untold:
+            seconds = self.settings.tell_seconds if waiting else self.seconds_to_tell(link)
+            self.set_timer(Timer.TELL, seconds)
+
+    def _tell_decision(self, uids: Iterable[PeerID]) -> None:
+        for uid in uids:
             # A plain server counts acceptances itself. If it is ahead, it would read this as a call
             # for help.
             if not self.speaks_plainly(uid):
                 self.send(uid, Sync(votes_from=self.votes_from))
 
     def _stop_waiting(self) -> None:
-        if self._to_tell is not None:
-            self._to_tell = None
+        if self._untold:
+            self._untold = ()
             self.cancel_timer(Timer.TELL)

@@ -144,7 +144,7 @@ class Express(
                 and (self.driving, paxos.proposal_id) in ((False, LOWEST), (True, number))
             )
         else:
-            has_led = self._of_others or self._to_tell
+            has_led = self._origins or self._untold
             is_routine = self.respected and paxos.wish is None and not has_led
         return number if is_routine and (not has_voted or self._has_saved_vote(number)) else None
 
@@ -229,7 +229,8 @@ class Express(
             and keep_charter(message.updates)
             and self._queue_writes(message.updates)
         ):
-            self._of_others.update([update.request_id for update in message.updates])
+            for update in message.updates:
+                self._origins[update.request_id] = envelope.sender
             self._propose_if_due(number)
             return True
         return False
@@ -407,18 +408,18 @@ class Express(
         vote = Accepted(acceptor=message.acceptor, proposal_id=number, value=link)
         if self.paxos.receive_accepted(vote) is None:
             return
-        others_wait = self._others_wait_for(link)
+        waiting = self._servers_waiting_for(link)
         if link.tag:
             self.tag_decided(link.tag)
         self._learn(number, first_seen_at=self._proposed_at)
         self._complete = self._save_later
         self.driving = self._is_clients_turn = False
-        self._of_others.intersection_update(self.queue)
+        self._forget_origins()
         if self.reads:
             self._read_all()
         if self.queue:
             self._propose_if_due(number)
-        self._announce(link, at_once=others_wait)
+        self._announce(link, waiting)
 
     def _learn(self, number: ProposalID, *, first_seen_at: float) -> None:
         """Apply the link that this server voted for, which is decided, and move on."""
