@@ -50,7 +50,6 @@ from multipaxos.chain.messages import (
 from multipaxos.composition import MESSAGES
 from multipaxos.runtime import codec
 from multipaxos.runtime.codec import MalformedDatagramError
-from multipaxos.runtime.codec.parts import REREAD_BYTES_MAX
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 
@@ -466,9 +465,9 @@ def test_any_text_can_be_a_value(value: str) -> None:
     "change",
     [{"command": ()}, {"command": ("SET", 7)}, {"command": ("SET", "\ud800")}, {"since": -1}],
 )
-def test_a_long_link_is_checked_like_a_short_one(change: dict[str, Any]) -> None:
-    """Its texts are not read back, but a link that could not be read is still refused."""
-    long = set_to("x" * REREAD_BYTES_MAX)
+def test_a_link_that_could_not_be_read_is_not_written(change: dict[str, Any]) -> None:
+    """Each of its updates is checked."""
+    long = set_to("x" * 1000)
     link = Updates(updates=(long, set_to("y")))
     assert codec.decode_link(codec.encode_link(link)) == link
 

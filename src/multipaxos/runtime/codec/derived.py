@@ -130,10 +130,7 @@ def _proposal_from_wire(pair: tuple[int, str]) -> ProposalID:
     """Return the proposal in *pair*, where ``[0,""]`` is LOWEST: null stands for None here."""
     if pair == LOWEST:
         return LOWEST
-    try:
-        return ProposalID(*msgspec.convert(pair, wire.Proposal))
-    except msgspec.ValidationError as error:
-        raise parts.MalformedDatagramError(str(error)) from error
+    return parts.as_proposal(parts.convert(pair, tuple[wire.Number, wire.Uid]))
 
 
 _FORMS: Mapping[Any, _Form] = {

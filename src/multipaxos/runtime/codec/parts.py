@@ -9,11 +9,11 @@ some of these, and external input must never reach an assertion.
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from functools import partial
+from types import UnionType
 from typing import Any, TypeVar, assert_never
 
 import msgspec
 from immutables import Map
-from msgspec.structs import replace
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain import links
@@ -27,8 +27,6 @@ from multipaxos.system.memory import check_room
 T = TypeVar("T")
 
 REASON_LENGTH_MAX = 200
-REREAD_BYTES_MAX = 256 * 1024
-"""A longer link is checked without its commands' texts: any text that was written can be read."""
 LINKS_MAX = 8
 """
 The cache of encoded links keeps the newest, and so many others if that is a full batch.
@@ -90,28 +88,22 @@ def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
         raise MalformedDatagramError(str(error)) from error
 
 
+def convert(value: object, kind: type[T] | UnionType) -> T:
+    """Return *value* as the *kind* that has its fields; MalformedDatagramError if it is invalid."""
+    try:
+        return msgspec.convert(value, kind, from_attributes=True)
+    except msgspec.ValidationError as error:
+        raise MalformedDatagramError(str(error)) from error
+
+
 def encode_link(link: links.Link) -> bytes:
     """Return *link* as JSON; raise MalformedDatagramError if it cannot be encoded."""
     known = _newest.get(id(link))
     if known is not None:
         return known[1]
-    structure = link_to_wire(link)
-    written = as_json(structure)
-    if len(written) > REREAD_BYTES_MAX and isinstance(structure, wire.Updates):
-        encode(_without_texts(structure), _links)
-    else:
-        decode(written, _links)
+    written = as_json(link_to_wire(link))
     _remember(link, written)
     return written
-
-
-def _without_texts(link: wire.Updates) -> wire.Updates:
-    """Return *link* with each command cut down to one empty text, if it has only texts."""
-    updates = tuple(
-        replace(update, do=("",)) if {*map(type, update.do)} == {str} else update
-        for update in link.updates
-    )
-    return replace(link, updates=updates)
 
 
 def decode_link(written: bytes) -> links.Link:
@@ -151,14 +143,16 @@ def link_or_none_from_raw(raw: msgspec.Raw) -> links.Link | None:
 
 
 def link_to_wire(link: links.Link) -> wire.Link:
-    """Convert *link* to its wire form."""
+    """Convert *link* to its wire form, and check it."""
     match link:
         case links.Updates():
-            return wire.Updates(tuple(map(update_to_wire, link.updates)), link.passed, link.tag)
+            updates = tuple(map(update_to_wire, link.updates))
+            fields = {"updates": updates, "passed": link.passed, "tag": link.tag}
+            return convert(fields, wire.Updates)
         case links.Founding():
             return founding_to_wire(link)
         case links.NewMaster():
-            return _new_master_to_wire(link)
+            return convert(link, wire.NewMaster)
         case links.Nothing():
             return wire.Nothing()
         case _:
@@ -176,17 +170,17 @@ def link_from_wire(link: wire.Link) -> links.Link:
         case wire.Founding():
             return founding_from_wire(link)
         case wire.NewMaster():
-            return _new_master_from_wire(link)
+            return convert(link, links.NewMaster)
         case wire.Nothing():
             return links.Nothing()
         case _:
             assert_never(link)
 
 
-def update_to_wire(update: links.Update) -> wire.Update:
-    """Convert *update* to its wire form."""
+def update_to_wire(update: links.Update) -> dict[str, object]:
+    """Return the fields of *update* on the wire."""
     client, sequence = update.request_id
-    return wire.Update(client, sequence, update.since, update.command)
+    return {"client": client, "sequence": sequence, "since": update.since, "do": update.command}
 
 
 def update_from_wire(update: wire.Update) -> links.Update:
@@ -197,72 +191,18 @@ def update_from_wire(update: wire.Update) -> links.Update:
 
 def founding_to_wire(link: links.Founding) -> wire.Founding:
     """Convert the founding *link* to its wire form."""
-    return wire.Founding(
-        chain=link.chain_id,
-        machine=link.machine_kind,
-        founders=link.founders,
-        rules=None if link.rules is None else _rules_to_wire(link.rules),
-        succeeds=link.succeeds,
-    )
+    return convert(link, wire.Founding)
 
 
 def founding_from_wire(link: wire.Founding) -> links.Founding:
     """Convert the founding *link* from its wire form."""
-    return links.Founding(
-        chain_id=link.chain,
-        machine_kind=link.machine,
-        founders=founders_from_wire(link.founders),
-        rules=None if link.rules is None else _rules_from_wire(link.rules),
-        succeeds=link.succeeds,
-    )
-
-
-def _new_master_to_wire(link: links.NewMaster) -> wire.NewMaster:
-    return wire.NewMaster(uid=link.uid, lease=link.lease_seconds, bid=link.bid)
-
-
-def _new_master_from_wire(link: wire.NewMaster) -> links.NewMaster:
-    return links.NewMaster(uid=link.uid, lease_seconds=link.lease, bid=link.bid)
-
-
-# ----------------------------------------------------------------------------------------- charters
-
-
-def _rules_to_wire(rules: charter.Rules) -> wire.Rules:
-    return wire.Rules(
-        sessions=rules.sessions_max,
-        machine=rules.machine_version,
-        promises=rules.promise_size,
-        acceptances=rules.accept_size,
-        quota=rules.quota_mib,
-    )
-
-
-def _rules_from_wire(rules: wire.Rules) -> charter.Rules:
-    return charter.Rules(
-        sessions_max=rules.sessions,
-        machine_version=rules.machine,
-        promise_size=rules.promises,
-        accept_size=rules.acceptances,
-        quota_mib=rules.quota,
-    )
-
-
-def _charter_to_wire(known: charter.Charter) -> wire.Charter:
-    members = tuple(
-        wire.Member(uid=m.uid, birth=m.birth, peer=m.peer, client=m.client, replaces=m.replaces)
-        for m in known.members
-    )
-    return wire.Charter(members=members, rules=_rules_to_wire(known.rules), since=known.since)
+    founders_from_wire(link.founders)
+    return convert(link, links.Founding)
 
 
 def _charter_from_wire(known: wire.Charter) -> charter.Charter:
     _check_unique("member", (member.uid for member in known.members))
-    members = tuple(
-        charter.Member(uid=m.uid, birth=m.birth, peer=m.peer, client=m.client, replaces=m.replaces)
-        for m in known.members
-    )
-    found = charter.Charter(members=members, rules=_rules_from_wire(known.rules), since=known.since)
+    found = convert(known, charter.Charter)
     try:
         charter.quorums_of(found.voters, found.rules)
     except ValueError as error:
@@ -279,13 +219,12 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
         (client, session.sequence, session.link, result_to_plain(session.result))
         for client, session in snapshot.sessions.items()
     )
-    master = None if snapshot.master is None else _new_master_to_wire(snapshot.master)
     return wire.Snapshot(
         value=_state_to_wire(snapshot.value),
         sessions=sessions,
         forgotten_before=snapshot.forgotten_before,
-        master=master,
-        charter=None if snapshot.charter is None else _charter_to_wire(snapshot.charter),
+        master=convert(snapshot.master, wire.NewMaster | None),
+        charter=convert(snapshot.charter, wire.Charter | None),
         digest=snapshot.digest,
         time=snapshot.time,
         tag=snapshot.tag,
@@ -302,7 +241,7 @@ def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
             for client, sequence, link, result in snapshot.sessions
         },
         forgotten_before=snapshot.forgotten_before,
-        master=None if snapshot.master is None else _new_master_from_wire(snapshot.master),
+        master=convert(snapshot.master, links.NewMaster | None),
         charter=None if snapshot.charter is None else _charter_from_wire(snapshot.charter),
         digest=snapshot.digest,
         time=snapshot.time,
@@ -316,7 +255,7 @@ def votes_to_wire(state: DurableState) -> wire.Votes:
     return wire.Votes(
         birth=state.birth,
         founders=state.founders,
-        founding=None if state.founding is None else founding_to_wire(state.founding),
+        founding=convert(state.founding, wire.Founding | None),
         instance=state.instance,
         votes_from=state.votes_from,
         promised=proposal_or_none_to_wire(acceptor.promised_id),

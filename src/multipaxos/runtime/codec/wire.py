@@ -2,13 +2,13 @@
 The wire format, field by field: the structures of links, states and envelopes.
 
 These structures mirror the JSON in a packet capture; the protocol's dataclasses document what the
-fields mean. Every name has a character set and a length limit, and every number a range. Anything
-else, including unknown fields, is refused.
+fields mean, and lend them their names. Every name has a character set and a length limit, and every
+number a range. Anything else, including unknown fields, is refused.
 """
 
 from typing import Annotated, Any, ClassVar, TypeAlias
 
-from msgspec import Meta, Raw, Struct
+from msgspec import Meta, Raw, Struct, field
 
 from multipaxos.chain.fields import CLIENT_PATTERN, INTEGER_MAX, NUMBER_MAX, UID_PATTERN
 from multipaxos.chain.messages import DIGEST_MAX
@@ -32,6 +32,7 @@ Address: TypeAlias = Annotated[str, Meta(max_length=ADDRESS_LENGTH_MAX)]
 Integer: TypeAlias = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
 Digest: TypeAlias = Annotated[int, Meta(ge=0, le=DIGEST_MAX)]
 Number: TypeAlias = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
+Size: TypeAlias = Annotated[int, Meta(ge=0, le=SERVERS_MAX)]
 Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=INTEGER_MAX)]
 Lease: TypeAlias = Annotated[float, Meta(gt=0, le=LEASE_SECONDS_MAX)]
 
@@ -69,11 +70,11 @@ class Update(Part):
 class Rules(Part, omit_defaults=True):
     """``{"sessions":9,"machine":3,"promises":0,"acceptances":0,"quota":2048}``; no quota if 0."""
 
-    sessions: Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
-    machine: Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
-    promises: Annotated[int, Meta(ge=0, le=SERVERS_MAX)]
-    acceptances: Annotated[int, Meta(ge=0, le=SERVERS_MAX)]
-    quota: Integer = 0
+    sessions_max: Number = field(name="sessions")
+    machine_version: Number = field(name="machine")
+    promise_size: Size = field(name="promises")
+    accept_size: Size = field(name="acceptances")
+    quota_mib: Integer = field(name="quota", default=0)
 
 
 class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):
@@ -84,8 +85,8 @@ class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):
     and ``"succeeds":"…"`` where the chain takes the place of one that lost its majority.
     """
 
-    chain: Name
-    machine: Name
+    chain_id: Name = field(name="chain")
+    machine_kind: Name = field(name="machine")
     founders: Founders
     rules: Rules | None = None
     succeeds: ChainId = ""
@@ -103,7 +104,7 @@ class NewMaster(Part, tag_field="kind", tag="master"):
     """``{"kind":"master","uid":"A","lease":2.0,"bid":"…"}``."""
 
     uid: Uid
-    lease: Lease
+    lease_seconds: Lease = field(name="lease")
     bid: Name
 
 
