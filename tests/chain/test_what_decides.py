@@ -6,6 +6,7 @@ import pytest
 from tests.chain.support import CHARTER, Hand, link_of, request, stored
 
 from multipaxos.chain import ledger
+from multipaxos.machines import collections, pages, tree
 from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.settings import Settings
 from multipaxos.machines import (
@@ -91,6 +92,23 @@ def test_no_server_setting_affects_the_state() -> None:
         (keyspace, "KEY_WORK", 600),
         (keyspace, "FOUND_WORK", 500),
         (keyspace, "WIDE_WORK", 6),
+        (keyspace, "PAGE_WORK", 5000),
+        (keyspace, "CHARGE_MAX", 150_000_000),
+        (keyspace, "GIVEN_WORK", 25),
+        (keyspace, "FREED_TOGETHER", 2000),
+        (keyspace, "WAITING_MAX", 256),
+        (pages, "CHILD_BYTES", 32),
+        (tree, "LINES_MAX", 128),
+        (tree, "LEAF_CHARACTERS_MAX", 4096),
+        (tree, "CHILDREN_MAX", 256),
+        (tree, "BOUNDS_CHARACTERS_MAX", 32 * 1024),
+        (tree, "SEARCH_WORK", 8000),
+        (tree, "CHANGE_WORK", 20_000),
+        (tree, "LINE_WORK", 1500),
+        (collections, "ELEMENT_BYTES_MAX", 4 * 2**20),
+        (collections, "ELEMENT_WORK", 500),
+        (collections, "BINARY_WORK", 2000),
+        (collections, "BYTE_WORK", 10),
         (numbers, "DIGIT_WORK", 30),
         (selections, "DRAW_WORK", 5000),
         (selections, "FEW", 4),
