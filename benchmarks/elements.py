@@ -1,33 +1,51 @@
 """
 A collection of a million elements beside one of ten: ``python -m benchmarks.elements``.
 
-Three real servers hold a list, a hash, a set or a sorted set. It compares what a change costs at
-both sizes, and then finds the longest wait of another client while the large one is handled as a
-whole. The bytes sent are those of the loopback interface, so nothing else should use that.
+Three real servers hold a list, a hash, a set or a sorted set, and a client adds and removes single
+elements. The bytes sent are those of the loopback interface, so nothing else should use that.
+
+With ``--steps`` there are no servers. This process takes each step that concerns the whole
+collection, and prints the processor time of the longest.
 """
 
 import argparse
-import multiprocessing
 import random
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-from benchmarks.million import CONSOLE, UIDS, Connected, Million, probe
+from benchmarks.million import CONSOLE, UIDS, Connected, Million
+from immutables import Map
 
+from multipaxos.chain.effects import Save
+from multipaxos.chain.ledger import apply_link
+from multipaxos.chain.links import DecidedLink, DurableState, RequestID, Snapshot, Update, Updates
 from multipaxos.instruments.cli.processes import end_all
+from multipaxos.machines.charter import Charter, Member, Rules
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.runtime.codec import decode_snapshot, encode_snapshot
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage.backup_file import entry_lines
+from multipaxos.runtime.storage.base import FileStorage
+from multipaxos.speed.transfer import OutgoingSnapshot
 
+T = TypeVar("T")
+
+MACHINE = Dictionary()
 KEY = "collection"
 TOGETHER = 1000
 """Elements per command, while the collection is filled."""
 FEW = 10
 ROUNDS = 5
+WARM_UP = 1000
+"""So many changes complete the checkpoint that the filling has begun."""
 COMPARED = ("time", "processor", "disk", "wire")
 
 
@@ -52,6 +70,11 @@ def new_name() -> str:
     return f"{random.randrange(10**16):016}"
 
 
+def adding(kind: Kind, count: int) -> tuple[str, ...]:
+    """Return a command that adds *count* elements."""
+    return (kind.adds, KEY, *(word for _ in range(count) for word in kind.words(new_name())))
+
+
 class Elements(Million):
     """The servers, with one collection."""
 
@@ -63,8 +86,7 @@ class Elements(Million):
         """Add *count* elements."""
         connected = self.at_master()
         for begin in range(0, count, TOGETHER):
-            names = [new_name() for _ in range(min(TOGETHER, count - begin))]
-            connected.ask(kind.adds, KEY, *(word for name in names for word in kind.words(name)))
+            connected.ask(*adding(kind, min(TOGETHER, count - begin)))
 
     def counters(self) -> list[float]:
         """Return the seconds, the servers' processor seconds, and the bytes written and sent."""
@@ -83,46 +105,6 @@ class Elements(Million):
             connected.ask(*kind.remove(name))
         return [(now - then) / changes for now, then in zip(self.counters(), before, strict=True)]
 
-    @contextmanager
-    def waiting(self, title: str) -> Iterator[None]:
-        """Print the longest wait of a client that writes meanwhile, and for a second more."""
-        ours, theirs = multiprocessing.Pipe()
-        arguments = (self.endpoints[self.master()], ("SET", "probe", "1"), theirs)
-        process = multiprocessing.Process(target=probe, args=arguments, daemon=True)
-        process.start()
-        ours.recv()
-        yield
-        time.sleep(1)
-        ours.send(None)
-        CONSOLE.print(f"    {title}: {ours.recv()[0]:.3f} s")
-        process.join()
-
-    def handle_whole(self) -> None:
-        """Do all that concerns the whole collection."""
-        connected, master = self.at_master(), self.master()
-        for commands in (
-            [("COPY", KEY, "copy")],
-            [("RENAME", "copy", "other"), ("FINGERPRINT", "other"), ("DEL", "other")],
-            [("COPY", KEY, "copy")],
-            [("PEXPIRE", "copy", "1")],
-        ):
-            with self.waiting(", ".join(command[0] for command in commands)):
-                for command in commands:
-                    connected.ask(*command)
-        with self.waiting("backup"):
-            file, config = self.directory / "backup", self.directory / "cluster.toml"
-            backup = (*self.program, "backup", str(file), "--config", str(config))
-            subprocess.run(backup, check=True, capture_output=True)  # noqa: S603 - our own
-        away = next(uid for uid in UIDS if uid != master)
-        self.processes[away].kill()
-        for file in (self.directory / "state").glob(f"{away}.*"):
-            file.unlink()
-        with self.waiting("catch-up"):
-            self.start(away)
-            self._wait_for(away, self.status(master)["link"])
-        with self.waiting("FLUSHDB"):
-            connected.ask("FLUSHDB")
-
 
 def _number_after(word: str, path: Path) -> int:
     words = path.read_text(encoding="ascii").split()
@@ -131,6 +113,7 @@ def _number_after(word: str, path: Path) -> int:
 
 def compare(small: Elements, large: Elements, kind: Kind, changes: int) -> None:
     """Let both clusters take turns. Times are medians; bytes are means, to include checkpoints."""
+    large.cost(kind, WARM_UP)
     rounds = [each.cost(kind, changes // ROUNDS) for _ in range(ROUNDS) for each in (small, large)]
     for place, name in enumerate(COMPARED):
         few, many = ([one[place] for one in rounds[side::2]] for side in (0, 1))
@@ -138,6 +121,94 @@ def compare(small: Elements, large: Elements, kind: Kind, changes: int) -> None:
         low, high = (10**6 * median(one) if is_time else sum(one) / ROUNDS for one in (few, many))
         unit = "µs" if is_time else "bytes"
         CONSOLE.print(f"    {name}: {low:,.0f} and {high:,.0f} {unit}, ratio {high / low:.2f}")
+
+
+class Steps:
+    """One server's *state*, with a collection, and the *longest* step of each sort so far."""
+
+    def __init__(self, name: str, count: int, directory: Path) -> None:
+        self.name, self.kind, self.directory = name, KINDS[name], directory
+        self.longest: dict[str, float] = {}
+        keys = MACHINE.keyspace_of(Map())
+        keys.charged = -(10**15)  # Lift the limit on one command.
+        for begin in range(0, count, count // 4):
+            keys.command = command = adding(self.kind, min(count // 4, count - begin))
+            MACHINE.commands[command[0]].run(keys, command)
+        charter = Charter(
+            members=(Member(uid="A", birth="b"),),
+            rules=Rules(sessions_max=9, machine_version=MACHINE.version),
+            since=0,
+        )
+        self.state = DurableState(
+            birth="b", snapshot=Snapshot(value=keys.finish(), charter=charter)
+        )
+        self.storages: list[FileStorage] = []
+
+    def step(self, title: str, action: Callable[[], T]) -> T:
+        """Return the result of *action*, and record its processor time."""
+        began = time.process_time()
+        result = action()
+        self.longest[title] = max(self.longest.get(title, 0), time.process_time() - began)
+        return result
+
+    def storage(self, kind: type[FileStorage]) -> FileStorage:
+        """Return a storage of that *kind*."""
+        directory = self.directory / kind.kind
+        return kind(directory, cluster="c", uid="A", machine=MACHINE, sessions_max=9, history_max=9)
+
+    def apply(self, title: str, *command: str) -> None:
+        """Apply and save a link with *command*."""
+        number = self.state.instance
+        update = Update(request_id=RequestID("c", number + 1), command=command, since=number)
+        link = Updates(updates=(update,), passed=1000)
+        applying = partial(
+            apply_link, self.state.snapshot, number, link, machine=MACHINE, sessions_max=9
+        )
+        effect = self.step(title, applying)
+        assert "Failure" not in repr(effect.outcomes), effect.outcomes
+        self.state = replace(self.state, instance=number + 1, snapshot=effect.snapshot)
+        save = Save(state=self.state, decided=(DecidedLink(number=number, link=link),))
+        for storage in self.storages:
+            self.step(f"save ({storage.kind})", partial(storage.save, save))
+
+    def take(self) -> None:
+        """Take all steps, and print the longest."""
+        snapshot = self.state.snapshot
+        self.step("measure for the quota", snapshot.tally)
+        self.send(snapshot)
+        for kind in (LogStorage, SqliteStorage, JsonStorage):
+            with closing(self.storage(kind)) as storage:
+                self.step(f"save all ({kind.kind})", partial(storage.save, Save(state=self.state)))
+            with closing(self.storage(kind)) as storage:
+                self.step(f"load ({kind.kind})", storage.load)
+        self.storages = [self.storage(kind) for kind in (LogStorage, SqliteStorage)]
+        for storage in self.storages:
+            self.state = storage.load() or self.state
+        for ending in (("DEL", "copy"), ("EXPIRED", "copy")):
+            self.apply("COPY", "COPY", KEY, "copy")
+            self.apply("FINGERPRINT", "FINGERPRINT", "copy")
+            self.apply("PEXPIRE", "PEXPIRE", "copy", "100000000" if "DEL" in ending else "1")
+            for _ in range(200):  # Enough for checkpoints.
+                self.apply("add 100", *adding(self.kind, 100))
+            self.apply(ending[0], *ending)
+        self.apply("FLUSHDB", "FLUSHDB")
+        for storage in self.storages:
+            storage.close()
+        CONSOLE.print(f"{self.name}: {snapshot.tally().bytes / 10**6:.0f} MB; longest steps in ms")
+        CONSOLE.print(
+            ", ".join(f"{title} {1000 * took:.0f}" for title, took in self.longest.items())
+        )
+
+    def send(self, snapshot: Snapshot) -> None:
+        """Send *snapshot* in parts, and back it up."""
+        outgoing, number, is_last = OutgoingSnapshot(0, snapshot), 0, False
+        while not is_last:
+            if self.step("send a part", partial(outgoing.prepare, number)):
+                part, is_last = outgoing.part(number) or (snapshot, True)
+                text = self.step("send a part", partial(encode_snapshot, part))
+                self.step("receive a part", partial(decode_snapshot, text))
+                self.step("back up a part", partial(entry_lines, [*part.value.items()]))
+                number += 1
 
 
 def main() -> None:
@@ -148,16 +219,21 @@ def main() -> None:
     parser.add_argument("--storage", default="log", help="the servers' storage format")
     parser.add_argument("--port", type=int, default=26_000, help="the first of eighteen ports")
     parser.add_argument("kinds", nargs="*", choices=[*KINDS, []], help="default: all")
+    parser.add_argument("--steps", action="store_true", help="time single steps instead")
     options = parser.parse_args()
+    if options.steps:
+        for name in options.kinds or KINDS:
+            with tempfile.TemporaryDirectory(prefix="elements-") as directory:
+                Steps(name, options.elements, Path(directory)).take()
+        return
     with cluster(options, options.port) as small, cluster(options, options.port + 9) as large:
         for name in options.kinds or KINDS:
-            small.at_master().ask("FLUSHDB")
+            for each in (small, large):
+                each.at_master().ask("FLUSHDB")
             small.add(KINDS[name], FEW)
             large.add(KINDS[name], options.elements)
             CONSOLE.print(f"{name}: a change among {FEW} and among {options.elements:,}")
             compare(small, large, KINDS[name], options.changes)
-            CONSOLE.print(f"{name}: the longest wait of another client; memory {large.memory()}")
-            large.handle_whole()
 
 
 @contextmanager

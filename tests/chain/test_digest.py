@@ -77,17 +77,15 @@ def test_a_chain_without_members_has_no_digest() -> None:
 )
 def test_a_state_that_is_not_kept_by_key_counts_as_a_whole(one: State, other: State) -> None:
     """Whatever it is made of."""
-    digests = {digest_after(0, state, [("SET", "x")], FirstRegister()) for state in (one, other)}
+    digests = {digest_after(0, state, (), FirstRegister()) for state in (one, other)}
 
     assert len(digests) == 2
 
 
 def test_the_digest_covers_entries_that_are_not_strings() -> None:
     """A machine of somebody's own may keep anything by key."""
-    commands = [("SET", "a", "x")]
-
     digests = {
-        digest_after(0, Map(a=item), commands, MACHINE) for item in ((1, 2), (1, 3), "(1,2)", None)
+        digest_after(0, Map(a=item), ("a",), MACHINE) for item in ((1, 2), (1, 3), "(1,2)", None)
     }
 
     assert len(digests) == 4
@@ -100,7 +98,6 @@ def test_the_order_of_a_map_makes_no_difference() -> None:
     for one, other in zip(names, reversed(names), strict=True):
         forwards, backwards = forwards.set(one, 1), backwards.set(other, 1)
 
-    commands = [("SET", "x")]
-    assert digest_after(3, forwards, commands, FirstRegister()) == digest_after(
-        3, backwards, commands, FirstRegister()
+    assert digest_after(3, forwards, (), FirstRegister()) == digest_after(
+        3, backwards, (), FirstRegister()
     )

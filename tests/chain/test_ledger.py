@@ -27,7 +27,7 @@ from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.storage.history import replay
 
 Outcomes = tuple[tuple[RequestID, Outcome], ...]
@@ -351,7 +351,7 @@ def test_the_size_of_a_list_result_is_that_of_its_items(length: int, remembered:
 
 def test_the_results_of_a_pipeline_are_remembered_together() -> None:
     """Whoever asks again is told all of them again."""
-    machine = Pipelining(Dictionary())
+    machine = Pipelined(Dictionary())
     command = pack([("SET", "a", "1"), ("SET", "b", "2")], reads=False)
     link = link_of(Update(request_id=RequestID("c", 1), command=command, since=1))
 
@@ -377,7 +377,7 @@ def test_a_long_result_in_a_pipeline_does_not_displace_the_others(
     charter: Charter | None, others: int, remembered: Result
 ) -> None:
     """Who shares a request loses only what is long; a chain of the first release forgets all."""
-    machine = Pipelining(Dictionary())
+    machine = Pipelined(Dictionary())
     value = machine.initial().set("short", "x" * 64).set("long", "x" * 65)
     commands = [*[("GET", "short")] * others, ("GET", "long"), ("SET", "a", "1")]
     command = pack(commands, reads=False)

@@ -32,10 +32,10 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
-from multipaxos.machines.units import NO_READS, Pipelining, inner
+from multipaxos.machines.units import NO_READS, Pipelined, inner
 from multipaxos.machines.values import result_from_plain, result_to_plain
 
-DICTIONARY = Pipelining(Dictionary())
+DICTIONARY = Pipelined(Dictionary())
 
 
 def pipeline(*commands: Command, reads: bool = False) -> Command:
@@ -153,7 +153,7 @@ def test_each_command_of_a_pipeline_has_changes_of_its_own() -> None:
 
 def test_single_commands_go_straight_to_the_machine() -> None:
     """Nothing is different for them."""
-    machine = Pipelining(Register())
+    machine = Pipelined(Register())
     plain = Register()
 
     for command in (("SET", "x"), ("GET",), ("CAS", "x"), ("FLY",), ("SET",)):
@@ -165,7 +165,7 @@ def test_single_commands_go_straight_to_the_machine() -> None:
     assert (machine.initial(), machine.kind) == (None, "register")
     assert machine.forms == plain.forms
     assert machine.summary("x") == plain.summary("x")
-    assert (machine.is_keyed, Pipelining(FirstRegister()).is_keyed) == (True, False)
+    assert (machine.is_keyed, Pipelined(FirstRegister()).is_keyed) == (True, False)
     assert inner(machine) is machine.machine
     assert inner(plain) is plain
 
@@ -190,7 +190,7 @@ class Deep(StateMachine):
 
 def test_results_of_a_pipeline_can_be_read_back_however_deep_they_are() -> None:
     """They are saved, and sent, one level deeper than each alone."""
-    machine = Pipelining(GuardedMachine(Deep()))
+    machine = Pipelined(GuardedMachine(Deep()))
 
     _, result = machine.apply(None, pipeline(("DIVE",), ("DIVE",)))
 
@@ -201,7 +201,7 @@ def test_results_of_a_pipeline_can_be_read_back_however_deep_they_are() -> None:
 
 def test_keys_of_all_includes_the_keys_inside_pipelines() -> None:
     """Whoever saves what changed looks for all of them at once."""
-    machine = Pipelining(Dictionary())
+    machine = Pipelined(Dictionary())
     pipeline = pack([("SET", "a", "1"), ("DEL", "b", "c")], reads=False)
 
     commands = [pipeline, ("INCR", "d"), ("MSET", "a", "2", "e", "3")]
@@ -219,7 +219,7 @@ def test_each_command_gets_the_size_limit_of_its_machine() -> None:
 
 def test_a_transaction_runs_if_the_watched_keys_are_unchanged() -> None:
     """All of it, or nothing."""
-    machine = Pipelining(Dictionary())
+    machine = Pipelined(Dictionary())
     transaction = pack_transaction({"a": "1", "b": None}, [("INCR", "a"), ("GET", "a")])
     assert machine.refusal(transaction) is None
 
@@ -233,7 +233,7 @@ def test_a_transaction_runs_if_the_watched_keys_are_unchanged() -> None:
 
 def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
     """With its bound, and with a span of time where it names a moment."""
-    machine = Pipelining(Dictionary())
+    machine = Pipelined(Dictionary())
     asked = pack_transaction({"a": "1"}, [("APPEND", "a", "x"), ("EXPIREAT", "a", "9")])
 
     ready = machine.bounded(machine.dated(asked, 5000), 99)
@@ -257,7 +257,7 @@ def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
 )
 def test_a_condition_holds_until_its_read_has_another_result(read: str, change: str) -> None:
     """The transaction does not carry that result."""
-    machine, state, words = Pipelining(Dictionary()), Map({"a": "x" * 10_000}), tuple(read.split())
+    machine, state, words = Pipelined(Dictionary()), Map({"a": "x" * 10_000}), tuple(read.split())
     condition = expect(words, machine.apply(state, words)[1])
     transaction = pack_conditional([condition], [("INCR", "n")])
     changed, _ = machine.apply(state, tuple(change.split()))
@@ -286,7 +286,7 @@ def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -
     """Servers of the second release do not know such conditions."""
     transaction = pack_conditional([expect(tuple(read.split()), None)], [("INCR", "n")])
 
-    assert Pipelining(Dictionary()).of_version(version).refusal(transaction) is not None
+    assert Pipelined(Dictionary()).of_version(version).refusal(transaction) is not None
 
 
 @pytest.mark.parametrize(
@@ -294,7 +294,7 @@ def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -
 )
 def test_a_malformed_transaction_is_refused(command: Command) -> None:
     """And left as it is before that."""
-    machine = Pipelining(Dictionary())
+    machine = Pipelined(Dictionary())
 
     assert machine.dated(command, 0) == command
     assert machine.refusal(command) is not None

@@ -15,7 +15,7 @@ from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.pipelines import pack, pack_conditional
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, is_over_quota, size_of
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, is_over_quota, size_of, tally_of
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import (
     Command,
@@ -26,7 +26,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
-from multipaxos.machines.units import Pipelining, apply_within
+from multipaxos.machines.units import Pipelined, apply_within
 
 MACHINE = find_machine("dictionary")
 FULL = Map({"big": "x" * (MIB - 2 * ENTRY_BYTES - len("bigk12")), "k": "12"})
@@ -135,11 +135,11 @@ commands = st.one_of(
 def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Command]]) -> None:
     """A server that has just loaded it refuses the same writes as one that applied all links."""
     machine = find_machine(kind)
-    state = machine.initial()
+    tally = tally_of(machine.initial())
 
     for pipeline in pipelines:
-        state = apply_within(1, machine, state, pack(pipeline, reads=False))[0]
-        assert size_of(state) == size_of(Map(state.items()) if isinstance(state, Map) else state)
+        tally = apply_within(1, machine, tally, pack(pipeline, reads=False))[0]
+        assert tally == tally_of(tally.state)
 
 
 @given(
@@ -154,7 +154,8 @@ def test_writes_within_the_quota_do_what_the_machine_does(
     machine, state = find_machine(kind), Map(entries)
 
     for command in (commands[0], pack(commands[:2], reads=False), pack(commands, reads=False)):
-        assert apply_within(1, machine, state, command)[:2] == apply_safely(machine, state, command)
+        after, result, _ = apply_within(1, machine, tally_of(state), command)
+        assert (after.state, result) == apply_safely(machine, state, command)
 
 
 class Log(StateMachine):
@@ -176,9 +177,9 @@ class Log(StateMachine):
 
 def test_a_custom_machine_has_a_quota_too() -> None:
     """Its whole state is measured."""
-    machine, add = Pipelining(Log()), ("ADD", "x" * (MIB // 2))
+    machine, add = Pipelined(Log()), ("ADD", "x" * (MIB // 2))
 
-    state, result, _ = apply_within(1, machine, (), add)
+    state, result, _ = apply_within(1, machine, tally_of(()), add)
 
     assert result is True
     assert is_over_quota(apply_within(1, machine, state, add)[1])

@@ -17,7 +17,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 
 MACHINE = Register()
 
@@ -121,7 +121,7 @@ def test_an_old_chain_upgrades_its_machine_with_its_first_charter(
     """By then all servers are of this release, and until then none does what others cannot."""
     hand = Hand(
         state=stored(founding=FOUNDING, snapshot=Snapshot(value=before)),
-        machine=Pipelining(machine),
+        machine=Pipelined(machine),
     )
     begin = begin_command(FOUNDERS, hand.value.first_rules())
     early, change, late = _updates(keyed, begin, keyed)

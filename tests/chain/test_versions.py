@@ -16,7 +16,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     UnknownVersionError,
 )
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.storage.history import replay
 
 
@@ -68,7 +68,7 @@ def update(number: int, *command: str) -> Update:
 def server(machine: StateMachine) -> Hand:
     """Return a server with *machine*, of a chain that goes by its first version."""
     state = stored(snapshot=Snapshot(value=3, charter=CHARTER))
-    return Hand(state=state, machine=Pipelining(GuardedMachine(machine)))
+    return Hand(state=state, machine=Pipelined(GuardedMachine(machine)))
 
 
 SWITCH = update(1, "MULTIPAXOS", "RULES", "SET", "0", "machine_version", "2")

@@ -10,12 +10,12 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.sizes import TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.units import TOO_COSTLY, Pipelining, walk
+from multipaxos.machines.units import TOO_COSTLY, Pipelined, walk
 from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, in_order
 
 T = TypeVar("T")
 
-DICTIONARY = Pipelining(Dictionary())
+DICTIONARY = Pipelined(Dictionary())
 KEYS = [f"key {number} é" for number in range(3 * KEYS_TOGETHER)]
 NOW = 10
 STATE = Map({key: ("text", NOW + place % 3 - 1) for place, key in enumerate(KEYS)} | {"a": "stays"})

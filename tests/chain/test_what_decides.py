@@ -6,25 +6,27 @@ import pytest
 from tests.chain.support import CHARTER, Hand, link_of, request, stored
 
 from multipaxos.chain import ledger
-from multipaxos.machines import collections, pages, tree
 from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.settings import Settings
 from multipaxos.machines import (
     charter,
+    collections,
     keyspace,
     listing,
     numbers,
+    pages,
     selections,
     sorted_sets,
     state_machine,
     strings,
     syntax,
+    tree,
     units,
 )
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 
 COMMANDS: tuple[Command, ...] = (
     ("SET", "a", "1"),
@@ -51,7 +53,7 @@ def other_than(settings: Settings) -> Settings:
 def snapshot_with(settings: Settings) -> Snapshot:
     """Return what a server with *settings* makes of some links."""
     state = stored(snapshot=Snapshot(value=Dictionary().initial(), charter=CHARTER))
-    hand = Hand(state=state, settings=settings, machine=Pipelining(Dictionary()))
+    hand = Hand(state=state, settings=settings, machine=Pipelined(Dictionary()))
     for number, command in enumerate(COMMANDS, 1):
         update = Update(request_id=request(1, f"client-{number}"), command=command, since=number)
         hand.decide(link_of(update))

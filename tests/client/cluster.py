@@ -34,7 +34,7 @@ from multipaxos.machines.pipelines import TOGETHER
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine, changes_of
 from multipaxos.machines.texts import bytes_of, text_of
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
 from multipaxos.runtime.redis.commands.interpreter import documentation
@@ -209,7 +209,7 @@ def _is_watched(keys: tuple[str, ...], changed: str) -> bool:
             return True
 
 
-class NewestVersion(Pipelining):
+class NewestVersion(Pipelined):
     """A state machine that is of its newest version though the chain has no rules."""
 
     @override

@@ -15,7 +15,7 @@ from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.syntax import SYNTAX
-from multipaxos.machines.units import Pipelining, command_from
+from multipaxos.machines.units import Pipelined, command_from
 
 
 def run(store: Store, script: str) -> Any:
@@ -55,7 +55,7 @@ def test_beside_the_second_release_a_script_compares_values_and_lists_nothing() 
 
 def test_what_is_invalid_stays_as_it_is_until_it_is_refused() -> None:
     """No step before the check stumbles over it."""
-    machine, twice = Pipelining(Dictionary()), ("SET", "k", "v", "NX", "XX", "NOW", "1")
+    machine, twice = Pipelined(Dictionary()), ("SET", "k", "v", "NX", "XX", "NOW", "1")
     malformed = command_from(machine, "TRANSACTION", [b"9", b"\xff"])
 
     assert with_durations(twice) == twice

@@ -16,7 +16,7 @@ from multipaxos.machines import units
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import SECOND, TIED, by_key
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, notable_in, size_of
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, notable_in, size_of, tally_of
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
@@ -332,7 +332,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
 
     for state in STATES * 16:
         command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
-        size, keys = size_of(state), machine.keyspace_of(state)
+        size, keys = size_of(state), machine.keyspace_of(state, tally_of(state))
 
         result = units.run(machine, keys, command)
 
@@ -340,8 +340,8 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         changed = {key for key in {*state, *after} if state.get(key) != after.get(key)}
         assert declared.clears or changed <= {*machine.keys(command)}, command
         assert not (changed and (declared.reads or isinstance(result, Failure))), command
-        assert notable_in(after) == notable_in(Map(dict(after))), command
-        assert size + keys.growth == size_of(Map(dict(after))), command
+        assert keys.notable == notable_in(after), command
+        assert size + keys.growth == size_of(after), command
         # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
         has_line = "linekey" in declared.syntax.needed
         assert keys.spent - keys.charged < len(LONG) or has_line or not declared.is_light, command

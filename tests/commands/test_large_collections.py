@@ -22,7 +22,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import Entries
 from multipaxos.machines.keyspace import FREED_TOGETHER, TOO_MANY_ELEMENTS, WRONG_TYPE, Keyspace
 from multipaxos.machines.pages import PAGE, ROLL, changed_pages
-from multipaxos.machines.quota import is_over_quota
+from multipaxos.machines.quota import is_over_quota, tally_of
 from multipaxos.machines.state_machine import Failure, changes_of
 from multipaxos.machines.units import apply_within
 from multipaxos.machines.values import thaw
@@ -168,7 +168,7 @@ def test_the_fingerprint_shows_each_change() -> None:
 
 
 @pytest.mark.parametrize(
-    "line", ["LRANGE list 0 -1", "HGETALL hash", "LTRIM list 0 0", "COPY zset a"]
+    "line", ["LRANGE list 0 -1", "HGETALL hash", "LTRIM list 0 9999", "COPY zset a"]
 )
 def test_too_much_for_one_command_is_refused(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It stops at the limit and changes nothing, and the next command has its own allowance."""
@@ -184,10 +184,10 @@ def test_too_much_for_one_command_is_refused(line: str, monkeypatch: pytest.Monk
 
 def test_a_full_state_gives_elements_but_takes_none() -> None:
     """Pages count against the quota."""
-    state, machine = filled(MANY), find_machine("dictionary")
+    tally, machine = tally_of(filled(MANY)), find_machine("dictionary")
 
     def result(line: str) -> object:
-        return apply_within(1, machine, state, tuple(line.split()))[1]
+        return apply_within(1, machine, tally, tuple(line.split()))[1]
 
     assert all(is_over_quota(result(line)) for line in ("LPUSH list x", "COPY set a"))
     assert [*map(result, ("LPOP list", "ZREM zset 7", "DEL hash"))] == ["0", 1, 1]

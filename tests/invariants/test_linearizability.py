@@ -25,7 +25,7 @@ from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely
 from multipaxos.machines.syntax import NO_INTEGER
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 
 REGISTER, DICTIONARY = Register(), Dictionary()
 
@@ -720,7 +720,7 @@ def test_a_write_that_the_quota_refused_did_not_happen(
         call("c", "MGET", "k", "n", at=(4, 5), result=(seen, "1")),
     ]
 
-    assert (find_violation(history, Pipelining(DICTIONARY)) == ()) == is_linearizable
+    assert (find_violation(history, Pipelined(DICTIONARY)) == ()) == is_linearizable
 
 
 def test_an_append_keeps_its_bound_when_unseen_texts_are_made_alike() -> None:

@@ -25,7 +25,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.node import logins
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
@@ -263,7 +263,7 @@ class Stopwatch(StateMachine):
 def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None:
     """A state machine keeps a command that it already had under that name."""
     rules = Rules(machine=Stopwatch(), value_bytes_max=100)
-    machine = Pipelining(GuardedMachine(Stopwatch()))
+    machine = Pipelined(GuardedMachine(Stopwatch()))
 
     action = interpret([name.encode()], session=ConnectionState(), rules=rules)
 

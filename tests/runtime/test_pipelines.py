@@ -9,7 +9,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.redis.commands.command_table import NOT_THERE
 
 SET_A, SET_B, GET = request("SET", "a"), request("SET", "b"), request("GET")
@@ -70,7 +70,7 @@ def test_a_pipeline_of_reads_counts_as_a_read() -> None:
     connection.dataReceived(GET + SET_A)
     mixed = service.commands()[0]
 
-    machine = Pipelining(service.machine)
+    machine = Pipelined(service.machine)
     assert (reads, machine.is_read(reads)) == (("READS", *("1", "GET") * 3), True)
     assert not machine.is_read(mixed)
 

@@ -20,7 +20,7 @@ from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.client.wire import pack
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, apply_safely
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.redis.commands.request_reader import split_quoted
 
 PATH = Path(__file__).with_name("redis_replies.txt")
@@ -30,7 +30,7 @@ SECOND = "2> "
 class LivingService(Service):
     """A server that does at once what it is asked for."""
 
-    machine = Pipelining(Dictionary())  # type: ignore[assignment]
+    machine = Pipelined(Dictionary())  # type: ignore[assignment]
 
     def __init__(self) -> None:
         """Begin without a key."""

@@ -14,7 +14,7 @@ from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.driver import SLOW_SECONDS, Driver
 from multipaxos.runtime.ports import Worker
 from multipaxos.runtime.storage.history import replay
@@ -128,7 +128,7 @@ def test_reads_wait_for_a_link_that_may_change_their_result(
     assert isinstance(master, Express)
     assert isinstance(follower, Express)
     reads: dict[str, Command] = {"a": ("GET", "a"), "b": ("GET", "b"), "size": ("DBSIZE",)}
-    master.machine = Pipelining(master.machine)
+    master.machine = Pipelined(master.machine)
     reads["together"] = pack([reads["b"], reads["size"]], reads=True)
     assert master.read_at_once(reads).keys() == reads.keys()
     assert master.read_at_once({1: reads["b"]}) == {1: None}

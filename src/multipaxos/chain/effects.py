@@ -125,7 +125,7 @@ class Applied:
     The *commands* that *link* applied to the state *before*, with *machine*.
 
     :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
-    quicker with the state *after* them, which is None if it is not at hand.
+    quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
     """
 
     link: int
@@ -133,6 +133,7 @@ class Applied:
     before: State
     machine: StateMachine
     after: State = None
+    keys: tuple[str, ...] | None = field(default=None, compare=False)
 
 
 @dataclass(slots=True, kw_only=True)

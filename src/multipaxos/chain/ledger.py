@@ -20,9 +20,10 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
-from multipaxos.machines.conversions import SWITCHED, is_too_late
+from multipaxos.machines.conversions import SWITCHED, is_too_late, needs_no_conversion
 from multipaxos.machines.keyed import TAKING
 from multipaxos.machines.pipelines import PIPELINE, TRANSACTION, commands_of
+from multipaxos.machines.quota import Tally
 from multipaxos.machines.sizes import TOO_LARGE, characters_of, fits_message
 from multipaxos.machines.state_machine import (
     SIXTH_VERSION,
@@ -111,7 +112,7 @@ def outcome_so_far(
 def _apply_updates(
     snapshot: Snapshot, number: int, link: Updates, newest: StateMachine, sessions_max: int
 ) -> Effect:
-    value, charter, forgotten_before = snapshot.value, snapshot.charter, snapshot.forgotten_before
+    tally, charter, forgotten_before = snapshot.tally(), snapshot.charter, snapshot.forgotten_before
     known = snapshot.sessions
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
     sessions = known.copy() if type(known) is dict else dict(known)
@@ -134,9 +135,9 @@ def _apply_updates(
             elif update.since <= changed_at and is_too_late(machine, command):
                 result = SWITCHED
             elif is_read:
-                _, result = apply_safely(machine, value, command)
+                _, result = apply_safely(machine, tally.state, command)
             else:
-                value, result, changing = apply_within(quota_mib, machine, value, command)
+                tally, result, changing = apply_within(quota_mib, machine, tally, command)
                 applied += changing
             outcome = Chosen(link=number, result=result)
             # A read needs no session: repeating it is harmless, and its result may be large.
@@ -158,24 +159,31 @@ def _apply_updates(
                     oldest = sessions.pop(next(iter(sessions)))
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))
+    value, named = tally.state, machine.keys_of_all(done)
+    digest = digest_after(snapshot.digest, value, named, machine) if done else snapshot.digest
     after = Snapshot(
         value=value,
         sessions=sessions,
         forgotten_before=forgotten_before,
         master=snapshot.master,
         charter=charter,
-        digest=0 if charter is None else digest_after(snapshot.digest, value, done, machine),
+        digest=0 if charter is None else digest,
         time=time,
         tag=link.tag,
+        known=Tally(value, tally.bytes, tally.notable, named),
     )
     if charter is not None and charter is not snapshot.charter:
-        after = _amended(after, charter, machine.version, newest)
+        after = _amended(after, charter, machine, newest)
     return Effect(after, tuple(outcomes), tuple(applied), machine)
 
 
-def _amended(after: Snapshot, charter: Charter, version: int, newest: StateMachine) -> Snapshot:
-    """Adapt the snapshot *after* a link to its new *charter*; its state is in *version*."""
-    value = newest.of_version(charter.rules.machine_version).upgraded_from(version, after.value)
+def _amended(
+    after: Snapshot, charter: Charter, old: StateMachine, newest: StateMachine
+) -> Snapshot:
+    """Adapt the snapshot *after* a link to its new *charter*; its state is that of *old*."""
+    value, new = after.value, newest.of_version(charter.rules.machine_version)
+    if not needs_no_conversion(old, after.tally()):
+        value = new.upgraded_from(old.version, value)
     is_master_left = after.master is not None and charter.member(after.master.uid) is None
     return replace(after, value=value, master=None if is_master_left else after.master)
 

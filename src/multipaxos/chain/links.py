@@ -10,6 +10,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
 from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
+from multipaxos.machines.quota import Tally, tally_of
 from multipaxos.machines.state_machine import Command, Result, State
 
 LINK_BYTES_MAX = 79 * 2**20
@@ -228,6 +229,15 @@ class Snapshot:
     digest: int = 0
     time: int = 0
     tag: str = ""
+    known: Tally | None = field(default=None, compare=False, repr=False, metadata={"derived": True})
+    """The tally of *value*, or of an older one, if there is any yet. It is never saved or sent."""
+
+    def tally(self) -> Tally:
+        """Return the size of *value*, and more. Only the first call for a state may take long."""
+        known = self.known
+        if known is None or known.state is not self.value:
+            object.__setattr__(self, "known", known := tally_of(self.value))
+        return known
 
     def follows(self, tag: str) -> bool:
         """Tell whether the newest updates, or the newest bid, have this *tag*."""

@@ -327,6 +327,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
                 machine=effect.machine or self.machine,
                 # New rules may have converted the state.
                 after=after.value if after.charter is before.charter else None,
+                keys=after.tally().named,
             )
             self.outbox.changes += (applied,)
         for request_id, outcome in effect.outcomes:

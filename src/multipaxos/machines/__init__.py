@@ -8,7 +8,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, StateMachine
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 from multipaxos.named_class import ClassNotFoundError, import_class, is_class_name
 
 MACHINES: dict[str, type[StateMachine]] = {
@@ -32,7 +32,7 @@ def find_machine(name: str, tell: Callable[[str], None] | None = None) -> StateM
     Raises UnknownMachineError; what the import of a module raises by itself is its cause.
     """
     built_in = MACHINES.get(name)
-    return Pipelining(_make(name, tell) if built_in is None else built_in())
+    return Pipelined(_make(name, tell) if built_in is None else built_in())
 
 
 def _make(name: str, tell: Callable[[str], None] | None) -> StateMachine:

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from multipaxos.machines import escapes
 from multipaxos.machines.earlier import FIFTH, NEWEST_VERSION, VERSIONS, without_limits
 from multipaxos.machines.expiry import Entries, Entry, expiry_of, text_at
-from multipaxos.machines.quota import notable_in
+from multipaxos.machines.quota import Tally
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Failure, StateMachine
 from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, from_escaped, text_of, value_of
 
@@ -111,6 +111,12 @@ def converted(entries: Entries, *, old: int, new: int) -> Entries:
     return entries
 
 
+def needs_no_conversion(machine: StateMachine, tally: Tally) -> bool:
+    """Tell whether a later version holds the state in *tally* just as *machine* does."""
+    is_packing = machine.is_built_in and machine.version >= FOURTH_VERSION
+    return is_packing and not any(map(_is_escaped, tally.notable))
+
+
 def cost_of_packing(entries: Entries) -> tuple[float, int]:
     """Estimate the seconds that a switch to version 4 takes, and the bytes that it adds."""
     characters = growth = 0
@@ -146,7 +152,7 @@ def _with_values(entries: Entries, values: dict[str, str]) -> Entries:
 
 
 def _marked_keys(entries: Entries) -> list[str]:
-    return [key for key in notable_in(entries) if key.startswith(PACKED)]
+    return [key for key in entries if key.startswith(PACKED)]
 
 
 def _with_packed_keys(entries: Entries, escaped: list[str]) -> Entries:

@@ -200,9 +200,9 @@ def _clear(spared: Spared, keys: Keyspace, mode: str = "SYNC") -> Result:
 
 
 def _without_expiring_locks(
-    time: int, entries: Entries, coding: Coding
+    time: int, entries: Entries, notable: Entries, coding: Coding
 ) -> Iterator[tuple[str, Entry]]:
-    left = survivors(time, entries, coding)
+    left = survivors(time, entries, notable, coding)
     return ((key, one) for key, one in left if type(one) is str or one is not entries[key])
 
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 
 from multipaxos.machines.codings import TODAY, Coding
 from multipaxos.machines.expiry import TIED, Entries, Entry, due, is_held
-from multipaxos.machines.quota import notable_in
 from multipaxos.machines.records import revoked
 
 READERS = "#readers/"
@@ -18,9 +17,11 @@ ANCHORS = "#session/"
 """A session ties its holds to a key under this. A user's sessions add the user's name and "/"."""
 
 
-def survivors(time: int, entries: Entries, coding: Coding = TODAY) -> Iterator[tuple[str, Entry]]:
+def survivors(
+    time: int, entries: Entries, notable: Entries, coding: Coding = TODAY
+) -> Iterator[tuple[str, Entry]]:
     """Yield what FLUSHDB leaves of *entries*: revoked keys, and the locks of revoked readers."""
-    for key in notable_in(entries):
+    for key in notable:
         if is_held(entry := entries[key]) and (text := revoked(entry[0])):
             end = due(entries.get, entry)
             end = due(entries.get, entries[end]) if isinstance(end, str) else end

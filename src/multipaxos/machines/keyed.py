@@ -13,6 +13,7 @@ from multipaxos.machines.declarations import Commands
 from multipaxos.machines.expiry import Entries, by_key, due, text_at
 from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.pages import HIDDEN, key_count
+from multipaxos.machines.quota import Tally
 from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
@@ -69,7 +70,8 @@ class KeyedMachine(StateMachine):
     keeps_time = True
     commands: ClassVar[Commands] = COMMANDS
     coding: ClassVar[Coding] = TODAY
-    _is_ours: ClassVar[bool]
+    is_ours: ClassVar[bool]
+    """False for a user's subclass."""
     _takes_limit: ClassVar[bool]
 
     time = 0
@@ -78,15 +80,18 @@ class KeyedMachine(StateMachine):
     def __init_subclass__(cls) -> None:
         """Give one of our classes what its version has, and the class of the version before."""
         super().__init_subclass__()
-        cls._is_ours = cls.__module__.startswith(__package__)
-        cls._takes_limit = cls._is_ours and cls.version > FOURTH_VERSION
-        if cls._is_ours:
+        cls.is_ours = cls.__module__.startswith(__package__)
+        cls._takes_limit = cls.is_ours and cls.version > FOURTH_VERSION
+        if cls.is_ours:
             cls.commands, cls.coding = earlier.VERSIONS[cls.version - 1]
             cls.forms = cls.forms_of(cls.commands)
         elif any(cls.commands is one.commands for one in earlier.VERSIONS[THIRD_VERSION - 1 :]):
             # A user's subclass goes on as in the third release: its version knows nothing of ours.
-            ours = cls.commands.items()
-            new = {name: one for name, one in ours if cls.forms.get(name) is one.form}
+            ours = cls.commands
+            inherited = {name for name in ours if cls.forms.get(name) is ours[name].form}
+            unknown = inherited - earlier.FIFTH.keys()  # Its coding has no collections.
+            cls.forms = {name: form for name, form in cls.forms.items() if name not in unknown}
+            new = {name: one for name, one in ours.items() if name in inherited - unknown}
             cls.commands, cls.coding = new | earlier.OF_SUBCLASSES, ESCAPED
 
     @classmethod
@@ -185,8 +190,10 @@ class KeyedMachine(StateMachine):
         there.__dict__ = {**self.__dict__, "time": time}
         return there
 
-    def keyspace_of(self, state: State) -> Keyspace:
-        """Return a keyspace in which commands can change a copy of *state*."""
+    def keyspace_of(self, state: State, tally: Tally | None = None) -> Keyspace:
+        """Return a keyspace in which commands can change a copy of *state*, which has *tally*."""
+        if type(state) is Map:
+            return Keyspace(state, self.time, self.coding, tally)
         return Keyspace(by_key(state), self.time, self.coding)
 
     def state_after(self, state: State, keys: Keyspace) -> State:
@@ -246,12 +253,12 @@ class KeyedMachine(StateMachine):
     @override
     def upgraded(self, state: State) -> State:
         """Convert *state* from the version before."""
-        return self._converted(self.version - 1, state) if self._is_ours else state
+        return self._converted(self.version - 1, state) if self.is_ours else state
 
     @override
     def upgraded_from(self, version: int, state: State) -> State:
         """Convert *state* in one step, which is less work than one for each version."""
-        convert = self._converted if self._is_ours else super().upgraded_from
+        convert = self._converted if self.is_ours else super().upgraded_from
         return convert(version, state)
 
     def _converted(self, version: int, state: State) -> State:

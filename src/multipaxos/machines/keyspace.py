@@ -37,10 +37,10 @@ from multipaxos.machines.pages import (
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
 from multipaxos.machines.quota import (
     ENTRY_BYTES,
+    Tally,
     growth_of,
     is_notable,
     notable_in,
-    note_change,
     size_of,
 )
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
@@ -77,8 +77,8 @@ TOO_MANY_ELEMENTS = (
 
 _QUOTES = len('""')
 
-Spared: TypeAlias = Callable[[int, Entries, Coding], Iterable[tuple[str, Entry]]]
-"""Returns what is left of the entries when all keys are deleted at some time."""
+Spared: TypeAlias = Callable[[int, Entries, Entries, Coding], Iterable[tuple[str, Entry]]]
+"""Gets a time, the entries and their notable keys; returns what is left when all are deleted."""
 
 
 class TooCostlyError(Exception):
@@ -98,7 +98,7 @@ class Keyspace:
     what it has written since it set up a *journal*. Its work on collections is *charged* to it.
 
     State, beside that: the entries, and their copy once one has changed; the *notable* keys,
-    once that has changed; the value that was measured last, with the most that its size can be;
+    if they are known; the value that was measured last, with the most that its size can be;
     the command whose characters were counted last; how many pages were added; and the *order* of
     the keys, if there is one.
     """
@@ -108,16 +108,18 @@ class Keyspace:
     order: ScanOrder | None = None
     command: Command = ()
     journal: list[tuple[str, Entry]] | None = None
-    _notable: Entries | None = None
     _measured = "", 0
     _given: tuple[Command, int] = (), 0
 
-    def __init__(self, entries: Entries, time: int, coding: Coding) -> None:
-        """Begin with *entries*, which are never changed."""
+    def __init__(
+        self, entries: Entries, time: int, coding: Coding, tally: Tally | None = None
+    ) -> None:
+        """Begin with *entries*, which are never changed. Their *tally* spares FLUSHDB a search."""
         self.time = time
         self.coding = coding
         self.size_max = coding.size_max
-        self._before = entries
+        self.notable = tally.notable if tally else None
+        self._before, self._tally = entries, tally
         self._entries: Any = entries
         self._changed: Any = None
 
@@ -143,9 +145,7 @@ class Keyspace:
             return None
         if ROLL in self._entries and self.coding.heads:
             self._free_waiting()
-        after = self._all()
-        note_change(self._before, after, self.growth, self._notable)
-        return after
+        return self._all()
 
     # -- reading -----------------------------------------------------------------------------------
 
@@ -330,9 +330,12 @@ class Keyspace:
 
     def clear(self, spared: Spared = survivors) -> None:
         """Delete all keys, except those that are *spared*: by default, held locks are revoked."""
-        left = dict(spared(self.time, self.finish() or self._all(), self.coding))
+        entries = self._all()
+        notable = notable_in(entries) if self.notable is None else self.notable
+        left = dict(spared(self.time, entries, notable, self.coding))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
-        self.growth, self._notable = -size_of(self._before), Map()
+        self.growth = -(self._tally.bytes if self._tally else size_of(self._before))
+        self.notable = Map()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
             if not (self.coding.heads and head_in(entry)):  # Its pages are gone.
@@ -453,10 +456,9 @@ class Keyspace:
             if head and head.root and text_at(0, old) is not text_at(0, entry):
                 self._let_go(head.root)
             growth = growth_of(key, old, entry)
-            if (is_noted := is_notable(key, entry)) != is_notable(key, old):
-                known = notable_in(self._before) if self._notable is None else self._notable
-                noted = known.set(key, None)
-                self._notable = noted if is_noted else noted.delete(key)
+            notable = self.notable
+            if notable is not None and is_notable(key, entry) != (key in notable):
+                self.notable = notable.delete(key) if key in notable else notable.set(key, None)
         self._put(key, old, entry, growth)
 
     def _put(self, key: str, old: Entry, entry: Entry, growth: int) -> None:

@@ -5,8 +5,8 @@ All servers measure the state alike, so they refuse the same writes. A write tha
 state larger is never refused, so a state above its quota stays whole, and can be trimmed.
 """
 
+from dataclasses import dataclass
 from itertools import starmap
-from weakref import ref
 
 from immutables import Map
 
@@ -24,17 +24,24 @@ ITEM_BYTES = 8
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
 
-class _Tally(ref[Entries]):
-    """A state's size, and its notable keys. It is forgotten with the state."""
+@dataclass(slots=True)
+class Tally:
+    """
+    What is known of a *state* without looking through it. Each write derives the next from it.
 
-    __slots__ = ("bytes", "identity", "notable")
+    That is its size in *bytes*, and its *notable* keys. The newest link has *named* all keys that
+    it changed; None if it may have changed any.
+    """
+
+    state: State
     bytes: int
     notable: Entries
-    identity: int
+    named: tuple[str, ...] | None = None
 
 
-_tallies: dict[int, _Tally] = {}
-"""Those of the states in use, by identity. To look through a large one takes a long time."""
+def tally_of(state: State) -> Tally:
+    """Look through *state*, which takes long if it is large."""
+    return Tally(state, size_of(state), notable_in(state) if isinstance(state, Map) else Map())
 
 
 def size_of(state: State) -> int:
@@ -44,13 +51,17 @@ def size_of(state: State) -> int:
     >>> size_of(Map({"key": "é"}))
     133
     """
-    known = _tallies.get(id(state))
-    if known is not None:
-        return known.bytes
-    size = _size_of_item(state)
-    if isinstance(state, Map):
-        _remember(state, size, notable_in(state))
-    return size
+    if isinstance(state, str):
+        return len(state) if state.isascii() else len(state.encode(errors="surrogatepass"))
+    if not isinstance(state, tuple):
+        return sum(starmap(_size_of_entry, state.items())) if isinstance(state, Map) else 0
+    match state:
+        case (text, end) | (text, end, _) if (
+            isinstance(text, str) and isinstance(end, int) and isinstance(state[-1], int)
+        ):
+            # An expiry counts for nothing, so that keys can get one when the state is full.
+            return size_of(text)
+    return ITEM_BYTES * len(state) + sum(map(size_of, state))
 
 
 def is_notable(key: str, entry: Entry) -> bool:
@@ -62,9 +73,6 @@ def is_notable(key: str, entry: Entry) -> bool:
 
 def notable_in(entries: Entries) -> Entries:
     """Return a Map whose keys are those of *entries* that are notable."""
-    known = _tallies.get(id(entries))
-    if known is not None:
-        return known.notable
     return Map({key: None for key, entry in entries.items() if is_notable(key, entry)})
 
 
@@ -77,23 +85,7 @@ def growth_of(key: str, old: Entry, new: Entry) -> int:
     elif text_at(0, old) is text_at(0, new):
         # Only the expiry changes, so the text need not be measured.
         old, new = (("", *one[1:]) if type(one) is tuple else "" for one in (old, new))
-    return _size_of_item(new) - _size_of_item(old)
-
-
-def note_change(before: State, after: Entries, growth: int, notable: Entries | None) -> None:
-    """If the size of *before* is known, record that of *after*; and what is *notable*, if new."""
-    known = _tallies.get(id(before))
-    if known is not None:
-        _remember(after, known.bytes + growth, known.notable if notable is None else notable)
-
-
-def _remember(state: Entries, size: int, notable: Entries) -> None:
-    known = _tallies[id(state)] = _Tally(state, _forget)
-    known.bytes, known.notable, known.identity = size, notable, id(state)
-
-
-def _forget(known: _Tally, tallies: dict[int, _Tally] = _tallies) -> None:
-    tallies.pop(known.identity, None)
+    return size_of(new) - size_of(old)
 
 
 def _size_of_entry(key: str, item: State) -> int:
@@ -101,21 +93,7 @@ def _size_of_entry(key: str, item: State) -> int:
         return ENTRY_BYTES + len(key) + len(item)
     if is_page(key, item):
         return ENTRY_BYTES + size_of_page(item[0])
-    return ENTRY_BYTES + _size_of_item(key) + _size_of_item(item)
-
-
-def _size_of_item(item: State) -> int:
-    if isinstance(item, str):
-        return len(item) if item.isascii() else len(item.encode(errors="surrogatepass"))
-    if not isinstance(item, tuple):
-        return sum(starmap(_size_of_entry, item.items())) if isinstance(item, Map) else 0
-    match item:
-        case (text, end) | (text, end, _) if (
-            isinstance(text, str) and isinstance(end, int) and isinstance(item[-1], int)
-        ):
-            # An expiry counts for nothing, so that keys can get one when the state is full.
-            return _size_of_item(text)
-    return ITEM_BYTES * len(item) + sum(map(_size_of_item, item))
+    return ENTRY_BYTES + size_of(key) + size_of(item)
 
 
 def is_over_quota(result: object) -> bool:

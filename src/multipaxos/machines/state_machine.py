@@ -361,19 +361,16 @@ def changes_of(
 
 
 def digest_after(
-    digest: int, state: State, commands: Sequence[Command], machine: StateMachine
+    digest: int, state: State, named: tuple[str, ...] | None, machine: StateMachine
 ) -> int:
     """
-    Return the *digest* updated for a link whose *commands* led to *state*.
+    Return the *digest* updated for a link that led to *state*, and *named* these keys or all.
 
     It covers the new values of the named keys and the previous digest, so states that differed once
     have different digests from then on. A state without keys is digested whole.
     """
-    if not commands:
-        return digest
     if not machine.is_keyed or not isinstance(state, Map):
         return crc32(_text(state).encode(errors="surrogatepass"), digest)
-    named = machine.keys_of_all(commands)
     keys = tuple(sorted(state)) if named is None else named
     items = list(map(state.get, keys, repeat(NOTHING)))
     if machine.is_built_in and machine.version >= FOURTH_VERSION:

@@ -11,8 +11,8 @@ from contextlib import suppress
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
-from typing import Any
 
+from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines import earlier
@@ -42,7 +42,7 @@ from multipaxos.machines.pipelines import (
     read_of,
     unpack,
 )
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, over_quota, size_of
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO_LONG, characters_of
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
@@ -86,13 +86,11 @@ _UNCHANGED = (
 )
 """What a machine with pipelines shares with the one without."""
 _TIME = re.compile("[0-9]{1,18}")
-_newest_keys: list[tuple[object, tuple[str, ...] | None]] = [(None, None)]
-"""The last commands whose keys were asked for, and those: digest, expiry and watches all ask."""
 
 
 def inner(machine: StateMachine) -> StateMachine:
     """Return the machine whose commands *machine* pipelines, or itself if it pipelines none."""
-    return machine.machine if isinstance(machine, Pipelining) else machine
+    return machine.machine if isinstance(machine, Pipelined) else machine
 
 
 def is_bounded(machine: StateMachine) -> bool:
@@ -211,62 +209,79 @@ def walk(
 # --------------------------------------------------------------------------------------- on a state
 
 
-def _apply_unit(
-    machine: KeyedMachine, state: State, command: Command
-) -> tuple[State, Result, Keyspace]:
-    keys = machine.keyspace_of(state)
+def _run_unit(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
+    """Run *command* with a bound on its work. If the result is TOO_COSTLY, drop *keys*."""
     if command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
-        (result,) = machine.results_in(keys, (command,))
-        return machine.state_after(state, keys), result, keys
+        return machine.results_in(keys, (command,))[0]
     if is_bounded(machine):
         keys.work_max = work_allowed(command)
     try:
-        result = run(machine, keys, command)
+        return run(machine, keys, command)
     except TooCostlyError:
-        return state, TOO_COSTLY, keys
-    return machine.state_after(state, keys), result, keys
+        return TOO_COSTLY
+
+
+def _applied(
+    machine: StateMachine, before: Tally, command: Command
+) -> tuple[Tally, Result, Keyspace | None]:
+    """Return the tally after *command*, its result, and the keyspace that it ran in, if ours."""
+    keyed, state = inner(machine), before.state
+    # A single command is checked as it runs, but for the oldest versions.
+    is_checked = command[0] not in NAMES and machine.version >= FOURTH_VERSION
+    if not (isinstance(keyed, KeyedMachine) and keyed.is_ours) or (
+        not is_checked and machine.refusal(command) is not None
+    ):
+        after, result = apply_safely(machine, state, command)
+        return before if after is state else tally_of(after), result, None
+    keys = keyed.keyspace_of(state, before)
+    result = _run_unit(keyed, keys, command)
+    after = state if result is TOO_COSTLY else keyed.state_after(state, keys)
+    if after is state:
+        return before, result, keys
+    if keys.notable is None or type(after) is not Map or type(state) is not Map:
+        return tally_of(after), result, keys  # A register has, or had, only one value.
+    return Tally(after, before.bytes + keys.growth, keys.notable), result, keys
 
 
 def apply_within(
-    quota_mib: int, machine: StateMachine, state: State, command: Command
-) -> tuple[State, Result, tuple[Command, ...]]:
+    quota_mib: int, machine: StateMachine, before: Tally, command: Command
+) -> tuple[Tally, Result, tuple[Command, ...]]:
     """
-    Apply *command*, unless that makes *state* grow beyond *quota_mib*; 0 means no limit.
+    Apply *command* to the state *before*, unless that grows beyond *quota_mib*; 0 means no limit.
 
-    Return the state after it, its result, and those of its commands that were applied. A
+    Return the tally after it, its result, and those of its commands that were applied. A
     transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
     """
-    size = size_of(state)
-    room = max(0, quota_mib * MIB - size) if quota_mib else inf
-    # A single command is checked as it runs.
-    is_runnable = command[0] not in NAMES or machine.refusal(command) is None
-    if is_runnable and is_bounded(machine):
-        keyed: Any = inner(machine)
-        after, result, keys = _apply_unit(keyed, state, command)
-        # A register's only value counts more as an entry. A pipeline must fit at every step.
-        fits = (
-            after is state
-            or keys.peak + ENTRY_BYTES <= room
-            or (command[0] != PIPELINE and size_of(after) - size - keys.exempt <= room)
-        )
-    elif quota_mib and earlier.exceeds_by_padding(command, room):
-        after, result, fits = None, None, False
-    else:
-        after, result = apply_safely(machine, state, command)
-        fits = after is state or size_of(after) - size <= room
-    if fits:
-        has_effect = after is not state or has_published(machine, command, result)
-        return after, result, (command,) if has_effect else ()
+    room = quota_mib * MIB - before.bytes if quota_mib else inf
+    if command[0] not in NAMES or not _exceeds_by_guess(machine, command, room):
+        after, result, keys = _applied(machine, before, command)
+        if after is before:
+            return before, result, (command,) if has_published(machine, command, result) else ()
+        if keys is None or machine.version < FOURTH_VERSION:
+            fits = after.bytes - before.bytes <= max(0, room)
+        else:
+            # A register's only value counts more as an entry. A pipeline must fit at every step.
+            fits = keys.peak + ENTRY_BYTES <= room or (
+                command[0] != PIPELINE and after.bytes - before.bytes - keys.exempt <= max(0, room)
+            )
+        if fits:
+            return after, result, (command,)
     steps = machine.steps(command)
     if steps == (command,):
-        return state, over_quota(quota_mib), ()
+        return before, over_quota(quota_mib), ()
     results: list[Result] = []
     applied: list[Command] = []
     for step in steps:
-        state, result, done = apply_within(quota_mib, machine, state, step)
+        before, result, done = apply_within(quota_mib, machine, before, step)
         results.append(result)
         applied += done
-    return state, tuple(results), tuple(applied)
+    return before, tuple(results), tuple(applied)
+
+
+def _exceeds_by_guess(machine: StateMachine, pipeline: Command, room: float) -> bool:
+    """Tell whether a machine that records no growth refuses *pipeline* without running it."""
+    is_guessed = not is_bounded(machine) or machine.refusal(pipeline) is not None
+    return is_guessed and earlier.exceeds_by_padding(pipeline, room)
 
 
 def _announced(machine: KeyedMachine, state: State, transaction: Command) -> Iterator[Change]:
@@ -283,7 +298,7 @@ def _time_of(pipeline: Command, otherwise: int) -> int:
     return next((int(one[1]) for one in conditions_of(pipeline) if one[0] == AT), otherwise)
 
 
-class Pipelining(StateMachine):
+class Pipelined(StateMachine):
     """
     Adds pipelines to *machine*.
 
@@ -308,7 +323,7 @@ class Pipelining(StateMachine):
     @override
     def of_version(self, version: int) -> StateMachine:
         """Return the machine in that *version*, with pipelines."""
-        return self if version == self.version else Pipelining(self.machine.of_version(version))
+        return self if version == self.version else Pipelined(self.machine.of_version(version))
 
     @override
     def at(self, time: int) -> StateMachine:
@@ -361,7 +376,9 @@ class Pipelining(StateMachine):
         if command[0] not in self._names:
             return self.machine.apply(state, command)
         if isinstance(self.machine, KeyedMachine):
-            return _apply_unit(self.machine, state, command)[:2]
+            keys = self.machine.keyspace_of(state)
+            result = _run_unit(self.machine, keys, command)
+            return state if result is TOO_COSTLY else self.machine.state_after(state, keys), result
 
         def perform(commands: Iterable[Command]) -> Sequence[Result]:
             nonlocal state
@@ -412,13 +429,10 @@ class Pipelining(StateMachine):
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
-        asked = type(self.machine), tuple(commands)
-        if asked != (known := _newest_keys[0])[0]:
-            each: list[Command] = []
-            for command in asked[1]:
-                each += commands_of(command) if command[0] in NAMES else (command,)
-            known = _newest_keys[0] = asked, self.machine.keys_of_all(each)
-        return known[1]
+        each: list[Command] = []
+        for command in commands:
+            each += commands_of(command) if command[0] in NAMES else (command,)
+        return self.machine.keys_of_all(each)
 
     @override
     def steps(self, command: Command) -> tuple[Command, ...]:

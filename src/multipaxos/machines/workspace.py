@@ -13,7 +13,16 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.conversions import asked_of, told_by
-from multipaxos.machines.expiry import Entries, Entry, Expiry, Span, expiry_of, stamp_of, text_at
+from multipaxos.machines.expiry import (
+    Entries,
+    Entry,
+    Expiry,
+    Span,
+    by_key,
+    expiry_of,
+    stamp_of,
+    text_at,
+)
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace import Keyspace, Spared
@@ -21,6 +30,7 @@ from multipaxos.machines.messages import is_message
 from multipaxos.machines.pages import HIDDEN, STRING, Page, size_of_page
 from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.pipelines import AT, expect, expect_value, knows_fingerprints
+from multipaxos.machines.quota import Tally
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.syntax import FailedError
@@ -69,11 +79,12 @@ class Effects(NamedTuple):
         return self.counts_from_time or (self.reads_time and not has_lease)
 
 
-def keys_in(entries: Entries, time: int, *, are_held: bool) -> list[str]:
+def keys_in(tally: Tally, time: int, *, are_held: bool) -> list[str]:
     """Return the keys that exist at *time*, or only those that decide what FLUSHDB leaves."""
+    entries = by_key(tally.state)
     if not are_held:
         return [key for key, entry in entries.items() if text_at(time, entry) is not None]
-    held = [key for key, _ in survivors(time, entries)]
+    held = [key for key, _ in survivors(time, entries, tally.notable)]
     return [*held, *(one for key in held for one in expiry_of(entries[key]) if type(one) is str)]
 
 

@@ -436,7 +436,7 @@ class Express(
         self._last_at, self.decided_by = first_seen_at, number
         self.instance, self.snapshot = self.instance + 1, effect.snapshot
         self.paxos = self._new_paxos(_NO_VOTES)
-        self._follow_ends(link)
+        self._follow_ends()
         self.digests.append(self.snapshot.digest)
 
     def _save_vote(self) -> None:

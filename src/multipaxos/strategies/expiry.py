@@ -137,7 +137,7 @@ class Expiring(BaseReplicatedValue):
             self._last_at = self.now
             self._find_ends()
         elif isinstance(learned, Updates):
-            self._follow_ends(learned)
+            self._follow_ends()
         super().instance_began(learned=learned)
 
     @override
@@ -186,10 +186,10 @@ class Expiring(BaseReplicatedValue):
         if self.machine.keeps_time:
             self._note_ends((), self.machine.ends(self.snapshot.value))
 
-    def _follow_ends(self, learned: Updates) -> None:
-        """Track the expiry of the keys in *learned*. A value without a key never expires."""
+    def _follow_ends(self) -> None:
+        """Track the expiry of the newest link's keys. A value without a key never expires."""
         if self.machine.keeps_time and (self._ends or isinstance(self.snapshot.value, Map)):
-            keys = self.machine.keys_of_all([update.command for update in learned.updates])
+            keys = self.snapshot.tally().named
             if keys is None:
                 self._find_ends()
             elif (ends := self.machine.ends(self.snapshot.value, keys)) or self._ends or self._tied:

@@ -18,7 +18,7 @@ from multipaxos.machines.charter import (
 )
 from multipaxos.machines.conversions import VISIT_SECONDS, cost_of_packing, is_unpacked
 from multipaxos.machines.expiry import by_key
-from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.quota import MIB
 from multipaxos.machines.state_machine import FOURTH_VERSION, THIRD_VERSION, Command
 
 
@@ -77,7 +77,7 @@ class Upgrading(BaseReplicatedValue):
             return
         entries = by_key(self.snapshot.value)
         seconds, growth = cost_of_packing(entries)
-        size, quota_mib = size_of(self.snapshot.value), quota_mib_of(self.snapshot.charter)
+        size, quota_mib = self.snapshot.tally().bytes, quota_mib_of(self.snapshot.charter)
         harms = []
         if seconds > self.settings.lease_seconds / 2:
             harms.append(f"stop all servers for about {seconds:.1f} s, so that locks are lost")

@@ -49,7 +49,9 @@ def plain(value: object) -> Any:
 @cache
 def _names_of_fields(kind: type) -> tuple[str, ...] | None:
     """Return the field names of *kind*, or None if it is not a dataclass."""
-    return tuple(field.name for field in fields(kind)) if is_dataclass(kind) else None
+    if not is_dataclass(kind):
+        return None
+    return tuple(field.name for field in fields(kind) if "derived" not in field.metadata)
 
 
 def master_in(link: object) -> str | None:

@@ -157,6 +157,7 @@ def _read_class(named: Any) -> _Reader:
     readers = {
         field.name: _OPAQUE.get((named.__name__, field.name)) or _reader(hints[field.name])
         for field in fields(named)
+        if "derived" not in field.metadata
     }
     later = {name for name in readers if (named.__name__, name) in _LATER}
 

@@ -182,7 +182,7 @@ def _first_uncopiable(attributes: Mapping[str, Any], contents: Contents) -> str:
 
 @cache
 def _field_names(kind: type) -> tuple[str, ...]:
-    return tuple(field.name for field in fields(kind))
+    return tuple(field.name for field in fields(kind) if "derived" not in field.metadata)
 
 
 @cache

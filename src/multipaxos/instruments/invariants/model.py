@@ -11,6 +11,7 @@ from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapsho
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
+from multipaxos.machines.quota import tally_of
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely
 from multipaxos.machines.units import apply_within
 
@@ -64,6 +65,7 @@ class ChainModel:
         self._empty = self.prefixes[0]
         self._sessions_max = sessions_max
         self._quota_mib = 0
+        self._tally = tally_of(None)
         self._charter: Charter | None = None
         self._sessions = self._empty.sessions
         self._clients: dict[str, None] = {}
@@ -168,7 +170,11 @@ class ChainModel:
         if update.command[0] == MULTIPAXOS:
             self._charter, result = amend(self._charter, number, update.command)
         else:
-            value, result, _ = apply_within(self._quota_mib, self.machine, value, update.command)
+            tally = self._tally if self._tally.state is value else tally_of(value)
+            self._tally, result, _ = apply_within(
+                self._quota_mib, self.machine, tally, update.command
+            )
+            value = self._tally.state
         is_kept = is_kept_as_taken(self.machine, update.command, result)
         done = self.done[update.request_id] = Done(sequence, number, result, is_kept)
         self._sessions = self._sessions.set(client, done)

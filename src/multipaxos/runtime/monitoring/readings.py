@@ -12,7 +12,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.quota import MIB
 from multipaxos.runtime.node.health import room_for
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.peers.arrivals import Refusal
@@ -125,7 +125,7 @@ class Readings(Collector):
     def _quota(self) -> Iterator[Metric]:
         server, snapshot = self._server, self._server.replica.snapshot
         used = "The size of the state, as the quota counts it."
-        yield _gauge("quota_used_bytes", used, size_of(snapshot.value))
+        yield _gauge("quota_used_bytes", used, snapshot.tally().bytes)
         yield _gauge(
             "quota_bytes",
             "The quota of the state; infinite until all servers are upgraded.",

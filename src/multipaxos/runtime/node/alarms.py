@@ -12,7 +12,7 @@ from pathlib import Path
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.quota import MIB
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health, Room, room_for
 from multipaxos.runtime.node.status import phase
 from multipaxos.runtime.peers.arrivals import Refusal
@@ -95,7 +95,7 @@ def alarms_of(
 
 
 def _full_state(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[str, str]]:
-    used_mib = size_of(replica.snapshot.value) / MIB
+    used_mib = replica.snapshot.tally().bytes / MIB
     quota_mib = quota_mib_of(replica.snapshot.charter)
     if quota_mib and used_mib > FULL_PART * quota_mib:
         said = f"has a state of {used_mib:.1f} MiB, and a quota of {quota_mib} MiB"

@@ -92,7 +92,9 @@ class ChangeLog:
 
     def take(self, news: Changes | Applied) -> None:
         """Record a link's changes; skipped links leave a gap."""
-        keys = news.machine.keys_of_all(news.commands) if isinstance(news, Applied) else None
+        keys = None
+        if isinstance(news, Applied):
+            keys = news.keys or news.machine.keys_of_all(news.commands)
         if self.on_link is not None:
             self.on_link(keys)
         if self.on_news is not None:

@@ -14,7 +14,6 @@ from multipaxos.machines.conversions import asked_of, is_earlier, is_unpacked, t
 from multipaxos.machines.earlier import with_durations, without_bounds, without_limits
 from multipaxos.machines.keyed import HEAVY
 from multipaxos.machines.pipelines import NAMES, knows_fingerprints
-from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import TOO_COSTLY, inner, is_bounded, work_allowed
@@ -175,7 +174,7 @@ class Requests:
         if self.driver.is_saving:
             return
         replica, gathered, self._gathered = self._replica, self._gathered, []
-        room = self.headroom.room(size_of(replica.snapshot.value))
+        room = self.headroom.room(replica.snapshot.tally().bytes)
         for source in self._sources:
             if not source.waits:
                 continue

@@ -44,7 +44,7 @@ def try_out(replica: BaseReplicatedValue, commands: Sequence[Command], work_max:
     machine = inner(replica.machine.at(replica.time_to_read_at()))
     if not isinstance(machine, KeyedMachine):
         return Trial(len(commands))
-    keys, finished = machine.keyspace_of(replica.snapshot.value), 0
+    keys, finished = machine.keyspace_of(replica.snapshot.value, replica.snapshot.tally()), 0
     keys.work_max = work_max
     with suppress(TooCostlyError):
         for command in commands:

@@ -6,7 +6,7 @@ from multipaxos.instruments.invariants.conformance.source import BadTracesError,
 from multipaxos.machines import MACHINES
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 
 
 def machine_of(sources: Sequence[Source], given: StateMachine | None) -> StateMachine:
@@ -21,13 +21,13 @@ def machine_of(sources: Sequence[Source], given: StateMachine | None) -> StateMa
             raise BadTracesError(f"These are traces of the state machine {kind}, not {given.kind}.")
         return given
     if kind is None:
-        return Pipelining(Register())
+        return Pipelined(Register())
     if kind not in MACHINES:
         raise BadTracesError(
             f"These are traces of a state machine of the kind {kind!r}, which is not built in: "
             "name its class with --state-machine package.module:Class."
         )
-    return Pipelining(MACHINES[kind]())
+    return Pipelined(MACHINES[kind]())
 
 
 def _kinds(sources: Sequence[Source]) -> Iterator[str]:

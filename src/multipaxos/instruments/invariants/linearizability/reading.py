@@ -26,7 +26,7 @@ from multipaxos.instruments.invariants.linearizability.operation import (
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
-from multipaxos.machines.units import Pipelining
+from multipaxos.machines.units import Pipelined
 
 COMMANDS = {
     "read": "GET",
@@ -76,7 +76,7 @@ def read_history(
         history = [
             _operation(line, n) for n, line in enumerate(text.split("\n"), 1) if line.strip()
         ]
-        dictionary = Pipelining(Dictionary())
+        dictionary = Pipelined(Dictionary())
         has_keys = all(dictionary.refusal(o.command) is None for o in history)
     else:
         events = _events(text)
@@ -89,12 +89,12 @@ def read_history(
         raise BadHistoryError("it is empty: nobody called anything")
     machine = machine or (Dictionary() if has_keys else Register())
     for operation in history:
-        refusal = Pipelining(machine).refusal(operation.command)
+        refusal = Pipelined(machine).refusal(operation.command)
         if refusal is not None:
             raise BadHistoryError(
                 f"{operation.name} is not a command of the {machine.kind}: {refusal}"
             )
-    return history, Pipelining(machine)
+    return history, Pipelined(machine)
 
 
 # -- the form of its own ---------------------------------------------------------------------------

@@ -26,7 +26,7 @@ from multipaxos.machines.pipelines import (
 from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.units import TOO_COSTLY, Pipelining, command_from, inner
+from multipaxos.machines.units import TOO_COSTLY, Pipelined, command_from, inner
 from multipaxos.runtime.codec import is_client_id
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.node.rights import ADMIN, LOGIN, READING_ALL
@@ -69,7 +69,7 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
         return change_command(arguments, rules)
     machine = rules.machine
     if known == TRANSACTION and knows_transactions(machine):
-        machine = Pipelining(machine)
+        machine = Pipelined(machine)
     elif known not in machine.forms:
         raise unknown_command(name, arguments)
     command = command_from(rules.machine, known, arguments)

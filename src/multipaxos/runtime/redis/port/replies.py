@@ -17,7 +17,7 @@ from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.pages import key_count
-from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.quota import MIB
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.majority import CannotGoOnError
@@ -184,7 +184,7 @@ def info_of(server: Node, *, cached_scripts: int) -> Info:
             "master": replica.master or "",
             "lease": _lease(replica, role),
             "queue_length": len(replica.queue),
-            "quota_used_bytes": size_of(value),
+            "quota_used_bytes": replica.snapshot.tally().bytes,
             "quota_bytes": MIB * quota_mib_of(replica.snapshot.charter),
         },
     }

@@ -11,6 +11,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
 from multipaxos.machines.expiry import MILLISECOND, SECOND, Entries, Entry, by_key, text_at
 from multipaxos.machines.pages import key_count
+from multipaxos.machines.quota import Tally
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.workspace import is_unchanged, keys_in
@@ -124,7 +125,7 @@ StartWorker: TypeAlias = Callable[[Callable[[Report | str], None]], WorkerProces
 @dataclass(slots=True)
 class Attempt:
     """
-    *jobs* that run together, on the *entries* that the server had before link *instance*.
+    *jobs* that run together, on the state in *tally*, which the server had before link *instance*.
 
     Its *time* is the master's if the server *has_lease*, but *ahead_seconds* later than when it
     *began*. *lacks_sources* is true if a digest is unknown. Once *has_run* is true, *touched* has
@@ -132,7 +133,7 @@ class Attempt:
     """
 
     jobs: list[Job]
-    entries: Entries
+    tally: Tally
     instance: int
     has_lease: bool
     lacks_sources: bool = False
@@ -141,6 +142,11 @@ class Attempt:
     ahead_seconds: float = 0.0
     has_run: bool = False
     touched: list[str] | None = field(default_factory=list)
+
+    @property
+    def entries(self) -> Entries:
+        """The entries of that state."""
+        return by_key(self.tally.state)
 
 
 class Lane:
@@ -226,7 +232,7 @@ class Lane:
     def _begin(self, jobs: list[Job]) -> None:
         replica, driver = self._server.replica, self._server.driver
         has_lease = replica.lease is not None and driver.seconds_left(replica.lease) > 0
-        attempt = Attempt(jobs, by_key(replica.snapshot.value), replica.instance, has_lease)
+        attempt = Attempt(jobs, replica.snapshot.tally(), replica.instance, has_lease)
         self._attempt = attempt
         if replica.memoryless or not pipelines.knows_transactions(replica.machine):
             self._await_chain(attempt)
@@ -429,7 +435,7 @@ def _all_keys(attempt: Attempt, *, are_held: bool) -> list[str] | None:
     """Return all keys, or those that *are_held*; None if they are too many or too long."""
     if key_count(attempt.entries) > LISTED_KEYS_MAX and not are_held:
         return None
-    keys = keys_in(attempt.entries, attempt.time, are_held=are_held)
+    keys = keys_in(attempt.tally, attempt.time, are_held=are_held)
     return keys if sum(map(len, keys)) <= LISTED_CHARACTERS_MAX else None
 
 
