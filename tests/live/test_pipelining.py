@@ -5,11 +5,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.endurance import faults
-from tests.endurance.cluster import SecuredCluster
-from tests.endurance.load import COUNTERS, Load
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
 from tests.live.test_upgrade import BEFORE_QUOTA, program_of
+from tools.storm import faults
+from tools.storm.cluster import StormCluster
+from tools.storm.load import COUNTERS, Load
 from typing_extensions import override
 
 from multipaxos.instruments.cli.processes import wait_until
@@ -17,7 +17,7 @@ from multipaxos.instruments.cli.processes import wait_until
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-class Distant(SecuredCluster):
+class Distant(StormCluster):
     """Three distant servers, each with a trace of its own."""
 
     @override
@@ -40,8 +40,7 @@ class Distant(SecuredCluster):
 
     def load(self) -> Load:
         """Start clients at all servers that never rest."""
-        ca_file = self.authority.file
-        return Load(self.addresses, ca_file=ca_file, counts_a_second=1e6, connections=COUNTERS)
+        return Load(self, connections=COUNTERS)
 
     def _trace(self, uid: str) -> Path:
         return self.directory / f"{uid}.ndjson"
@@ -70,7 +69,7 @@ def test_kills_pauses_and_cuts_in_a_window_lose_nothing(cluster: Distant) -> Non
         fault(cluster, load.wait_for_more)
         cluster.recover()
 
-    cluster.check(load.end())
+    load.finish()
 
 
 def test_servers_without_pipelining_stay_full_members(cluster: Distant, tmp_path: Path) -> None:
@@ -100,4 +99,4 @@ def test_servers_without_pipelining_stay_full_members(cluster: Distant, tmp_path
         cluster.launch("B", options=follower)
         cluster.recover()
 
-    cluster.check(load.end())
+    load.finish()

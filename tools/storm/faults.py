@@ -12,44 +12,57 @@ from pathlib import Path
 from threading import Event
 
 from click.testing import CliRunner
-from tests.endurance.cluster import SecuredCluster
-from tests.endurance.odd_machine import RESTLESS_CLOCK, SLOW_DISK
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
+from tools.storm.cluster import StormCluster
+from tools.storm.odd_machine import RESTLESS_CLOCK, SLOW_DISK
 
 from multipaxos.cli import main
 from multipaxos.configuration.cluster_key import names_of, read_keys
 from multipaxos.instruments.cli.processes import wait_until
 
 Endure = Callable[[], None]
-Fault = Callable[[SecuredCluster, Endure], None]
+Fault = Callable[[StormCluster, Endure], None]
 
 ODD_MACHINE = str(Path(__file__).with_name("odd_machine.py"))
 
 
-def master_dies(cluster: SecuredCluster, endure: Endure) -> None:
+def master_dies(cluster: StormCluster, endure: Endure) -> None:
     """End the master with kill -9, and start it again later."""
-    uid = cluster.master
-    cluster.kill(uid)
+    _endure_death(cluster, endure, cluster.master)
+
+
+def follower_dies(cluster: StormCluster, endure: Endure) -> None:
+    """End a follower, which may have forwarded requests."""
+    _endure_death(cluster, endure, cluster.follower)
+
+
+def majority_dies(cluster: StormCluster, endure: Endure) -> None:
+    """End the master and a follower. Start only the follower, and the old master later."""
+    master, follower = cluster.master, cluster.follower
+    cluster.kill(master, follower)
+    cluster.launch(follower)
     endure()
-    cluster.launch(uid)
+    cluster.launch(master)
 
 
-def all_die(cluster: SecuredCluster, endure: Endure) -> None:
+def all_die(cluster: StormCluster, endure: Endure) -> None:
     """End all servers at once, as a power cut does, and start them again."""
     cluster.kill(*UIDS)
     cluster.launch(*UIDS)
     endure()
 
 
-def master_sleeps(cluster: SecuredCluster, endure: Endure) -> None:
+def master_sleeps(cluster: StormCluster, endure: Endure) -> None:
     """Stop the master as it stands, like a virtual machine that is moved."""
-    process = cluster.processes[cluster.master]
-    process.stop()
-    endure()
-    process.go_on()
+    _endure_pause(cluster, endure, cluster.master)
 
 
-def master_is_cut_off(cluster: SecuredCluster, endure: Endure) -> None:
+def follower_sleeps(cluster: StormCluster, endure: Endure) -> None:
+    """Stop a follower. It wakes up with requests that their clients have sent elsewhere."""
+    _endure_pause(cluster, endure, cluster.follower)
+
+
+def master_is_cut_off(cluster: StormCluster, endure: Endure) -> None:
     """Cut the master off from the other servers; clients reach all of them."""
     uid = cluster.master
     others = [other for other in UIDS if other != uid]
@@ -57,16 +70,16 @@ def master_is_cut_off(cluster: SecuredCluster, endure: Endure) -> None:
     _endure_network(cluster, endure, blocked=pairs)
 
 
-def network_is_poor(cluster: SecuredCluster, endure: Endure) -> None:
+def network_is_poor(cluster: StormCluster, endure: Endure) -> None:
     """Lose a tenth of all messages between servers, and delay the others."""
     delay_seconds = cluster.round_trip_seconds / 2 + 0.005
     _endure_network(cluster, endure, loss=0.1, delay_seconds=delay_seconds)
 
 
-def disk_is_full(cluster: SecuredCluster, endure: Endure) -> None:
+def disk_is_full(cluster: StormCluster, endure: Endure) -> None:
     """Leave the master no room to save: it must stop with exit code 1. Start it with room again."""
     uid = cluster.master
-    process = cluster.processes[uid]
+    process = cluster.processes.pop(uid)
     _, most = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)
     resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (0, most))
     assert wait_until(lambda: process.exit_code is not None, seconds=WAIT_SECONDS_MAX)
@@ -75,7 +88,7 @@ def disk_is_full(cluster: SecuredCluster, endure: Endure) -> None:
     cluster.launch(uid)
 
 
-def disk_is_lost(cluster: SecuredCluster, endure: Endure) -> None:
+def disk_is_lost(cluster: StormCluster, endure: Endure) -> None:
     """Give a follower an empty disk: it learns everything from the others."""
     uid = cluster.follower
     cluster.kill(uid)
@@ -85,17 +98,17 @@ def disk_is_lost(cluster: SecuredCluster, endure: Endure) -> None:
     endure()
 
 
-def disk_is_slow(cluster: SecuredCluster, endure: Endure) -> None:
+def disk_is_slow(cluster: StormCluster, endure: Endure) -> None:
     """Let each save of a follower take 50 ms longer."""
     _endure_odd_machine(cluster, endure, SLOW_DISK)
 
 
-def clock_is_set(cluster: SecuredCluster, endure: Endure) -> None:
+def clock_is_set(cluster: StormCluster, endure: Endure) -> None:
     """Set a server's time of day by an hour, forwards and back, twice a second."""
     _endure_odd_machine(cluster, endure, RESTLESS_CLOCK)
 
 
-def nobody_reads(cluster: SecuredCluster, endure: Endure) -> None:
+def nobody_reads(cluster: StormCluster, endure: Endure) -> None:
     """Let a server print all its traffic while the program that reads it hangs."""
     uid = cluster.follower
     cluster.processes[uid].terminate()
@@ -115,7 +128,7 @@ def nobody_reads(cluster: SecuredCluster, endure: Endure) -> None:
     cluster.launch(uid)
 
 
-def each_is_restarted(cluster: SecuredCluster, endure: Endure) -> None:
+def each_is_restarted(cluster: StormCluster, endure: Endure) -> None:
     """Restart one server after the other, as in an upgrade."""
     for uid in UIDS:
         assert cluster.processes[uid].terminate() == 0
@@ -124,7 +137,7 @@ def each_is_restarted(cluster: SecuredCluster, endure: Endure) -> None:
     endure()
 
 
-def key_is_changed(cluster: SecuredCluster, endure: Endure) -> None:
+def key_is_changed(cluster: StormCluster, endure: Endure) -> None:
     """Give the servers another key, and take the old one from them."""
     for _ in range(2):
         cluster.run("keygen", str(cluster.key_file), "--next")
@@ -132,14 +145,14 @@ def key_is_changed(cluster: SecuredCluster, endure: Endure) -> None:
         endure()
 
 
-def certificate_is_renewed(cluster: SecuredCluster, endure: Endure) -> None:
+def certificate_is_renewed(cluster: StormCluster, endure: Endure) -> None:
     """Replace the servers' certificate, and let a client that comes now see the new one."""
     cluster.authority.issue("server")
     cluster.run("get", "nothing")
     endure()
 
 
-def is_backed_up(cluster: SecuredCluster, endure: Endure) -> None:
+def is_backed_up(cluster: StormCluster, endure: Endure) -> None:
     """Copy the state while clients write, and check that the copy is whole."""
     copy = str(cluster.directory / "backup")
     cluster.run("backup", copy, "--force")
@@ -147,13 +160,25 @@ def is_backed_up(cluster: SecuredCluster, endure: Endure) -> None:
     endure()
 
 
-def _endure_network(cluster: SecuredCluster, endure: Endure, **faults: object) -> None:
+def _endure_death(cluster: StormCluster, endure: Endure, uid: str) -> None:
+    cluster.kill(uid)
+    endure()
+    cluster.launch(uid)
+
+
+def _endure_pause(cluster: StormCluster, endure: Endure, uid: str) -> None:
+    cluster.processes[uid].stop()
+    endure()
+    cluster.processes[uid].go_on()
+
+
+def _endure_network(cluster: StormCluster, endure: Endure, **faults: object) -> None:
     cluster.set_network(*UIDS, **faults)
     endure()
     cluster.set_network(*UIDS)
 
 
-def _endure_odd_machine(cluster: SecuredCluster, endure: Endure, oddity: str) -> None:
+def _endure_odd_machine(cluster: StormCluster, endure: Endure, oddity: str) -> None:
     uid = cluster.follower
     cluster.processes[uid].terminate()
     cluster.launch(uid, program=[sys.executable, ODD_MACHINE, oddity])
@@ -162,14 +187,21 @@ def _endure_odd_machine(cluster: SecuredCluster, endure: Endure, oddity: str) ->
     cluster.launch(uid)
 
 
-def _wait_for_keys(cluster: SecuredCluster, names: list[str]) -> None:
+def _wait_for_keys(cluster: StormCluster, names: list[str]) -> None:
     for uid in UIDS:
         cluster.wait(uid, lambda status: status.get("cluster_keys") == names)
 
 
-ALL: tuple[Fault, ...] = (
+CRASHES = (
     master_dies,
+    follower_dies,
+    majority_dies,
+    all_die,
     master_sleeps,
+    follower_sleeps,
+    each_is_restarted,
+)
+OTHERS = (
     master_is_cut_off,
     network_is_poor,
     disk_is_full,
@@ -177,9 +209,7 @@ ALL: tuple[Fault, ...] = (
     disk_is_lost,
     clock_is_set,
     nobody_reads,
-    each_is_restarted,
-    key_is_changed,
-    certificate_is_renewed,
     is_backed_up,
-    all_die,
 )
+WITH_TLS = (key_is_changed, certificate_is_renewed)
+WITHOUT_MAJORITY = (majority_dies, all_die)

@@ -1,7 +1,7 @@
-"""The cluster under test: secured as the manual says, with all that an operator does to it."""
+"""The cluster under test: three real servers, and all that an operator does to them."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +10,7 @@ from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 from tests.tls.certificates import Authority
 from typing_extensions import override
 
-from multipaxos import connect
+from multipaxos import Value, connect
 from multipaxos.cli import main
 from multipaxos.cli.connections import opener
 from multipaxos.client import Client
@@ -24,11 +24,15 @@ ca_file = "ca.crt"
 """
 
 
-class SecuredCluster(LiveCluster):
-    """
-    Three servers that encrypt their messages, take clients over TLS only, and can be given faults.
+class BrokenPromiseError(Exception):
+    """The cluster has lost a write, repeated one or answered from the past, or it has halted."""
 
-    The caller must call :meth:`end`.
+
+class StormCluster(LiveCluster):
+    """
+    Three servers that can be given faults. The caller must call :meth:`end`.
+
+    With *tls*, they take clients over TLS only, and encrypt their own messages.
     """
 
     def __init__(
@@ -36,6 +40,7 @@ class SecuredCluster(LiveCluster):
         directory: Path,
         settings: Mapping[str, float] = SETTINGS,
         *,
+        tls: bool = True,
         round_trip_seconds: float = 0.0,
     ) -> None:
         """Make keys and certificates; nothing runs yet."""
@@ -44,21 +49,42 @@ class SecuredCluster(LiveCluster):
         self.options += ["--state-machine", "dictionary", "--faults-from-stdin"]
         self.key_file = directory / "cluster.key"
         self.authority = Authority(directory)
-        self.authority.issue("server")
-        self.run("keygen", str(self.key_file))
-        text = self.config_path.read_text()
-        self.config_path.write_text(f'cluster_key_file = "{self.key_file}"\n{text}{TLS}')
+        self.ca_file = self.authority.file if tls else None
+        if tls:
+            self.authority.issue("server")
+            self.run("keygen", str(self.key_file))
+            text = self.config_path.read_text()
+            self.config_path.write_text(f'cluster_key_file = "{self.key_file}"\n{text}{TLS}')
 
     @property
     @override
     def addresses(self) -> str:
-        return ",".join(f"rediss://{server.client}" for server in self.config.servers.values())
+        return ",".join(map(self._url_of, UIDS))
+
+    def connect(self, uid: str) -> Value:
+        """Return a client of the library that asks *uid*."""
+        url = self._url_of(uid)
+        return connect(url, tls_ca_file=self.ca_file, timeout_seconds=WAIT_SECONDS_MAX)
+
+    def _url_of(self, uid: str) -> str:
+        return f"{'rediss' if self.ca_file else 'redis'}://{self.config.servers[uid].client}"
 
     @override
     def client(self, *uids: str) -> Client:
         servers = [self.config.servers[uid].client for uid in uids]
         connect = opener(load_config(self.config_path))
         return Client([(own.host, own.port) for own in servers], connect=connect)
+
+    @override
+    def wait(self, uid: str, condition: Callable[[dict[str, Any]], bool]) -> None:
+        super().wait(uid, lambda status: self.is_sound() and condition(status))
+
+    def is_sound(self) -> bool:
+        """Return True, or raise if a server has halted by itself."""
+        for uid, process in self.processes.items():
+            if (process.exit_code or 0) > 0:
+                raise BrokenPromiseError(f"server {uid} has halted: {' '.join(process.lines[-2:])}")
+        return True
 
     def launch(self, *uids: str, **how: Any) -> None:
         """Start servers that can be told of faults, and that do not print their traffic."""
@@ -91,15 +117,8 @@ class SecuredCluster(LiveCluster):
     def recover(self) -> None:
         """Wait until all servers serve, and know what any of them knows now."""
         self.wait_until_all_vote(*UIDS)
+        with self.connect("A") as value:
+            value.set("barrier", "")  # Its link follows all that were acknowledged.
         newest = max(self.status(uid).get("link", 0) for uid in UIDS)
         for uid in UIDS:
             self.wait(uid, lambda status: status.get("link", 0) >= newest)
-
-    def check(self, texts: Mapping[str, str]) -> None:
-        """Read all keys through each server: they must hold *texts*."""
-        for server in self.config.servers.values():
-            address = f"rediss://{server.client}"
-            with connect(
-                address, tls_ca_file=self.authority.file, timeout_seconds=WAIT_SECONDS_MAX
-            ) as value:
-                assert dict(zip(texts, value.get_many(*texts), strict=True)) == texts

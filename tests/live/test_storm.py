@@ -1,0 +1,61 @@
+"""The short form of ``python -m tools.storm``: each fault lasts a few increments."""
+
+from pathlib import Path
+
+import pytest
+from tests.live.cluster import UIDS
+from tools.storm import faults
+from tools.storm.cluster import BrokenPromiseError, StormCluster
+from tools.storm.load import LIST, Load
+
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
+
+
+@pytest.mark.parametrize(
+    "tls, kinds",
+    [(False, faults.CRASHES), (True, (faults.master_dies, *faults.OTHERS, *faults.WITH_TLS))],
+    ids=["crashes", "others"],
+)
+def test_each_write_is_applied_once_under_all_faults(
+    tmp_path: Path, tls: bool, kinds: tuple[faults.Fault, ...]
+) -> None:
+    """The library's clients see no error. Those of redis-py lose no acknowledged write."""
+    cluster = StormCluster(tmp_path, tls=tls)
+    try:
+        cluster.launch(*UIDS)
+        cluster.recover()
+        load = Load(cluster, plain=3, pushers=2, connections=3, calls_a_second=200)
+        load.wait_for_more()
+
+        for fault in kinds:
+            fault(cluster, load.wait_for_more)
+            cluster.recover()
+            load.wait_for_more()
+
+        load.finish()
+        assert load.acknowledged.keys() == {"increments", "plain increments", "pushes", "pops"}
+    finally:
+        cluster.end()
+
+
+def test_the_check_finds_each_change_that_no_client_made(tmp_path: Path) -> None:
+    """A lost or repeated write looks the same."""
+    cluster = StormCluster(tmp_path, tls=False)
+    try:
+        cluster.launch(*UIDS)
+        cluster.recover()
+        load = Load(cluster, pushers=1)
+        load.wait_for_more()
+        load.finish()
+
+        with cluster.connect("A") as value:
+            for command, complaint in (
+                (("RPUSH", LIST, "0:0"), "1 items came out twice"),
+                (("INCR", "count:1"), "a write was applied twice"),
+                (("DECR", "count:0"), "a write is lost"),
+            ):
+                value.call(*command)
+                with pytest.raises(BrokenPromiseError, match=complaint):
+                    load.finish()
+    finally:
+        cluster.end()
