@@ -9,6 +9,7 @@ import tempfile
 from dataclasses import fields
 from pathlib import Path
 
+from multipaxos.instruments.attack.reaper import kill_tree
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import VARIABLE
 
@@ -66,15 +67,8 @@ def _run(name: str, folder: Path, printed: Path) -> int | None:
             return None
         finally:
             if process.returncode is None:
-                _kill(process)
-
-
-def _kill(process: "subprocess.Popen[bytes]") -> None:
-    if hasattr(os, "killpg"):
-        os.killpg(process.pid, signal.SIGKILL)
-    else:
-        process.kill()
-    process.wait()
+                kill_tree(process.pid)
+                process.wait()
 
 
 def _read_verdict(path: Path) -> Assessment | None:
