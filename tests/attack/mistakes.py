@@ -67,7 +67,7 @@ MISTAKES = {
     ),
     "leader leaves gaps": Mistake(
         6,
-        16,
+        38,
         {
             "self.propose(highest.get(slot, NOOP))": (
                 "self.propose(highest[slot]) if slot in highest else "

@@ -183,7 +183,6 @@ def calls_of(action: Callable[[], object]) -> int:
     What other tests left behind is not collected meanwhile, for that calls functions too.
     """
     profile = Profile()
-    gc.collect()
     gc.disable()
     try:
         profile.runcall(action)

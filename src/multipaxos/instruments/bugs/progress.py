@@ -61,7 +61,12 @@ class BacksOffInStep(BaseReplicatedValue):
         self.set_timer(Timer.BACKOFF, self.settings.backoff_seconds_min / 10)
 
 
-@of_progress("batch-without-timer", master=True, plan={"faults": "none", "seconds": 1.0})
+@of_progress(
+    "batch-without-timer",
+    master=True,
+    # A pipelining master would try again every millisecond, for the whole minute of waiting.
+    plan={"faults": "none", "seconds": 1.0, "without": ("pipelining",)},
+)
 class WaitsForCompany(BaseReplicatedValue):
     """
     Lets a lone update wait for ever for company.
