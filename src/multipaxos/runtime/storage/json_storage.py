@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
-from multipaxos.runtime.codec import decode_state, encode_link, encode_state
+from multipaxos.runtime.codec import decode_state, encode_state
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.base import (
     NEW,
@@ -69,7 +69,7 @@ class JsonStorage(FileStorage):
         self._replace_file(text)
         self._history = KeptLinks(self.history_max)
         for number, link in content.history:
-            self._history.add(number, bytes(link))
+            self._history.add((number, bytes(link)))
         return Contents(
             identity=identity_in(content),
             saves=content.saves,
@@ -89,8 +89,7 @@ class JsonStorage(FileStorage):
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
-        for decided in save.decided:
-            self._history.add(decided.number, encode_link(decided.link))
+        self._history.add_decided(save.decided)
         self._replace_file(self._compose(save.state, saves))
 
     def _compose(self, state: DurableState, saves: int) -> bytes:

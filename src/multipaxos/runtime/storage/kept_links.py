@@ -1,9 +1,10 @@
 """The history that a storage keeps in memory: the newest decided links, as they are encoded."""
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from math import inf
+from operator import itemgetter
 from typing import TypeAlias
 
 from multipaxos.chain.links import DecidedLink
@@ -37,12 +38,12 @@ class KeptLinks:
         """Yield the links, oldest first."""
         return chain(self._older, self._recent)
 
-    def add(self, number: int, text: bytes) -> None:
-        """Keep a link that is newer than all others."""
+    def add(self, *links: KeptLink) -> None:
+        """Keep *links*, which are newer than all others."""
         older, recent = self._older, self._recent
-        recent.append((number, text))
-        self.size += len(text)
-        while recent and recent[0][0] <= number - self._listed_max:
+        recent += links
+        self.size += sum(map(len, map(itemgetter(1), links)))
+        while recent and recent[0][0] <= links[-1][0] - self._listed_max:
             older.append(recent.popleft())
             if older[-1][1].startswith(_LEASE) and len(older) > 1:
                 self._join_renewal()
@@ -50,6 +51,11 @@ class KeptLinks:
             self.size > self._bytes_max and count > 1
         ):
             self.size -= len((older or recent).popleft()[1])
+
+    def add_decided(self, links: Iterable[DecidedLink]) -> None:
+        """Encode *links*, and keep them."""
+        if kept := [(each.number, encode_link(each.link)) for each in links]:
+            self.add(*kept)
 
     def newest(self, count: int) -> list[DecidedLink]:
         """Return the newest *count* links, oldest first."""

@@ -188,7 +188,7 @@ def read_log(
         last = decode(text, _saves)
         for raw in last.decided:
             written = _link_in(raw, known, early)
-            history.add(link, written)
+            history.add((link, written))
             # Another machine's links would mean nothing to ours. The caller refuses that state.
             if header.machine == machine.kind:
                 decided = [DecidedLink(number=link, link=decode_link(written))]
@@ -224,7 +224,7 @@ def _read_checkpoint(records: Iterator[Record], header: Header, history: KeptLin
     for kind, text in records:
         if kind == HISTORY:
             for number, link in decode(text, _histories):
-                history.add(number, bytes(link))
+                history.add((number, bytes(link)))
         elif kind == ENTRIES:
             read_block(text, entries)
         elif kind == SNAPSHOT:

@@ -11,9 +11,8 @@ from typing import Any, ClassVar
 from typing_extensions import override
 
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState, Updates
+from multipaxos.chain.links import DecidedLink, DurableState, updates_in
 from multipaxos.machines.state_machine import State
-from multipaxos.runtime.codec import encode_link
 from multipaxos.runtime.storage.base import (
     NEW,
     Contents,
@@ -37,6 +36,12 @@ WORDS_OF_A_SAVE = 40
 The fixed cost of replaying a save, counted in words: a command's name and each of its arguments.
 
 It is set high because a state without keys is checksummed whole after every link.
+"""
+REVIEWS = 25
+"""
+A review brings the history up to date, and asks whether a checkpoint is due.
+
+To do that in every save would delay each vote. It is done at least so often between checkpoints.
 """
 
 
@@ -73,8 +78,9 @@ class LogStorage(FileStorage):
     to ``<uid>.state.new``, a step with each save, followed by the saves that came meanwhile. Then
     that file is synced and renamed. So ``<uid>.state`` always holds the whole state.
 
-    Additional state: the history; the open file and the size of its checkpoint; the words that
-    loading would replay; and the next file, while it is being written.
+    Additional state: the history, and the links since the last review, which it lacks; the open
+    file, the size of its checkpoint, and its size at the next review; the words that loading would
+    replay; and the next file, while it is being written.
     """
 
     kind = "log"
@@ -97,6 +103,8 @@ class LogStorage(FileStorage):
         self._spread = 1 + crc32(self.identity.uid.encode()) % 1000 / 2000
         self._name = str(self.named_path)
         self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
+        self._unlisted: list[DecidedLink] = []
+        self._review_at = 0
         self._writer: RecordWriter | None = None
         self._next: _NextFile | None = None
         self._checkpoint_size = 0
@@ -121,7 +129,7 @@ class LogStorage(FileStorage):
 
     @override
     def _read(self) -> Contents | None:
-        self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
+        self._history, self._unlisted = KeptLinks(self.history_max, HISTORY_BYTES_MAX), []
         try:
             with self.files.open_to_read(self.path) as file:
                 records = read_records(file, self._note_torn)
@@ -140,8 +148,7 @@ class LogStorage(FileStorage):
         # RealFileSystem.rewrite. A new file makes both durable, and drops a torn last record.
         if history is not None:
             self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
-            for decided in history:
-                self._history.add(decided.number, encode_link(decided.link))
+            self._history.add_decided(history)
         self._write_whole(state, saves)
         if self._torn_bytes:
             self.tell(
@@ -156,11 +163,7 @@ class LogStorage(FileStorage):
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
-        for each in save.decided:
-            self._history.add(each.number, encode_link(each.link))
-            if isinstance(each.link, Updates):
-                for update in each.link.updates:
-                    self._words += len(update.command)
+        self._unlisted += save.decided
         writer = self._writer
         if writer is None or before is None or not self._can_append(save, before):
             self._write_whole(save.state, saves)
@@ -169,6 +172,10 @@ class LogStorage(FileStorage):
         writer.append(SAVE, text, reserves=True)
         writer.file.sync()
         self._words += WORDS_OF_A_SAVE
+        if self._next is None and writer.size < self._review_at:
+            return
+        self._review_at = writer.size + min(self.replay_words, self.replay_bytes) // REVIEWS
+        self._list_links()
         if self._next is None:
             if self._is_checkpoint_due(writer.size - self._checkpoint_size):
                 self._begin_next(save.state, saves)
@@ -180,6 +187,7 @@ class LogStorage(FileStorage):
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:
+        self._list_links()
         return self._history.newest(count)
 
     @override
@@ -188,6 +196,12 @@ class LogStorage(FileStorage):
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.file.close()
+
+    def _list_links(self) -> None:
+        """Add the newest links to the history, and their words to those that loading replays."""
+        links, self._unlisted = self._unlisted, []
+        self._history.add_decided(links)
+        self._words += sum(len(one.command) for each in links for one in updates_in(each.link))
 
     def _can_append(self, save: Save, before: DurableState) -> bool:
         """Return whether a later process could derive the state of *save* from one more record."""
@@ -210,6 +224,7 @@ class LogStorage(FileStorage):
 
     def _begin_next(self, state: DurableState, saves: int) -> _NextFile:
         self._drop_next()
+        self._list_links()
         checkpoint = checkpoint_records(
             Contents(identity=self.identity, saves=saves, state=state),
             list(self._history),
@@ -231,6 +246,7 @@ class LogStorage(FileStorage):
             self._next = None
             self._close_file()
             self._writer, self._checkpoint_size = new.writer, new.checkpoint_size
+            self._review_at = 0
 
     def _drop_next(self) -> None:
         new, self._next = self._next, None
