@@ -138,7 +138,7 @@ class TakingTurns:
         """Lend the methods of the real one."""
         return getattr(self._poller, name)
 
-    def poll(self, timeout: float | None, events_max: int) -> list[tuple[int, int]]:
+    def poll(self, timeout: float | None, events_max: int = -1) -> list[tuple[int, int]]:
         """Return the sockets that are ready. Instead of waiting for one, end the turn."""
         if self._clock.stopped_at is None:
             return self._poll_freely(timeout, events_max)

@@ -127,7 +127,7 @@ class Store:
 
     def _learn(self, link: Any) -> None:
         self.links.append(link)
-        self.server.scripts.learn(link)
+        self.server.link_learned(link)
 
     def _note(self, news: Any) -> None:
         self.changes += [(bytes_of(key or ""), plain(value)) for key, value in news.changes]

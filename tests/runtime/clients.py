@@ -107,6 +107,9 @@ class KeptLog(list[str]):
 
     alert = note
 
+    def look_at_chain(self) -> None:
+        """Log nothing of the chain."""
+
 
 def with_replica(service: "Service") -> "Service":
     """Give *service* what INFO describes."""

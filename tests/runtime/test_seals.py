@@ -70,7 +70,7 @@ def test_a_message_with_an_invalid_seal_is_refused_before_decoding(
     message: bytes, refusal: Refusal, sentence: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is only counted and logged."""
-    monkeypatch.setattr("multipaxos.runtime.codec.envelopes.decode_envelope", None)
+    monkeypatch.setattr("multipaxos.runtime.peers.messenger.decode_envelope", None)
 
     server = arrive(message, NEW)
 

@@ -117,7 +117,7 @@ class Watched:
     def note_save(self, seconds: float) -> None:
         """Count a save, as a server does."""
         Node.note_save(cast("Node", self), seconds)
-        self.monitor.note_save(seconds)
+        self.monitor.metrics.save_seconds.observe(seconds)
 
     def silence_seconds(self) -> dict[str, float | None]:
         """Return what the test wants."""

@@ -109,6 +109,7 @@ class Server:
 
     value_bytes_max, lacks_majority = 2**21, False
     read_stale, stale_steps = Node.read_stale, Node.stale_steps
+    link_learned: Any = Node.link_learned
 
     def __init__(self, cluster: "Cluster", uid: str, state: DurableState | None = None) -> None:
         """Start the server *uid* of *cluster*, with *state* on its disk."""
@@ -125,6 +126,7 @@ class Server:
         self.uid, self.config, self.log = uid, replace(config, **cluster.settings), KeptLog()
         self.logins = Logins(self.config, reactor, itself.log)
         self.scripts = Scripts(itself, LocalWorker)
+        self.transaction_learned = self.scripts.learn
         self.change_log = ChangeLog(self.replica.instance)
         self.port = ClientPort(
             itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, observer=None
@@ -139,7 +141,7 @@ class Server:
             host=Host(
                 on_answer=self.requests.answer,
                 on_halt=pytest.fail,
-                on_learned=self.scripts.learn,
+                on_learned=self.link_learned,
                 on_changes=self.change_log.take,
             ),
             storage=SimulatedDisk().open(),

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
@@ -139,13 +140,12 @@ class Cluster:
             )
             patch.setattr("multipaxos.runtime.server.Scripts", partial(Scripts, worker=LocalWorker))
             server = build_server(options, reactor=self.reactor, on_halt=pytest.fail)
-        learn = server.port.scripts.learn
 
         def note(link: Link) -> None:
             self.links[uid].append(link)
-            learn(link)
+            server.link_learned(link)
 
-        server.port.scripts.learn = note  # type: ignore[method-assign]
+        server.driver.host = replace(server.driver.host, on_learned=note)
         server.driver.messenger = self
         self.reactor.callLater(0, Node.start, server)
         return server

@@ -2,13 +2,15 @@
 
 import select
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.error import CannotListenError
 from typing_extensions import override
 
-from multipaxos.chain.links import Link
+from multipaxos.chain.links import Update
 from multipaxos.configuration.config import Address
+from multipaxos.runtime.monitoring.observers import together
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.operations.configuration_drift import differences
 from multipaxos.runtime.operations.reachability import why_unreachable
@@ -56,6 +58,9 @@ class Server(Node):
         watching = monitor.watching(observer) if monitor else None
         super().__init__(options, observer=observer, watching=watching, **parts)
         self.monitor = monitor
+        if monitor:
+            on_saved = together([self.note_save, monitor.metrics.save_seconds.observe])
+            self.driver.host = replace(self.driver.host, on_saved=on_saved)
         self.port = ClientPort(
             self,
             clock=self.reactor,
@@ -80,7 +85,7 @@ class Server(Node):
             self.monitor.listen(self, self._serve_http, self.port)
         is_open_to_epoll = hasattr(select, "epoll") and self.certificate is None
         if is_open_to_epoll and self.options.owns_process and not self.is_plain:
-            served = self.monitor.metrics.served if self.monitor else lambda *_: None
+            served = self.monitor.metrics.served if self.monitor else None
             self.port.io_worker = IoWorker(self.port, on_served=served)
 
     def cautions(self) -> Iterator[str]:
@@ -128,15 +133,8 @@ class Server(Node):
     # -- what the node reports ---------------------------------------------------------------------
 
     @override
-    def note_save(self, seconds: float) -> None:
-        super().note_save(seconds)
-        if self.monitor:
-            self.monitor.note_save(seconds)
-
-    @override
-    def link_learned(self, link: Link) -> None:
-        super().link_learned(link)
-        self.port.scripts.learn(link)
+    def transaction_learned(self, update: Update) -> None:
+        self.port.scripts.learn(update)
 
     @override
     def majority_lost(self) -> None:

@@ -48,17 +48,18 @@ def _install_lean_reactor() -> None:
         def doIteration(self, timeout: float | None) -> None:
             """Serve sockets for *timeout* seconds, or until something else is to be done."""
             sockets, calls = self._selectables, self._pendingTimedCalls
+            poll, seconds, readable = self._poller.poll, self.seconds, select.EPOLLIN
             while True:
-                for descriptor, event in self._poller.poll(timeout, len(sockets)):
+                for descriptor, event in poll(timeout):
                     if descriptor not in sockets:
                         continue  # Serving one socket may close another.
-                    if event != select.EPOLLIN:
+                    if event != readable:
                         self._doReadOrWrite(sockets[descriptor], descriptor, event)  # type: ignore[no-untyped-call]
                     elif why := (reader := sockets[descriptor]).doRead():
                         self._disconnectSelectable(reader, why, isRead=True)  # type: ignore[no-untyped-call]
                 if self._newTimedCalls or self.threadCallQueue or self._justStopped or not calls:
                     return
-                timeout = calls[0].time - self.seconds()
+                timeout = calls[0].time - seconds()
                 if not 0 < timeout < WAIT_SECONDS_MAX:
                     return
 

@@ -34,12 +34,12 @@ class BootTimeClock:
         # Nearly all timers are cancelled long before they end. Those never reach the reactor.
         if deadline < self._alarm_at:
             self._set_alarm(deadline)
-        return partial(self._cancel, number)
+        return partial(self._pending.pop, number, None)  # type: ignore[return-value]
 
-    def _cancel(self, number: int) -> None:
-        self._pending.pop(number, None)
-        if not self._pending:
-            self._set_alarm(inf)
+    def stop(self) -> None:
+        """Cancel all calls, and leave nothing on the reactor."""
+        self._pending.clear()
+        self._set_alarm(inf)
 
     def _set_alarm(self, deadline: float) -> None:
         if self._alarm is not None and self._alarm.active():

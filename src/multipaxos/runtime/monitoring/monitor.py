@@ -42,10 +42,6 @@ class Monitor:
         traces = (trace,) if trace.sinks else ()
         return Observers(*traces, self.metrics, self)
 
-    def note_save(self, seconds: float) -> None:
-        """Measure a save that took so many *seconds*."""
-        self.metrics.save_seconds.observe(seconds)
-
     def listen(self, server: Node, serve: Serve, port: ClientPort) -> None:
         """Start serving the metrics of *server* and its *port*; NotStartedError if that fails."""
         self._server = server

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster
+from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update, Updates
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS, own_messages
@@ -17,6 +17,7 @@ from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.conversions import asked_of, told_by
+from multipaxos.machines.pipelines import TRANSACTION
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.driver import Driver, Observer
@@ -122,7 +123,6 @@ class Node:
             position=lambda: (replica.chain_id, replica.instance),
             ask=lambda uid: self.driver.run(replica.ask_where, uid),
             tcp_only=options.transport == "tcp",
-            uses_templates=isinstance(replica, Express),
             own_messages=own_messages(replica),
             rng=replica.rng,
             on_transfer=self._long_messages.note,
@@ -226,6 +226,7 @@ class Node:
         """Stop receiving and sending, and close the storage; the reactor closes the sockets."""
         is_running = self._started_at is not None and not self.driver.halted
         self.driver.stop()
+        self.clock.stop()
         self.key_watch.stop()
         self.users_watch.stop()
         self.logins.close()
@@ -260,8 +261,15 @@ class Node:
 
     def link_learned(self, link: Link) -> None:
         """React to a decided *link*."""
-        if type(link) is NewMaster:
+        if type(link) is Updates:
+            for update in link.updates:
+                if update.command[0] == TRANSACTION:
+                    self.transaction_learned(update)
+        elif type(link) is NewMaster:
             self.log.look_at_chain()
+
+    def transaction_learned(self, update: Update) -> None:
+        """React to a decided transaction, which may carry a note. Does nothing by default."""
 
     def majority_lost(self) -> None:
         """React when nothing can be decided any more. Does nothing by default."""

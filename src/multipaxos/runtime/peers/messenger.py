@@ -19,7 +19,8 @@ from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.charter import Charter
-from multipaxos.runtime.codec import MalformedDatagramError, envelopes
+from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.codec.envelopes import UnknownMessageError, decode_envelope, encode_envelope
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
@@ -81,7 +82,6 @@ class PeerMessenger:
         ask: Callable[[str], None] = lambda _: None,
         addresses: PeerAddresses | None = None,
         tcp_only: bool = False,
-        uses_templates: bool = False,  # noqa: ARG002
         own_messages: tuple[type, ...] = (),
         rng: Random | None = None,
         on_transfer: Callable[[int], None] = lambda _: None,
@@ -142,21 +142,28 @@ class PeerMessenger:
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*, or count it as refused. Never raises."""
         receiver = envelope.receiver
-        settled = self.address_book.settled.get(receiver)
-        addresses = (settled,) if settled else self.address_book.destinations(receiver)
-        if not addresses:
-            reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
-            self.refuse(Refusal.UNREACHABLE, reason, receiver)
-            return
         if type(envelope.message) in _MARKED or receiver not in self._questions.counting:
             envelope = self._questions.marked(envelope)
         try:
-            text = envelopes.encode_envelope(envelope)
+            text = encode_envelope(envelope)
         except MalformedDatagramError as error:
-            self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", addresses[0])
+            self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", receiver)
             return
-        if len(text) + self.seals.extra_bytes <= self._datagram_bytes_max:
-            for datagram in self.seals.seal(text, receiver) if self.seals.extra_bytes else (text,):
+        address = self.address_book.settled.get(receiver)
+        if address and len(text) <= self._datagram_bytes_max and not self.seals.extra_bytes:
+            self.udp.send(text, receiver, address)
+        else:
+            self._route(text, envelope)
+
+    def _route(self, text: bytes, envelope: Envelope) -> None:
+        """Send the *text* of *envelope* to wherever its receiver may be, in the way that fits."""
+        receiver = envelope.receiver
+        addresses = self.address_book.destinations(receiver)
+        if not addresses:
+            reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
+            self.refuse(Refusal.UNREACHABLE, reason, receiver)
+        elif len(text) + self.seals.extra_bytes <= self._datagram_bytes_max:
+            for datagram in self.seals.seal(text, receiver):
                 for address in addresses:
                     self.udp.send(datagram, receiver, address)
         elif len(text) <= MESSAGE_BYTES_MAX:
@@ -184,7 +191,7 @@ class PeerMessenger:
                 opened.append(self._open(message, source, by_stream=by_stream))
             except RefusedError as error:
                 self.refuse(error.refusal, str(error), source)
-            except envelopes.UnknownMessageError as error:
+            except UnknownMessageError as error:
                 self.refuse(Refusal.NO_STRATEGY, str(error), source)
             except MalformedDatagramError as error:
                 self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
@@ -209,7 +216,7 @@ class PeerMessenger:
             raise MalformedDatagramError(f"{len(text)} bytes, more than {DATAGRAM_BYTES_MAX}")
         needs_seal = self.seals.extra_bytes or text.startswith(MARK)
         text, key = self.seals.open(text) if needs_seal else (text, None)
-        envelope = envelopes.decode_envelope(text, self._own_messages)
+        envelope = decode_envelope(text, self._own_messages)
         sender, kind = envelope.sender, type(envelope.message)
         if envelope.cluster != self._cluster:
             reason = f"a message from another cluster, {envelope.cluster}"

@@ -61,9 +61,9 @@ class IoWorker:
         self,
         port: PortContext,
         *,
-        on_served: Callable[[Collection[Command], type[Outcome], float], None],
+        on_served: Callable[[Collection[Command], type[Outcome], float], None] | None,
     ) -> None:
-        """Begin without connections. *on_served* gets each batch and its duration."""
+        """Begin without connections. *on_served*, if any, gets each batch and its duration."""
         self._server = server = port.service
         self._port = port
         self._on_served = on_served
@@ -101,8 +101,9 @@ class IoWorker:
         self._stop_reading(client)
         if self.waiting.pop(client, None) is not None:
             command = self._withdraw(client)
-            self._on_served([command], Unknown, 0.0)
-            self._audit({client: command}, Unknown(reason="the connection closed"))
+            if self._on_served is not None:
+                self._on_served([command], Unknown, 0.0)
+            self._answer({client: command}, Unknown(reason="the connection closed"))
 
     def majority_lost(self) -> None:
         """Answer all who wait, as their connections would."""
@@ -170,7 +171,7 @@ class IoWorker:
             return
         reads = dict(compress(commands.items(), map(self._is_read, commands.values())))
         if reads and (found := server.requests.read_at_once(reads)):
-            self._reply({client: commands.pop(client) for client in found}, found.values())
+            self._reply({client: commands.pop(client) for client in found}, found.values(), Chosen)
         if commands:
             self._coalescer.waits.update(commands)
             server.requests.hand_over()
@@ -181,45 +182,40 @@ class IoWorker:
         return command
 
     def _answer(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
-        self._audit(commands, outcome)
-        if isinstance(outcome, Chosen):
-            self._reply(commands, results_of(outcome, len(commands)))
-        else:
-            self._reply(commands, repeat(None), failure=outcome)
-
-    def _audit(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
         if self._port.recorder.is_auditing:
             sessions = (client.connection.intake.session for client in commands)
             self._port.recorder.ended(zip(sessions, commands.values(), strict=True), outcome)
+        if isinstance(outcome, Chosen):
+            self._reply(commands, results_of(outcome, len(commands)), Chosen)
+        else:
+            self._reply(commands, repeat(not_done(outcome)), type(outcome))
 
     def _reply(
         self,
         commands: dict[_Client, Command],
-        results: Iterable[Result],
-        *,
-        failure: Refused | Unknown | None = None,
+        results: Iterable[Result | resp.Reply],
+        kind: type[Outcome],
     ) -> None:
-        """Send the clients of *commands* their *results*, or the *failure*; some may be gone."""
-        served, waiting, began = [], self.waiting, 0.0
-        encoding_of = self._port.rules.encoding_of
-        for (client, command), result in zip(commands.items(), results, strict=False):
-            if client not in waiting:
+        """Send the clients of *commands* their *results*, or an error; some may be gone."""
+        served, began = [], 0.0
+        for (client, command), result in zip(commands.items(), results):  # noqa: B905
+            if client not in self.waiting:
                 continue
-            since = waiting.pop(client)
+            since = self.waiting.pop(client)
             began = began or since
             served.append(command)
-            encoding = encoding_of(command, client.encoding)
             if result is True:
                 self._send(client, resp.OK)
-            elif failure is not None:
-                self._send(client, not_done(failure))
+                continue
+            encoding = self._port.rules.encoding_of(command, client.encoding)
+            if isinstance(result, bytes):
+                self._send(client, result)
             elif _is_short(result):
                 self._send(client, encoding.result(result))
             else:
                 # Its connection sends it as fast as the client reads.
                 self._give_back(client, long_result=result, pieces=encoding.pieces(result))
-        if served:
-            kind = Chosen if failure is None else type(failure)
+        if self._on_served is not None and served:
             self._on_served(served, kind, self._server.clock.seconds() - began)
 
     def _send(self, client: _Client, reply: bytes) -> None:

@@ -115,7 +115,7 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
 
     @abstractmethod
     def watch_contact(self) -> None:
-        """Make sure that no waiter or subscriber stays for long at a server that is cut off."""
+        """From now on, tell waiters and subscribers of links; end them if the server is cut off."""
 
     @property
     @abstractmethod

@@ -43,7 +43,6 @@ class ClientPort(PortContext, Factory):
         self._turned_away = 0
         self._contact: Timeout | None = None
         service.logins.on_revoked = self._end_revoked
-        service.change_log.on_news = self._hear
 
     @property
     def connections_max(self) -> int:
@@ -88,6 +87,7 @@ class ClientPort(PortContext, Factory):
     def watch_contact(self) -> None:
         if self._contact is None:
             self._contact = Timeout()
+            self.service.change_log.on_news = self._hear
             self.service.watch_majority()
             self._check_contact(self._contact, 0)
 

@@ -7,8 +7,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Link, Outcome, Updates
-from multipaxos.machines.pipelines import TRANSACTION
+from multipaxos.chain.links import Outcome, Update
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.runtime.node.node import Node
@@ -111,16 +110,12 @@ class Scripts:
         self._quick.drop(job)
         self._slow.drop(job)
 
-    def learn(self, link: Link) -> None:
-        """Take the tickets and the scripts from a *link* of the chain."""
-        if not isinstance(link, Updates):
-            return
-        for update in link.updates:
-            if update.command[0] == TRANSACTION:
-                self._quick.turns.learn(update)
-                text = text_of_note(TOPIC, update.command)
-                if text is not None:
-                    self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
+    def learn(self, transaction: Update) -> None:
+        """Take the ticket or the script from a *transaction* in the chain, if it has one."""
+        self._quick.turns.learn(transaction)
+        text = text_of_note(TOPIC, transaction.command)
+        if text is not None:
+            self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
 
     def close(self) -> None:
         """End the workers."""
