@@ -14,7 +14,8 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import DurableState, Link, NewMaster
+from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.links import DurableState, Founding, Link, NewMaster, Snapshot
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.composition import rules_in
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
@@ -36,7 +37,6 @@ from multipaxos.instruments.exploration.contents import Contents
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.invariants.leases import check_believers
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.servers.founded import founding_of, state_after
 from multipaxos.speed.pipelining import Pipelining
 
 State: TypeAlias = tuple[int, ...]
@@ -67,8 +67,13 @@ class ChainModel(Model[State, Action]):
         ]
         for server in self.servers:
             server.others = self.servers
-        rules = rules_in(replica_class, bounds.founders, bounds.settings, bounds.machine)
-        self.founding = founding_of(FIRST_CHAIN, bounds.founders, bounds.machine, rules)
+        founders = tuple((uid, f"birth-of-{uid}") for uid in bounds.founders)
+        self.founding = Founding(
+            chain_id=FIRST_CHAIN,
+            machine_kind=bounds.machine.kind,
+            founders=founders,
+            rules=rules_in(replica_class, bounds.founders, bounds.settings, bounds.machine),
+        )
         # If the chain forgets clients, they must state that they have seen no link yet.
         since = None if bounds.sessions is None else 1
         self.calls = [
@@ -91,7 +96,16 @@ class ChainModel(Model[State, Action]):
 
     def disk(self, server: int) -> DurableState:
         """Return the initial disk of *server*: a founded chain with link 1 in progress."""
-        return state_after(self.founding, self.bounds.uids[server], self.bounds.machine)
+        uid = self.bounds.uids[server]
+        return DurableState(
+            birth=f"birth-of-{uid}",
+            founders=self.founding.founders if uid in self.bounds.founders else (),
+            founding=self.founding,
+            instance=1,
+            snapshot=Snapshot(
+                value=self.bounds.machine.initial(), charter=charter_of(self.founding)
+            ),
+        )
 
     # -- the model ---------------------------------------------------------------------------------
 

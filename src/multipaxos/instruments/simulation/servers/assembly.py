@@ -8,7 +8,8 @@ from random import Random
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, RequestID, tag_of
+from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.links import DecidedLink, DurableState, Founding, RequestID, Snapshot, tag_of
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
@@ -25,7 +26,6 @@ from multipaxos.instruments.simulation.network_model import CALM, NetworkModel
 from multipaxos.instruments.simulation.servers.addresses import Addresses, MessengerFactory
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import Chain, Chains
-from multipaxos.instruments.simulation.servers.founded import founding_of, state_after
 from multipaxos.instruments.simulation.servers.observers import (
     NumberingObserver,
     TraceList,
@@ -267,14 +267,24 @@ class ClusterAssembly(ABC):
 
 def found(stage: ClusterAssembly, *, knows_members: bool = True) -> None:
     """Prepare the founders' disks as if they had founded a chain and reached link 1."""
-    rules = (
-        rules_in(stage.replica_class, stage.founders, stage.settings, stage.machine)
+    founders = tuple((uid, f"birth-of-{uid}") for uid in stage.founders)
+    founding = Founding(
+        chain_id=FOUNDED_CHAIN,
+        machine_kind=stage.machine.kind,
+        founders=founders,
+        rules=rules_in(stage.replica_class, stage.founders, stage.settings, stage.machine)
         if knows_members
-        else None
+        else None,
     )
-    founding = founding_of(FOUNDED_CHAIN, stage.founders, stage.machine, rules)
-    for uid in stage.founders:
-        state = state_after(founding, uid, stage.machine)
+    snapshot = Snapshot(value=stage.machine.initial(), charter=charter_of(founding))
+    for uid, birth in founders:
+        state = DurableState(
+            birth=birth,
+            founders=founders,
+            founding=founding,
+            instance=1,
+            snapshot=snapshot,
+        )
         storage = stage.servers[uid].disk.open()
         storage.save(Save(state=state, decided=(DecidedLink(number=0, link=founding),)))
         storage.close()
