@@ -4,7 +4,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from copy import copy
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from itertools import cycle
 from random import Random
 from typing import Any, ClassVar, TypeVarTuple
@@ -16,7 +16,7 @@ from typing_extensions import override
 from composable_paxos import Accept, Accepted, PaxosInstance, ProposalID
 from multipaxos.chain.effects import Applied, Outbox, Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import RequestID
+from multipaxos.chain.links import Chosen, Refused, RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
@@ -214,6 +214,52 @@ def test_a_late_vote_costs_a_steady_master_no_work() -> None:
 
     assert vars(replica)["_complete"] is not None
     assert replica.take_outbox() == Outbox()
+
+
+def test_a_write_at_a_follower_stays_in_the_lane() -> None:
+    """It is forwarded, proposed, voted for, counted and announced without the strategies."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    left: list[str] = []
+    for uid, server in cluster.servers.items():
+        vars(server.replica).update(has_open_window=False, _step_aside=partial(left.append, uid))
+
+    call = cluster.submit(others(cluster, master)[0], ("SET", "x"))
+    cluster.run_until(lambda: call.outcome is not None, limit_seconds=1)
+
+    assert isinstance(call.outcome, Chosen)
+    assert left == []
+
+
+@pytest.mark.parametrize("number, has_proposed", [(2, True), (1, False)])
+def test_the_lane_counts_only_votes_for_the_link_in_flight(
+    number: int, *, has_proposed: bool
+) -> None:
+    """A vote under another number, or for a link that it has not proposed, decides nothing."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    replica, peer = cluster.servers[master].replica, others(cluster, master)[0]
+    if has_proposed:
+        replica.propose_update(RequestID("client", 1), ("SET", "x"))
+        replica.take_outbox()
+    vote = Accepted(acceptor=peer, proposal_id=ProposalID(number, master), value=None)
+
+    replica.receive(replace(replica.envelope_to(master, vote), sender=peer))
+
+    assert replica.take_outbox().learned == ()
+
+
+def test_the_lane_refuses_a_write_when_the_queue_is_full() -> None:
+    """It leaves that to the strategies."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    replica = cluster.servers[master].replica
+    replica.queue_max = 1
+
+    replica.propose_updates([(RequestID(name, 1), ("SET", name), None) for name in "xy"])
+
+    outcomes = [answer for part in parts_of(replica.take_outbox()) for answer in part.answers]
+    assert [(one.request_id.client, type(one.outcome)) for one in outcomes] == [("y", Refused)]
 
 
 def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:

@@ -51,6 +51,7 @@ class ChainPosition:
     Derived from that:
 
     - *voters*, *quorums*: who votes on this link, and how many of them it takes.
+    - *peers*: the other voters.
     - *memoryless*: true until this server votes or learns the chain. It may have lost a state.
     - *is_member*: true if the chain lists this server with its present birth. Only members vote.
     - *is_outsider*: true if the chain does not even list its uid.
@@ -136,11 +137,6 @@ class ChainPosition:
         return None if self.snapshot.master is None else self.snapshot.master.uid
 
     @property
-    def peers(self) -> tuple[PeerID, ...]:
-        """The other voters."""
-        return tuple(uid for uid in self.voters if uid != self.uid)
-
-    @property
     def was_member(self) -> bool:
         """Whether the chain has ever named this server in its present life."""
         return self.votes_from > 0 or (
@@ -181,12 +177,12 @@ class ChainPosition:
         if self.founding is not None:
             self.machine = self.newest_machine.of_version(version_of_machine(charter))
         if charter is not None:
-            self.voters = charter.voters
+            self._name_voters(charter.voters)
             self.is_member = charter.names(self.uid, self.birth)
             self.is_outsider = charter.member(self.uid) is None
             self.sessions_max = charter.rules.sessions_max
         else:
-            self.voters = self.membership.servers
+            self._name_voters(self.membership.servers)
             self.is_member = self.founding is None or self.was_member
             self.is_outsider = False
             self.sessions_max = self.settings.sessions_max
@@ -200,6 +196,10 @@ class ChainPosition:
             self.quorums = Quorums(
                 acceptors=frozenset(self.voters), promise_size=everybody, accept_size=everybody
             )
+
+    def _name_voters(self, voters: tuple[PeerID, ...]) -> None:
+        self.voters = voters
+        self.peers = tuple(uid for uid in voters if uid != self.uid)
 
     def _new_paxos(self, acceptor: AcceptorState) -> PaxosInstance:
         return self.roles(self.uid, self.quorums, acceptor, lowest_number=LOWEST_ORDINARY_NUMBER)

@@ -60,7 +60,7 @@ class ChangesAtOnce(BaseReplicatedValue):
         )
         charter = after.snapshot.charter
         if charter is not None and charter != self.snapshot.charter:
-            self.voters = charter.voters
+            self._name_voters(charter.voters)
             self.is_member = charter.names(self.uid, self.birth)
             self.quorums = self.paxos.quorums = self.choose_quorums(self.voters, charter.rules)
 
@@ -93,7 +93,7 @@ class VotesBeforeItIsNamed(BaseReplicatedValue):
         charter = self.snapshot.charter
         if charter is not None and _is_expected(charter, self.uid):
             self.is_member = True
-            self.voters = charter.expected_voters
+            self._name_voters(charter.expected_voters)
             self.quorums = self.choose_quorums(self.voters, charter.rules)
 
 

@@ -23,7 +23,7 @@ RULES = (
         invariant=QUORUMS_INTERSECT,
         paper="Paxos Made Simple, 3: the set of servers is part of the state",
         function="multipaxos.chain.position:ChainPosition._take_place",
-        mark="self.voters = charter.voters",
+        mark="self._name_voters(charter.voters)",
     ),
     Rule(
         id="waiting",
