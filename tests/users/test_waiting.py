@@ -1,0 +1,109 @@
+"""Channels go by the same prefixes as keys, and a wait lasts no longer than its user's rights."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.users.server import Site, running, user
+from tests.users.ways import WAYS
+
+from multipaxos.runtime.redis.commands.interpreter import TABLE
+
+USERS = {"ann": user(write=("ann/",), read=("shared/",)), "owner": user(write=("",))}
+NAMING_CHANNELS = [
+    usage.partition(" [")[0].removesuffix(" channel").removesuffix(" pattern")
+    for name, rows in TABLE.items()
+    for usage in (entry.form.usage for entry in rows.values())
+    if ("channel" in usage or name == "PSUBSCRIBE") and not name.startswith("UN")
+]
+"""The commands outside the state machine that name a channel to learn something of it."""
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """Yield a server with an audit log."""
+    with running(tmp_path, USERS, 'audit_file = "audit.jsonl"') as site:
+        yield site
+
+
+def audited(site: Site) -> list[tuple[str, str, list[str]]]:
+    """Return who wrote what."""
+    lines = map(json.loads, (site.directory / "audit.jsonl").read_text().splitlines())
+    return [(line["user"], line["command"], line["keys"]) for line in lines]
+
+
+@pytest.mark.parametrize("command", NAMING_CHANNELS)
+def test_a_channel_needs_the_right_to_read(site: Site, command: str) -> None:
+    """One name too many refuses the whole command."""
+    ann = site.log_in("ann")
+
+    refused = ann.ask(*command.split(), "ann/news", "bob/news")
+
+    assert refused.startswith("-NOPERM user ann lacks the right to read")
+    assert not site.server.port.channels
+    assert "shared/news" in ann.ask(*command.split(), "shared/news")
+
+
+def test_a_wide_subscription_shows_only_what_may_be_read(site: Site) -> None:
+    """Sentinel's clients subscribe to these with any user. The rights of the moment count."""
+    ann, demoted, owner = site.log_in("ann"), site.log_in("owner"), site.log_in("owner")
+    ann.ask_all(("PSUBSCRIBE", "*"), ("PSUBSCRIBE", "[-+b]*"), ("SUBSCRIBE", "+secret"))
+    demoted.ask_all(("HELLO", "3"), ("SUBSCRIBE", "bob/news"), ("AUTH", "ann", "pw"))
+    ann.replies, demoted.replies = [], []
+
+    counts = [owner.ask("PUBLISH", name, "x") for name in ("bob/news", "+secret", "shared/news")]
+    site.run(0.1)
+
+    assert counts == [0, 0, 1]
+    assert (ann.read(), demoted.read()) == ([["pmessage", "*", "shared/news", "x"]], [])
+
+
+def test_pubsub_shows_only_what_may_be_read(site: Site) -> None:
+    """The names of channels are as secret as those of keys."""
+    site.log_in("owner").send(("SUBSCRIBE", "bob/a", "ann/a"), ("PSUBSCRIBE", "bob/*", "ann/*"))
+
+    replies = site.log_in("ann").ask_all(("PUBSUB", "CHANNELS"), ("PUBSUB", "NUMPAT"))
+
+    assert replies == [["ann/a"], 1]
+
+
+def test_a_message_needs_the_right_to_write_and_is_audited(site: Site) -> None:
+    """By every way. The log has its channel, and not its text."""
+    listener = site.log_in("owner")
+    listener.ask("PSUBSCRIBE", "*")
+
+    for send in WAYS.values():
+        assert "NOPERM" in repr(send(site.log_in("ann"), (b"PUBLISH", b"shared/news", b"x")))
+        send(site.log_in("ann"), (b"PUBLISH", b"ann/news", b"x"))
+    site.run(0.1)
+
+    assert listener.read()[1:] == [["pmessage", "*", "ann/news", "x"]] * len(WAYS)
+    assert audited(site) == [("ann", "PUBLISH", ["ann/news"])] * len(WAYS)
+
+
+def test_a_pop_is_audited_and_a_wait_is_not(site: Site) -> None:
+    """A worker that polls an empty queue would fill the log."""
+    ann = site.log_in("ann")
+
+    assert ann.ask("BLPOP", "ann/q", "0.1") is None
+    ann.send(("BLPOP", "ann/q", "0"))
+    site.log_in("owner").ask("RPUSH", "ann/q", "x")
+    site.run(0.1)
+
+    assert audited(site) == [("owner", "RPUSH", ["ann/q"]), ("ann", "BLPOP", ["ann/q"])]
+
+
+def test_a_revoked_user_waits_no_longer(site: Site) -> None:
+    """It gets neither an element nor a message."""
+    waiter, subscriber = site.log_in("ann"), site.log_in("ann")
+    waiter.send(("BLPOP", "ann/q", "0"))
+    subscriber.ask("SUBSCRIBE", "ann/news")
+
+    site.change({"owner": USERS["owner"]})
+    owner = site.log_in("owner")
+    replies = owner.ask_all(("RPUSH", "ann/q", "x"), ("PUBLISH", "ann/news", "x"))
+    site.run(0.1)
+
+    assert (replies, owner.ask("LLEN", "ann/q")) == ([1, 0], 1)
+    assert waiter.transport.closed == subscriber.transport.closed == "after writing"
