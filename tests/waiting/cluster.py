@@ -61,9 +61,10 @@ class Cluster:
     The network loses all messages of those that are *cut_off*, and all to those that are *deaf*.
     """
 
-    def __init__(self, directory: Path, *, has_master: bool, seed: int) -> None:
+    def __init__(self, directory: Path, *, has_master: bool, seed: int, is_traced: bool) -> None:
         """Start the servers, and wait until they have a chain."""
         self.reactor = HeapReactor()
+        self._is_traced = is_traced
         self.cut_off: set[str] = set()
         self.deaf: set[str] = set()
         self.links: dict[str, list[Link]] = {uid: [] for uid in UIDS}
@@ -130,7 +131,7 @@ class Cluster:
 
     def _start(self, uid: str, directory: Path, has_master: bool, seed: int) -> Server:
         options = ServerOptions(
-            config=built_in_config(), uid=uid, directory=directory, is_master=has_master
+            config=built_in_config(), uid=uid, directory=directory, is_master=has_master, trace=directory / f"{uid}.trace" if self._is_traced else None
         )
         with pytest.MonkeyPatch.context() as patch:
             clock = partial(BootTimeClock, seconds=self.reactor.seconds)
@@ -157,9 +158,9 @@ def leave(client: Client) -> None:
 
 
 @contextmanager
-def running(directory: Path, *, has_master: bool = True, seed: int = 0) -> Iterator[Cluster]:
+def running(directory: Path, *, has_master: bool = True, seed: int = 0, is_traced: bool = False) -> Iterator[Cluster]:
     """Yield a cluster whose servers run."""
-    cluster = Cluster(directory, has_master=has_master, seed=seed)
+    cluster = Cluster(directory, has_master=has_master, seed=seed, is_traced=is_traced)
     try:
         yield cluster
     finally:

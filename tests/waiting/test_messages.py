@@ -184,6 +184,17 @@ def test_in_resp3_a_message_waits_for_the_end_of_a_long_reply(cluster: Cluster) 
     assert client.read()[0] == [MEGABYTE] * 3
 
 
+def test_in_resp3_a_reply_precedes_the_message_that_it_causes(cluster: Cluster) -> None:
+    """As in Redis."""
+    client = cluster.connect("B", "HELLO 3", "SUBSCRIBE news")
+    client.transport.take()
+
+    client.send(("EVAL", PUBLISHING, "0", "x"))
+    cluster.run()
+
+    assert client.transport.take().startswith(b":1\r\n>3\r\n$7\r\nmessage")
+
+
 @pytest.mark.parametrize("limit", ["backlog", "budget"])
 def test_a_slow_subscriber_is_never_skipped(cluster: Cluster, limit: str) -> None:
     """It gets all that it missed while it did not read, until that is too much to keep."""

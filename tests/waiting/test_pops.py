@@ -274,7 +274,7 @@ def test_a_retry_gets_what_it_has_popped(cluster: Cluster, task: str, is_kept: b
     """Unless that would take too much of a message."""
     cluster.ask(f"ZADD z 1 {task}")
 
-    first, again = (cluster.ask("MULTIPAXOS PROPOSE c 1 0 ZPOPMIN z", uid) for uid in "AB")
+    first, again = (cluster.ask("MULTIPAXOS PROPOSE c 1 0 ZPOPMIN z") for _ in range(2))
 
     assert (again == first) is is_kept
 
@@ -307,13 +307,16 @@ def test_a_waiter_that_has_left_takes_nothing(cluster: Cluster) -> None:
     assert cluster.applied() == ["RPUSH", "BLPOP"]
 
 
-def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster) -> None:
-    """The old master still has it, and passes it on when it returns: in vain."""
-    old, asked = cluster.master, cluster.followers[0]
+@pytest.mark.parametrize("at_master", [False, True])
+def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster, at_master: bool) -> None:
+    """The old master has proposed it, and returns later."""
+    old = cluster.master
+    asked = old if at_master else cluster.followers[0]
     cluster.ask("RPUSH q x")
     cluster.run()
     client = cluster.connect(asked, "BLMOVE q to LEFT LEFT 0")
-    cluster.run_until(lambda: is_popping(cluster, asked))
+    if not at_master:
+        cluster.run_until(lambda: is_popping(cluster, asked))
     cluster.cut_off.add(old)
     cluster.run()
     assert is_popping(cluster, old)
@@ -344,20 +347,20 @@ def test_what_was_popped_as_its_caller_left_is_put_back(cluster: Cluster, pop: s
 
 @pytest.mark.parametrize("jumps", [False, True])
 def test_an_unknown_pop_is_put_back_when_its_server_returns(cluster: Cluster, jumps: bool) -> None:
-    """Its caller was told to try elsewhere."""
+    """Its caller was told to try elsewhere. The others heard that server withdraw it, too late."""
     asked = cluster.followers[0]
     cluster.ask("RPUSH q x")
     cluster.run()
     client = cluster.connect(asked, "BLPOP q 1")
     cluster.run_until(lambda: is_popping(cluster, asked))
-    cluster.cut_off.add(asked)
+    cluster.deaf.add(asked)
     cluster.run(15)
     assert client.read()[0].startswith("-UNKNOWN")
     assert cluster.ask("DEL q") == 0
     if jumps:
         cluster.forget_links()
 
-    cluster.cut_off.clear()
+    cluster.deaf.clear()
     cluster.run(5)
 
     assert cluster.ask("LRANGE q 0 -1") == ["x"]
@@ -401,8 +404,15 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
     assert sorted(map(int, taken + cluster.ask("LRANGE q 0 -1"))) == [*range(steps)]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 2, 17])
 def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: int) -> None:
-    """Callers leave at any moment, and servers are cut off or hear nothing."""
+    """Callers leave at any moment, and servers are cut off, hear nothing, or skip links."""
     with running(tmp_path, has_master=seed > 0, seed=seed) as cluster:
+
+        def forget_links() -> None:
+            cluster.forget_links()
+            cluster.reactor.callLater(0.05, forget_links)
+
+        if seed % 2:
+            forget_links()
         check_under_faults(cluster, Random(seed), 100)

@@ -60,10 +60,6 @@ class RequestQueue(ChainPosition):
     def withdraw_update(self, request_id: RequestID) -> None:
         """Stop proposing an update whose client is gone, unless it is proposed already."""
         self._waiting.discard(request_id)
-        self.drop_update(request_id)
-
-    def drop_update(self, request_id: RequestID) -> None:
-        """Do the same, but still answer the update if a link turns out to hold it."""
         proposed = (update for link in self.links_in_flight() for update in updates_in(link))
         if all(update.request_id != request_id for update in proposed):
             self.queue.pop(request_id, None)

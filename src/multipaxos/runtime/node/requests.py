@@ -307,18 +307,15 @@ class Requests:
                 self._abandoned[request_id] = update.characters
             self._trace_return(request_id, ABANDONED)
 
-    def withdraw(self, request_id: RequestID, *, is_awaited: bool = False) -> None:
-        """Drop a request unless it is proposed; if it *is_awaited*, a link may still answer it."""
+    def withdraw(self, request_id: RequestID) -> None:
+        """Drop a request, unless the protocol has proposed it already."""
         self._gathered = [each for each in self._gathered if each[0] != request_id]
         self._held = [each for each in self._held if each[0] != request_id]
         self._costly.pop(request_id, None)
         self._note_end(request_id)
         if self._coalescer.leave(request_id, self.withdraw) is None:
             self._trace_return(request_id, ABANDONED)
-            replica = self._replica
-            self.driver.run(
-                replica.drop_update if is_awaited else replica.withdraw_update, request_id
-            )
+            self.driver.run(self._replica.withdraw_update, request_id)
 
     def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:
         """Return the results of those *commands* that are reads and need not wait."""

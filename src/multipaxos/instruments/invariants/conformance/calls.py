@@ -169,14 +169,15 @@ class Calls:
         whole = _Try(called_at, ended)
         tries = 1 if good or is_refused else 2
         link = None if held is None else held[0]
-        yield _operation(request_id, request.command, whole, tries=tries, link=link)
+        command = held[1] if held is not None and _withdraws(held[1]) else request.command
+        yield _operation(request_id, command, whole, tries=tries, link=link)
 
     def _request(self, line: Line) -> _Request:
         name = str(line.event.fields["request"])
         self.lines.setdefault(name, []).append(line)
         request_id, command = parse_request(name), command_of(line)
         request = self._requests.setdefault(request_id, _Request(command))
-        if request.command != command:
+        if request.command != command and not _withdraws(command):
             raise BadTracesError(
                 f"{line.place}: request {name} is {command}, and it was {request.command} before."
             )
@@ -185,6 +186,11 @@ class Calls:
 
 _Held: TypeAlias = tuple[int, Command]
 """The first link that holds a request, and its command."""
+
+
+def _withdraws(command: Command) -> bool:
+    """Tell whether *command* asks for nothing. A server sends that to overtake a blocking pop."""
+    return not commands_of(command)
 
 
 def _held_by(links: Mapping[int, Link]) -> dict[RequestID, _Held]:

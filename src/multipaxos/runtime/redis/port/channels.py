@@ -143,13 +143,13 @@ class Subscriber:
         intake: Intake,
         output: Output,
         *,
-        on_growth: Callable[[], None],
+        on_turn: Callable[[], None],
         close: Callable[[], None],
     ) -> None:
-        """Begin without subscriptions. *on_growth* is called when it may hold more memory."""
+        """Begin without subscriptions. *on_turn* is called soon after a message arrives."""
         self.backlog_bytes = self._names_bytes = 0
         self._channels, self._intake, self._output = channels, intake, output
-        self._on_growth, self.close = on_growth, close
+        self._on_turn, self.close = on_turn, close
         self._names: tuple[dict[str, None], dict[str, None]] = {}, {}
         self._backlog: list[resp.Reply] = []
         self._is_due = False
@@ -212,8 +212,7 @@ class Subscriber:
 
     def _take_turn(self) -> None:
         self._is_due = False
-        self.flush()
-        self._on_growth()
+        self._on_turn()
 
     def _add(self, name: str, *, is_pattern: bool) -> None:
         if name not in self._names[is_pattern]:

@@ -105,7 +105,7 @@ class ClientConnection(Protocol):
                 self.port.channels,
                 self.intake,
                 self.output,
-                on_growth=self._count_memory,
+                on_turn=self._push_messages,
                 close=self.close,
             ),
         )
@@ -192,11 +192,12 @@ class ClientConnection(Protocol):
 
     def _long_reply_ended(self) -> None:
         self.port.budget.refer(self, None)
-        self.client.subscriber.flush()
         self._replied()
 
     def _replied(self) -> None:
         self._begin_silence()
+        if self.client.subscriber.backlog_bytes:
+            self.client.subscriber.flush()
         if self._is_serving:
             return
         if self._served_bytes > FREE_BYTES or self.output.is_full:
@@ -292,6 +293,11 @@ class ClientConnection(Protocol):
         if has_served:
             self._begin_silence()
         self._regulate_input()
+
+    def _push_messages(self) -> None:
+        if self.proposals.pending is None:  # As in Redis, a reply precedes the messages it causes.
+            self.client.subscriber.flush()
+        self._count_memory()
 
     def _give_up(self) -> None:
         if self._recall is not None and self.port.io_worker is not None:

@@ -2,15 +2,16 @@
 Takes the pops of waiting clients through the chain, and sees to it that one who leaves takes none.
 
 A pop has one request id, so it is applied once, however often it is sent. When its caller leaves,
-this server stops sending it. Another server may hold a copy, so a later request of the same client
-follows: once that is in the chain, the pop can never be. If the pop came first, its element is put
-back.
+other servers may hold copies. So this server asks again under the same id, but for nothing. The
+chain applies whichever comes first, and answers with its result. If that is the pop, its element is
+put back.
 """
 
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.machines.blocking import undoing
@@ -20,107 +21,87 @@ from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.scripting.notes import note
 
 RETRY_SECONDS = 1.0
-"""How often a server asks again, if it is too busy or too full to withdraw or undo a pop."""
+"""How often a server tries again, if it is too busy or too full to put an element back."""
 
-WITHDRAWN = Refused(reason="its caller has left")
-_FENCE = note("multipaxos:withdrawn", "")
+Record: TypeAlias = Callable[[RequestID], Callable[[Outcome], None]]
+"""Is told of a request, and returns what is told of its outcome."""
+
+_NOTHING = note("multipaxos:withdrawn", "")
 
 
 @dataclass(slots=True, eq=False)
 class Pop:
-    """A pop under way. *on_end* gets its outcome; *on_outcome* too, unless its caller has left."""
+    """A pop that was first asked for at link *since*. *on_outcome* is None once its caller left."""
 
     request_id: RequestID
     command: Command
-    on_end: Callable[[Outcome], None]
+    since: int
     on_outcome: Callable[[Outcome], None] | None
+    is_answered: bool = False
 
 
 class Pops:
     """
     The pops of one server's waiters.
 
-    State: those that are open, each with the callback that the server has; and the ids that are
-    free for the next ones, so that the chain need not remember a client for each.
+    State: the ids that are free for the next ones: a new client for each would evict sessions.
     """
 
     def __init__(self, server: Node, clock: Scheduler) -> None:
         """Submit to *server*."""
         self._server, self._clock = server, clock
-        self._open: dict[Pop, Callable[[Outcome], None]] = {}
         self._free_ids: list[RequestID] = []
 
-    def next_id(self) -> RequestID:
-        """Return an id whose client has nothing under way."""
-        return _after(self._free_ids.pop()) if self._free_ids else _new_id()
+    def submit(
+        self, command: Command, record: Record, on_outcome: Callable[[Outcome], None]
+    ) -> Pop:
+        """Propose the pop *command*, and call *on_outcome* later."""
+        pop = Pop(self._next_id(), command, self._server.instance, on_outcome)
+        recorded = record(pop.request_id)
 
-    def submit(self, pop: Pop) -> None:
-        """Propose *pop*."""
-        self._open[pop] = self._deferred(partial(self._end, pop))
-        self._server.submit(pop.request_id, pop.command, self._open[pop])
+        def answered(outcome: Outcome) -> None:
+            pop.is_answered = True
+            recorded(outcome)
+            # The rest of the reactor's turn may show that the caller has left.
+            self._clock.callLater(0, partial(self._end, pop, outcome))
+
+        self._server.submit(pop.request_id, command, answered, since=pop.since)
+        return pop
 
     def withdraw(self, pop: Pop) -> None:
         """Keep *pop* from being applied, or else undo it."""
         pop.on_outcome = None
-        self._server.withdraw(pop.request_id, is_awaited=True)
-        self._insist(_after(pop.request_id), _FENCE, lambda _: self._end(pop, WITHDRAWN))
+        if not pop.is_answered:
+            self._server.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
 
-    def note_jump(self) -> None:
-        """Look for withdrawn pops in a snapshot: the protocol settles only those that it holds."""
-        for pop, answered in self._open.items():
-            client, sequence = pop.request_id
-            session = self._server.replica.snapshot.sessions.get(client)
-            if pop.on_outcome is None and session is not None and session.sequence == sequence:
-                answered(Chosen(link=session.link, result=session.result))
+    def _next_id(self) -> RequestID:
+        client, number = (
+            self._free_ids.pop() if self._free_ids else (f"pop-{secrets.token_hex(8)}", 0)
+        )
+        return RequestID(client, number + 1)
 
     def _end(self, pop: Pop, outcome: Outcome) -> None:
-        if pop not in self._open:
-            return
-        answered = self._open.pop(pop)
-        pop.on_end(outcome)
+        self._free_ids.append(pop.request_id)
         if pop.on_outcome is not None:
-            self._free_ids.append(pop.request_id)
             pop.on_outcome(outcome)
-            return
-        self._server.forget(pop.request_id, answered)
-        self._server.withdraw(pop.request_id)
-        if isinstance(outcome, Chosen) and (undo := undoing(pop.command, outcome.result)):
-            self._insist(_new_id(), undo, partial(self._undone, pop.command[0]))
+        elif not isinstance(outcome, Chosen):
+            self._server.withdraw(pop.request_id)  # The pop may still wait for its turn here.
+        elif undo := undoing(pop.command, outcome.result):
+            self._put_back(undo)
 
-    def _undone(self, name: str, outcome: Outcome) -> None:
-        if not isinstance(outcome, Chosen) or isinstance(outcome.result, Failure):
-            text = f"may have lost what it took for a {name} whose caller had left: {outcome}"
-            self._server.log.alert("pop", text)
-
-    def _insist(
-        self, request_id: RequestID, command: Command, then: Callable[[Outcome], None]
-    ) -> None:
-        """Submit *command* until it is not refused."""
+    def _put_back(self, undo: Command) -> None:
+        request_id = self._next_id()
 
         def answered(outcome: Outcome) -> None:
-            result = outcome.result if isinstance(outcome, Chosen) else None
-            is_full = isinstance(result, Failure) and result.text.startswith("OOM")
-            if is_full or isinstance(outcome, Refused):
-                again = partial(self._insist, _after(request_id), command, then)
-                self._clock.callLater(RETRY_SECONDS, again)
+            self._free_ids.append(request_id)
+            result = outcome.result if isinstance(outcome, Chosen) else Failure(outcome.reason)
+            if not isinstance(result, Failure):
+                return
+            if isinstance(outcome, Refused) or result.text.startswith("OOM"):
+                self._clock.callLater(RETRY_SECONDS, partial(self._put_back, undo))
             else:
-                then(outcome)
+                text = f"may have lost what it popped for a caller that had left: {result.text}"
+                self._server.log.alert("pop", text)
 
         if not self._server.driver.halted:
-            self._server.submit(request_id, command, self._deferred(answered))
-
-    def _deferred(self, then: Callable[[Outcome], None]) -> Callable[[Outcome], None]:
-        """Wait for the end of the reactor's turn, which may show that the caller has left."""
-
-        def answered(outcome: Outcome) -> None:
-            self._clock.callLater(0, partial(then, outcome))
-
-        return answered
-
-
-def _new_id() -> RequestID:
-    return RequestID(f"pop-{secrets.token_hex(8)}", 1)
-
-
-def _after(request_id: RequestID) -> RequestID:
-    return RequestID(request_id.client, request_id.sequence + 1)
+            self._server.submit(request_id, undo, answered)

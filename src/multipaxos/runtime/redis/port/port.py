@@ -146,7 +146,6 @@ class ClientPort(PortContext, Factory):
         """Tell waiters and subscribers of a link that names *keys*, or of a jump past some."""
         self.waiters.stir(keys)
         if isinstance(news, Changes):
-            self.waiters.pops.note_jump()
             if self.channels and can_publish(self.service.replica.machine):
                 self.channels.interrupt()
         elif self.channels:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.blocking import Wait
 from multipaxos.machines.expiry import by_key
 from multipaxos.machines.pages import elements_at
@@ -24,7 +24,7 @@ from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.long_reads import LOOK, Submitter
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
-from multipaxos.runtime.redis.port.pops import Pop, Pops
+from multipaxos.runtime.redis.port.pops import Pop, Pops, Record
 
 POPS_TOGETHER = 128
 """So many waiters of a server have a pop under way. More would fill the protocol's queue."""
@@ -35,15 +35,14 @@ class Waiter:
     """
     A client whose *command* has this *wait*. *on_outcome* gets its end: None if nothing was found.
 
-    *record* is called for each of its pops, and returns what gets that pop's outcome. State: its
-    *pop*, if one is under way; whether this server's state *is_current*, that is no older than the
-    wait; and whether its time *is_up*.
+    *record* is told of each of its pops. State: its *pop*, if one is under way; whether this
+    server's state *is_current*, that is no older than the wait; and whether its time *is_up*.
     """
 
     command: Command
     wait: Wait
     on_outcome: Callable[[Outcome | None], None]
-    record: Callable[[RequestID], Callable[[Outcome], None]]
+    record: Record
     pop: Pop | None = None
     is_current: bool = False
     is_up: bool = False
@@ -61,7 +60,7 @@ class Waiters:
 
     def __init__(self, server: Node, clock: Scheduler) -> None:
         """Serve the waiters of *server*."""
-        self.pops = Pops(server, clock)
+        self._pops = Pops(server, clock)
         self._server, self._clock = server, clock
         self._reader = Submitter("waiters", server, server.replica, clock)
         self._all: dict[Waiter, None] = {}
@@ -100,7 +99,7 @@ class Waiters:
             if not any(lines.values()):
                 del self._lines[key]
         if waiter.pop is not None:
-            self.pops.withdraw(waiter.pop)
+            self._pops.withdraw(waiter.pop)
         self.stir(waiter.wait.keys)
 
     def stir(self, keys: Collection[str] | None) -> None:
@@ -150,11 +149,9 @@ class Waiters:
         self.stir(())
 
     def _pop(self, waiter: Waiter) -> None:
-        request_id, popped = self.pops.next_id(), partial(self._popped, waiter)
-        waiter.pop = Pop(request_id, waiter.command, waiter.record(request_id), popped)
+        waiter.pop = self._pops.submit(waiter.command, waiter.record, partial(self._popped, waiter))
         self._popping.add(waiter)
         self._new.pop(waiter, None)
-        self.pops.submit(waiter.pop)
 
     def _popped(self, waiter: Waiter, outcome: Outcome) -> None:
         waiter.pop, waiter.is_current = None, True
