@@ -1,6 +1,5 @@
 """What drawn commands miss: loops in scripts, older chains, users' machines, bad packing."""
 
-from random import Random
 from typing import Any
 
 from immutables import Map
@@ -10,7 +9,6 @@ from typing_extensions import override
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.earlier import with_durations
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.patterns import matcher, names_matching
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
@@ -62,19 +60,6 @@ def test_what_is_invalid_stays_as_it_is_until_it_is_refused() -> None:
     assert machine.dated(("NONSENSE",), 1) == ("NONSENSE",)
     assert machine.refusal(("SET", "k", "v", "EX", "5", "NOW", "1")) == SYNTAX
     assert machine.refusal(malformed) is not None
-
-
-def test_short_names_are_matched_like_keys_but_nothing_is_compiled() -> None:
-    """A client may subscribe to many patterns at once, and each could take milliseconds."""
-    rng = Random(1)
-    names = ["".join(rng.choices("ab-]^\\[", k=rng.randrange(4))) for _ in range(40)]
-    patterns = ["".join(rng.choices("ab-[[]]^\\*?é", k=rng.randrange(8))) for _ in range(500)]
-    compiled = matcher.cache_info()
-
-    found = [names_matching(pattern, names) for pattern in patterns]
-
-    assert matcher.cache_info() == compiled
-    assert found == [[*filter(matcher(pattern), names)] for pattern in patterns]
 
 
 def test_a_subclass_applies_every_command_itself() -> None:

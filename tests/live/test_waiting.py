@@ -34,19 +34,17 @@ def test_waits_go_on_when_the_master_is_killed(
     tmp_path: Path, has_tls: bool, protocol: int
 ) -> None:
     """The caller that was first in line has left, and takes nothing."""
-    cluster, kind, options = LiveCluster(tmp_path, master=True), redis.Connection, {}
+    kind: Any = redis.Connection
+    cluster, options = LiveCluster(tmp_path, master=True), {}
     if has_tls:
         Authority(tmp_path).issue("server")
         cluster.config_path.write_text(cluster.config_path.read_text() + TLS)
         kind, options = redis.SSLConnection, {"ssl_ca_certs": str(tmp_path / "ca.crt")}
 
     def connect(uid: str) -> Any:
-        host, port = (
-            cluster.config.servers[uid].client.host,
-            cluster.config.servers[uid].client.port,
-        )
+        address = cluster.config.servers[uid].client
         usual = {"protocol": protocol, "socket_timeout": WAIT_SECONDS_MAX, "decode_responses": True}
-        connection: Any = kind(host=host, port=port, **usual, **options)
+        connection: Any = kind(host=address.host, port=address.port, **usual, **options)
         stack.callback(connection.disconnect)
         for _ in range(SIMPLE_IN_A_ROW + 1):  # The I/O worker takes it over, if there is one.
             ask(connection, "INCR", "n")
@@ -60,7 +58,7 @@ def test_waits_go_on_when_the_master_is_killed(
         def masters() -> list[str]:
             return [uid for uid in UIDS if "lease:held" in ask(askers[uid], "INFO")]
 
-        assert wait_until(masters, seconds=WAIT_SECONDS_MAX)
+        assert wait_until(lambda: bool(masters()), seconds=WAIT_SECONDS_MAX)
         master, *_ = masters() or UIDS
         one, other = (uid for uid in UIDS if uid != master)
         leaver, waiter, subscriber = connect(one), connect(one), connect(one)

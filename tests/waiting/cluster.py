@@ -131,7 +131,11 @@ class Cluster:
 
     def _start(self, uid: str, directory: Path, has_master: bool, seed: int) -> Server:
         options = ServerOptions(
-            config=built_in_config(), uid=uid, directory=directory, is_master=has_master, trace=directory / f"{uid}.trace" if self._is_traced else None
+            config=built_in_config(),
+            uid=uid,
+            directory=directory,
+            is_master=has_master,
+            trace=directory / f"{uid}.trace" if self._is_traced else None,
         )
         with pytest.MonkeyPatch.context() as patch:
             clock = partial(BootTimeClock, seconds=self.reactor.seconds)
@@ -158,7 +162,9 @@ def leave(client: Client) -> None:
 
 
 @contextmanager
-def running(directory: Path, *, has_master: bool = True, seed: int = 0, is_traced: bool = False) -> Iterator[Cluster]:
+def running(
+    directory: Path, *, has_master: bool = True, seed: int = 0, is_traced: bool = False
+) -> Iterator[Cluster]:
     """Yield a cluster whose servers run."""
     cluster = Cluster(directory, has_master=has_master, seed=seed, is_traced=is_traced)
     try:

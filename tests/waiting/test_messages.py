@@ -7,7 +7,7 @@ from tests.users.server import Client
 from tests.waiting.cluster import Cluster
 
 from multipaxos.chain.messages import Envelope, Forward
-from multipaxos.runtime.redis.port.channels import BACKLOG_BYTES_MAX
+from multipaxos.runtime.redis.port import connection
 
 MEGABYTE = "x" * 2**20
 PUBLISHING = "redis.call('SET', 'k', ARGV[1]); return redis.call('PUBLISH', 'news', ARGV[1])"
@@ -196,12 +196,16 @@ def test_in_resp3_a_reply_precedes_the_message_that_it_causes(cluster: Cluster) 
 
 
 @pytest.mark.parametrize("limit", ["backlog", "budget"])
-def test_a_slow_subscriber_is_never_skipped(cluster: Cluster, limit: str) -> None:
+def test_a_slow_subscriber_is_never_skipped(
+    cluster: Cluster, limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It gets all that it missed while it did not read, until that is too much to keep."""
     port = cluster.servers["A"].port
     slow, quick = (cluster.connect("A", "SUBSCRIBE news") for _ in range(2))
     if limit == "budget":
         port.budget.bytes_max = 4 * 2**20
+    else:
+        monkeypatch.setattr(connection, "BACKLOG_BYTES_MAX", 4 * 2**20)
 
     def publish(count: int) -> None:
         for _ in range(count):
@@ -213,12 +217,11 @@ def test_a_slow_subscriber_is_never_skipped(cluster: Cluster, limit: str) -> Non
     assert heard(slow) == []
     slow.connection.resumeProducing()
     slow.connection.pauseProducing()
-    count = 4 if limit == "budget" else BACKLOG_BYTES_MAX // 2**20
-    publish(count)
+    publish(4)
     cluster.run()
 
     assert (len(heard(slow)), slow.transport.is_open()) == (3, False)
-    assert (len(heard(quick)), quick.transport.is_open()) == (3 + count, True)
+    assert (len(heard(quick)), quick.transport.is_open()) == (7, True)
     assert (port.budget.evicted, port.budget.used_bytes) == (1, 0)
 
 

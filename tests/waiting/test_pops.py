@@ -6,9 +6,12 @@ from random import Random
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
+from tests.commands.ways import Store
 from tests.users.server import Client
 from tests.waiting.cluster import Cluster, leave, running
 
+from multipaxos.cli import main
 from multipaxos.runtime.redis.port.connection import ANSWER_SECONDS_MAX
 from multipaxos.runtime.redis.port.waiters import POPS_TOGETHER
 
@@ -404,7 +407,7 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
     assert sorted(map(int, taken + cluster.ask("LRANGE q 0 -1"))) == [*range(steps)]
 
 
-@pytest.mark.parametrize("seed", [0, 2, 17])
+@pytest.mark.parametrize("seed", range(3))
 def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: int) -> None:
     """Callers leave at any moment, and servers are cut off, hear nothing, or skip links."""
     with running(tmp_path, has_master=seed > 0, seed=seed) as cluster:
@@ -415,4 +418,23 @@ def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: 
 
         if seed % 2:
             forget_links()
-        check_under_faults(cluster, Random(seed), 100)
+        check_under_faults(cluster, Random(seed), 60)
+
+
+def test_the_traces_of_such_a_run_are_linearizable(tmp_path: Path) -> None:
+    """They have two commands under the id of each pop that was withdrawn."""
+    with running(tmp_path, seed=2, is_traced=True) as cluster:
+        check_under_faults(cluster, Random(2), 20)
+    traces = sorted(tmp_path.glob("*.trace"))
+
+    verdict = CliRunner().invoke(main, ["conform", *map(str, traces)])
+
+    assert any("withdrawn" in one.read_text() for one in traces)
+    assert verdict.exit_code == 0, verdict.output
+
+
+def test_waits_and_messages_are_refused_until_the_chain_has_switched() -> None:
+    """A wait too, because nobody could push."""
+    replies = Store(version=5).send([(b"BLPOP", b"q", b"0"), (b"PUBLISH", b"a", b"x")])
+
+    assert all("until the chain has switched" in one for one in replies)

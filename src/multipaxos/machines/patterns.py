@@ -1,9 +1,8 @@
 """Redis' patterns for keys: ``*``, ``?``, ``[abc]``, ``[^a]``, ``[a-z]``, and a backslash."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import lru_cache
-from itertools import pairwise
 
 PATTERN_CHARACTERS_MAX = 1024
 PATTERNS_REMEMBERED = 128
@@ -13,7 +12,6 @@ _SIGN = re.compile(r"(\\.?|\[(?:\\.|[^\]\\]++)*+\]|[^\[])|(.+)", re.DOTALL)
 """An escaped character, a class or any other character; or all from an unclosed bracket on."""
 _LITERAL = re.compile(r"\\?.", re.DOTALL)
 _MEMBER = re.compile(r"\\.|.-[^\\]|.", re.DOTALL)
-_WIDE = re.compile(r"[^\x00-\x7f]")
 
 
 @lru_cache(maxsize=PATTERNS_REMEMBERED)
@@ -32,42 +30,6 @@ def matcher(pattern: str) -> Callable[[str], object]:
     *middle, last = others
     jumps = "".join(f"(?>.*?{part})" for part in middle if part)
     return re.compile(f"{first}{jumps}.*{last}", re.DOTALL).fullmatch
-
-
-def names_matching(pattern: str, names: Sequence[str]) -> list[str]:
-    """
-    Return those of the short ASCII *names* that match. Compiling *pattern* would take far longer.
-
-    >>> names_matching("[b-é]?", ["at", "by", "c"]), names_matching("???*", ["at"])
-    (['by'], [])
-    """
-    signs = _signs(_WIDE.sub("\x80", pattern))
-    names = [name for name in names if len(name) >= len(signs) - signs.count("*")]
-    if not names:
-        return []
-    needed = [sign for before, sign in pairwise(["", *signs]) if not before == sign == "*"]
-    allowed = [None if sign == "*" else _ascii_in(sign) for sign in needed]
-    return [name for name in names if _fits(name, allowed)]
-
-
-def _fits(name: str, allowed: Sequence[int | None]) -> bool:
-    """Tell whether each character of *name* is *allowed* in its place; None is a star."""
-    ends = {0}
-    for bits in allowed:
-        if bits is None:
-            ends = {*range(min(ends, default=len(name) + 1), len(name) + 1)}
-        else:
-            ends = {end + 1 for end in ends if end < len(name) and bits >> ord(name[end]) & 1}
-    return len(name) in ends
-
-
-def _ascii_in(sign: str) -> int:
-    """Return the ASCII characters that *sign* matches, each as the bit of its number."""
-    is_negated, ranges = _ranges_of(sign)
-    bits = 0
-    for first, last in ranges:
-        bits |= (2 << ord(last)) - (1 << ord(first))
-    return ~bits if is_negated else bits
 
 
 def work_to_compile(pattern: str) -> int:

@@ -9,11 +9,11 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
 from multipaxos.machines.keyed import WALKING
-from multipaxos.machines.patterns import names_matching
+from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
-from multipaxos.machines.texts import text_of, value_of
+from multipaxos.machines.texts import spelled, text_of, value_of
 from multipaxos.machines.units import command_from
 from multipaxos.runtime.node.rights import ALL_RIGHTS, LOGIN, Rights
 from multipaxos.runtime.redis.commands import (
@@ -256,7 +256,7 @@ def _command_list(request: Request) -> Action:
         case []:
             found = names
         case [by, "pattern" | "PATTERN", pattern] if by.upper() == "FILTERBY":
-            found = names_matching(pattern, names)
+            found = [*filter(matcher(spelled(pattern)), names)]
         case _:
             raise RefusedError("ERR syntax error")
     return Say(reply=resp.array([resp.bulk(name) for name in found]))
