@@ -27,10 +27,10 @@ def test_clients_share_an_id_and_its_outcome() -> None:
     ((name, command, _),) = coalescer.join(TWO)
 
     assert command == ("PIPELINE", "3", "SET", "a", "1", "2", "INCR", "b")
-    assert not coalescer.answer(RequestID("other", 1), outcome)
-    assert coalescer.answer(name, outcome)
+    assert list(coalescer.under_way) == [name]
+    coalescer.answer(name, outcome)
     assert told == [(TWO, outcome)]
-    assert next(coalescer.join(TWO))[0] == RequestID(name.client, name.sequence + 1)
+    assert coalescer.join(TWO)[0][0] == RequestID(name.client, name.sequence + 1)
 
 
 def test_each_client_gets_its_own_result() -> None:

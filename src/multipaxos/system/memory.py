@@ -37,7 +37,6 @@ OUT_OF_MEMORY = (
 """The reason that a server gives when an allocation fails."""
 
 _M_ARENA_MAX = -8
-_unchecked_bytes = 0
 
 
 def is_out_of_memory(error: BaseException | None) -> bool:
@@ -50,18 +49,10 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 
 def check_room(text: bytes) -> None:
-    """
-    Raise MemoryError unless there is room to decode the JSON *text*; short ones share a check.
-
-    msgspec crashes the process if it cannot allocate a string.
-    """
-    global _unchecked_bytes  # noqa: PLW0603 - memory belongs to the process
-    _unchecked_bytes += len(text)
-    if _unchecked_bytes >= MEASURE_BYTES:
-        _unchecked_bytes = 0
-        words = text.count(b'",') if len(text) >= MEASURE_BYTES else 0
-        # This takes addresses only: the pages are never touched.
-        bytes(RESERVE_BYTES + len(text) + WORD_BYTES * words)
+    """Raise MemoryError unless there is room to decode the JSON *text*: msgspec would crash."""
+    words = text.count(b'",') if len(text) >= MEASURE_BYTES else 0
+    # This takes addresses only: the pages are never touched.
+    bytes(RESERVE_BYTES + len(text) + WORD_BYTES * words)
 
 
 def save_addresses() -> None:
@@ -88,7 +79,8 @@ class Headroom:
     the process is measured too. While it uses too much, the state may not grow beyond the size that
     it had when that began. Deleting keys then makes room, even if Python keeps the freed memory.
 
-    State: the present *state_bytes_max*, and the state's size when the process was last measured.
+    State: the present *state_bytes_max*, and the sizes that are *roomy*: they are below that, and
+    close to the state's size when the process was last measured.
     """
 
     def __init__(self, limit_bytes: int, used_bytes: Callable[[int], int] | None = None) -> None:
@@ -96,18 +88,18 @@ class Headroom:
         self.state_bytes_max = self._share = int(STATE_SHARE * limit_bytes)
         self._limit_bytes = limit_bytes
         self._used_bytes = used_bytes or _used_of
-        self._measured_at = 0
+        self.roomy = range(min(MEASURE_BYTES, self._share))
 
     def room(self, state_bytes: int) -> int:
         """Return by how many bytes a state of *state_bytes* may grow; 0 or less if it may not."""
-        has_changed = abs(state_bytes - self._measured_at) >= MEASURE_BYTES
-        if has_changed or state_bytes >= self.state_bytes_max:
-            self._measured_at = state_bytes
+        if state_bytes not in self.roomy:
             if self._used_bytes(self._limit_bytes) < USED_SHARE * self._limit_bytes:
                 self.state_bytes_max = self._share
             elif self.state_bytes_max == self._share:
                 # A state that is smaller than this is not what fills the memory.
                 self.state_bytes_max = min(self._share, max(state_bytes, self._share // WIDEST))
+            until = min(state_bytes + MEASURE_BYTES, self.state_bytes_max)
+            self.roomy = range(state_bytes - MEASURE_BYTES + 1, until)
         return self.state_bytes_max - state_bytes
 
 

@@ -22,7 +22,7 @@ from multipaxos.machines import charter
 from multipaxos.machines.state_machine import Result, State
 from multipaxos.machines.values import freeze, result_from_plain, result_to_plain, thaw
 from multipaxos.runtime.codec import wire
-from multipaxos.system.memory import check_room
+from multipaxos.system.memory import MEASURE_BYTES, check_room
 
 T = TypeVar("T")
 
@@ -39,6 +39,7 @@ _CACHE_BYTES = LINKS_MAX * 2**20
 
 as_proposal: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
 _NULL = msgspec.Raw(b"null")
+_unchecked_bytes = 0
 _encode_into = msgspec.json.Encoder().encode_into
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
@@ -81,7 +82,11 @@ def as_json(value: object) -> bytes:
 
 def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
     """Return the structure in *text*; MalformedDatagramError for anything else."""
-    check_room(text)
+    global _unchecked_bytes  # noqa: PLW0603 - memory belongs to the process
+    _unchecked_bytes += len(text)
+    if _unchecked_bytes >= MEASURE_BYTES:  # Short texts share a check.
+        _unchecked_bytes = 0
+        check_room(text)
     try:
         return decoder.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

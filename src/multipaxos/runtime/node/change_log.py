@@ -8,7 +8,7 @@ on all servers, so a watcher can resume on another server.
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple, TypeAlias
 
 from immutables import Map
@@ -16,7 +16,6 @@ from immutables import Map
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.conversions import told_by
-from multipaxos.machines.pipelines import characters_in
 from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import State, changes_of
 from multipaxos.machines.texts import spelled
@@ -103,19 +102,16 @@ class ChangeLog:
             self._free(news.before)
             if not self._listeners:  # Watchers would get a gap after all the work.
                 news = Changes(link=news.link, changes=None)
-        if isinstance(news, Applied):
-            self._defer(news, keys)
-            if not (self._listeners or self._wake):
-                return
-            news = self._find_out()
-        else:
+        if isinstance(news, Changes):
             if news.changes is None:
                 self._applied.clear()
             self._find_out()
             self._remember(news)
-        for listener in tuple(self._listeners.values()):
-            listener(news)
-        self._wake_for(news)
+            self._announce(news)
+        else:
+            self._defer(news, keys)
+            if self._listeners or self._wake:
+                self._announce(self._find_out())
 
     def close(self) -> None:
         """Close the log and wake all watchers."""
@@ -185,16 +181,13 @@ class ChangeLog:
 
     def _defer(self, applied: Applied, keys: Iterable[str] | None) -> None:
         """Keep a link that names *keys*, and forget the oldest ones if they hold too much."""
-        commands, before = applied.commands, applied.before
-        words = carried = replaced = 0
-        for command in commands:
-            words += len(command)
-            carried += characters_in(command)
+        before, words, replaced = applied.before, [*chain.from_iterable(applied.commands)], 0
         if type(before) is Map and applied.machine.is_keyed:
             for old in (before,) if keys is None else map(before.get, keys):
                 replaced += len(old) if type(old) is str else size_of(old)
         # Each change keeps about a kilobyte of the previous state alive.
-        count, characters = max(len(commands), words // WORDS_PER_CHANGE), max(carried, replaced)
+        count = max(len(applied.commands), len(words) // WORDS_PER_CHANGE)
+        characters = max(sum(map(len, words)), replaced)
         self._applied.append((applied, count, characters))
         self._applied_commands += count
         self._applied_characters += characters
@@ -230,7 +223,9 @@ class ChangeLog:
         self._changes.clear()
         self._characters, self._complete_after = 0, Position(link, END_OF_LINK)
 
-    def _wake_for(self, news: Changes) -> None:
+    def _announce(self, news: Changes) -> None:
+        for listener in tuple(self._listeners.values()):
+            listener(news)
         if news.changes is None:
             self._wake_those(self._wake, self.next_number - 1)
         else:

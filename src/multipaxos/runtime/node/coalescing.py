@@ -27,8 +27,8 @@ class Coalescer(Generic[K]):
     """
     Coalesces commands. Each has a key that identifies its caller.
 
-    State: *waits*, the commands not yet submitted; the coalesced requests in flight, each with its
-    commands and the keys of those who gave up; and the ids that are free for the next ones.
+    State: *waits*, the commands not yet submitted; the coalesced requests *under way*, each with
+    its commands and the keys of those who gave up; and the ids that are free for the next ones.
     """
 
     def __init__(
@@ -38,7 +38,7 @@ class Coalescer(Generic[K]):
         self.waits: dict[K, Command] = {}
         self._machine = machine
         self._tell = tell
-        self._under_way: dict[RequestID, tuple[dict[K, Command], set[K]]] = {}
+        self.under_way: dict[RequestID, tuple[dict[K, Command], set[K]]] = {}
         self._free_ids: list[RequestID] = []
 
     def pop(self, at_most: int) -> dict[K, Command]:
@@ -48,29 +48,20 @@ class Coalescer(Generic[K]):
         waits, self.waits = self.waits, {}
         return waits
 
-    def join(self, commands: dict[K, Command]) -> Iterator[tuple[RequestID, Command, None]]:
-        """Yield *commands* as few requests, as the protocol takes them."""
-        groups = [(commands, False)] if len(commands) == 1 else self._groups(commands)
-        for group, are_reads in groups:
-            client, number = (
-                self._free_ids.pop() if self._free_ids else (f"coalesced-{secrets.token_hex(8)}", 0)
-            )
-            request_id, each = RequestID(client, number + 1), tuple(group.values())
-            self._under_way[request_id] = group, set()
-            yield (
-                request_id,
-                each[0] if len(each) == 1 else pipelines.pack(each, reads=are_reads),
-                None,
-            )
+    def join(self, commands: dict[K, Command]) -> list[tuple[RequestID, Command, None]]:
+        """Return *commands* as few requests, as the protocol takes them."""
+        if len(commands) == 1:
+            (command,) = commands.values()
+            return [(self._begin(commands), command, None)]
+        return [
+            (self._begin(group), _packed(tuple(group.values()), reads=are_reads), None)
+            for group, are_reads in self._groups(commands)
+        ]
 
-    def answer(self, request_id: RequestID, outcome: Outcome) -> bool:
-        """Tell the *outcome* of a coalesced request; return False if *request_id* is not one."""
-        joined = self._under_way.pop(request_id, None)
-        if joined is None:
-            return False
+    def answer(self, request_id: RequestID, outcome: Outcome) -> None:
+        """Tell the *outcome* of a request that is under way."""
         self._free_ids.append(request_id)
-        self._tell(joined[0], outcome)
-        return True
+        self._tell(self.under_way.pop(request_id)[0], outcome)
 
     def leave(self, key: K, withdraw: Callable[[RequestID], None]) -> Command | None:
         """
@@ -78,15 +69,24 @@ class Coalescer(Generic[K]):
 
         A coalesced request that nobody waits for any more is given to *withdraw*.
         """
-        for request_id, (commands, gone) in self._under_way.items():
+        for request_id, (commands, gone) in self.under_way.items():
             if key in commands:
                 gone.add(key)
                 if len(gone) == len(commands):
                     # Its id is never used again: it may be proposed already.
-                    del self._under_way[request_id]
+                    del self.under_way[request_id]
                     withdraw(request_id)
                 return commands[key]
         return self.waits.pop(key, None)
+
+    def _begin(self, commands: dict[K, Command]) -> RequestID:
+        """Return an id for the request of *commands*, which is now under way."""
+        client, number = (
+            self._free_ids.pop() if self._free_ids else (f"coalesced-{secrets.token_hex(8)}", 0)
+        )
+        request_id = RequestID(client, number + 1)
+        self.under_way[request_id] = commands, set()
+        return request_id
 
     def _groups(self, commands: dict[K, Command]) -> Iterator[tuple[dict[K, Command], bool]]:
         """Yield groups of writes, then groups of reads, which a master answers without a link."""
@@ -99,6 +99,10 @@ class Coalescer(Generic[K]):
         writes = {key: commands[key] for key in commands if key not in reads} if reads else commands
         yield from ((group, False) for group in _split(writes, PIPELINE_COMMANDS_MAX))
         yield from ((group, True) for group in _split(reads, READS_MAX))
+
+
+def _packed(commands: Sequence[Command], *, reads: bool) -> Command:
+    return commands[0] if len(commands) == 1 else pipelines.pack(commands, reads=reads)
 
 
 def _split(commands: dict[K, Command], at_most: int) -> list[dict[K, Command]]:

@@ -1,17 +1,21 @@
 """The requests of a server's clients, on their way to the protocol and back."""
 
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from itertools import chain
 from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.conversions import asked_of, is_earlier, is_unpacked, told_by
-from multipaxos.machines.earlier import with_durations, without_bounds, without_limits
+from multipaxos.machines.conversions import asked_of, is_unpacked, told_by
+from multipaxos.machines.earlier import (
+    NEWEST_VERSION,
+    with_durations,
+    without_bounds,
+    without_limits,
+)
 from multipaxos.machines.keyed import HEAVY
 from multipaxos.machines.pipelines import NAMES, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
@@ -49,6 +53,9 @@ SHORT_OF_MEMORY = Refused(
 TOO_MANY_ABANDONED = busy("too many long requests wait already")
 TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_COSTLY.text.removeprefix("REFUSED "))
 """An earlier version of the machine would not refuse such a request itself."""
+
+_MAY_BE_HEAVY = HEAVY | NAMES
+_first, _second = itemgetter(0), itemgetter(1)
 
 
 class Requests:
@@ -165,48 +172,55 @@ class Requests:
     def _plan(self, seconds: float) -> None:
         if not self._is_planned:
             self._is_planned = True
-            self._clock.callLater(seconds, partial(self.hand_over, as_planned=True))
+            self._clock.callLater(seconds, self._hand_over_as_planned)
 
-    def hand_over(self, *, as_planned: bool = False) -> None:
+    def _hand_over_as_planned(self) -> None:
+        self._is_planned = False
+        self.hand_over()
+
+    def hand_over(self) -> None:
         """Give the protocol what was gathered; during a save, the driver's next pause does."""
-        if as_planned:
-            self._is_planned = False
         if self.driver.is_saving:
             return
-        replica, gathered, self._gathered = self._replica, self._gathered, []
-        room = self.headroom.room(replica.snapshot.tally().bytes)
+        replica, requests, self._gathered = self._replica, self._gathered, []
+        size = replica.snapshot.tally().bytes
+        is_full = size not in self.headroom.roomy and self.headroom.room(size) <= 0
         for source in self._sources:
-            if not source.waits:
-                continue
-            taken = len(replica.queue) + len(gathered) + len(self._held)
-            commands = source.pop(replica.queue_max - taken)
-            for coalesced in chain.from_iterable(map(source.join, self._groups(commands, room))):
-                self._trace_call(*coalesced[:2])
-                gathered.append(coalesced)
             if source.waits:
-                self._plan(ROOM_SECONDS)
-        gathered = self._in_turn(gathered)
-        if self.is_held is not None:
-            offered, gathered = gathered, []
-            for request in offered:
-                (self._held if self.is_held(*request[:2]) else gathered).append(request)
-        gathered = self._understood(list(self._that_fit(gathered, room)))
-        if gathered:
-            self.driver.run(replica.propose_updates, gathered)
+                self._coalesce(source, requests, is_full=is_full)
+        names = map(_first, map(_second, requests))
+        if is_full or self._costly or self.is_held or not _MAY_BE_HEAVY.isdisjoint(names):
+            requests = self._that_fit(self._not_held(self._in_turn(requests)), size)
+        if replica.machine.version < NEWEST_VERSION or replica.snapshot.charter is None:
+            requests = self._understood(requests)
+        if requests:
+            self.driver.run(replica.propose_updates, requests)
 
-    def _groups(self, commands: dict[K, Command], room: int) -> list[dict[K, Command]]:
+    def _coalesce(self, source: Coalescer[K], requests: list[_Request], *, is_full: bool) -> None:
+        """Add to *requests* what waits in *source*, as far as the protocol's queue has room."""
+        replica, first = self._replica, len(requests)
+        commands = source.pop(replica.queue_max - len(replica.queue) - first - len(self._held))
+        for group in self._groups(commands, is_full=is_full) if len(commands) > 1 else (commands,):
+            requests += source.join(group)
+        if self._trace is not None:
+            for request_id, command, _ in requests[first:]:
+                self._trace_call(request_id, command)
+        if source.waits:
+            self._plan(ROOM_SECONDS)
+
+    def _groups(self, commands: dict[K, Command], *, is_full: bool) -> list[dict[K, Command]]:
         """Return *commands* in groups that may share a request. A costly one goes alone."""
-        if room <= 0:
+        if is_full:
             # When memory is short, a deletion must not be refused with another client's write.
             return [dict([item]) for item in commands.items()]
-        if HEAVY.isdisjoint(map(itemgetter(0), commands.values())):
+        if HEAVY.isdisjoint(map(_first, commands.values())):
             return [commands]
         costly = [key for key, command in commands.items() if not self._is_cheap(command)]
         return [*({key: commands.pop(key)} for key in costly), commands]
 
     def affordable(self, commands: Sequence[Command]) -> int:
         """Return how many of the first *commands* may share a request; at least one."""
-        if HEAVY.isdisjoint(map(itemgetter(0), commands)):
+        if HEAVY.isdisjoint(map(_first, commands)):
             return len(commands)
         return max(1, try_out(self._replica, commands, WORK_TOGETHER).finished)
 
@@ -245,8 +259,16 @@ class Requests:
         if self._costs.pop(request_id, None) is not None and self._costly:
             self._plan(0)
 
-    def _that_fit(self, requests: Iterable[_Request], room: int) -> Iterator[_Request]:
-        """Yield *requests*, but refuse writes once the state has no *room* left in memory."""
+    def _not_held(self, requests: list[_Request]) -> list[_Request]:
+        """Return *requests*, but keep those that are held for :meth:`release`."""
+        free: list[_Request] = []
+        for request in requests:
+            (self._held if self.is_held and self.is_held(*request[:2]) else free).append(request)
+        return free
+
+    def _that_fit(self, requests: list[_Request], size: int) -> list[_Request]:
+        """Return *requests*, but refuse writes once a state of *size* has no room to grow."""
+        fitting, room = [], self.headroom.room(size)
         for request in requests:
             request_id, command, _ = request
             # No unit of work builds more than two bytes.
@@ -258,7 +280,8 @@ class Requests:
                 self.answer(Answer(request_id=request_id, outcome=SHORT_OF_MEMORY))
             else:
                 room -= max(0, growth)
-                yield request
+                fitting.append(request)
+        return fitting
 
     def _understood(self, requests: list[_Request]) -> list[_Request]:
         """Return *requests* in a form that all servers know: older ones may still be members."""
@@ -281,16 +304,18 @@ class Requests:
 
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""
+        request_id, outcome, machine = answer.request_id, answer.outcome, self._replica.machine
         if self._costs or self._abandoned:
-            self._note_end(answer.request_id)
-        machine, outcome = self._replica.machine, answer.outcome
-        if is_earlier(machine) and isinstance(outcome, Chosen):
+            self._note_end(request_id)
+        if machine.version < NEWEST_VERSION and isinstance(outcome, Chosen):
             outcome = Chosen(link=outcome.link, result=told_by(machine, outcome.result))
-        self._trace_return(answer.request_id, outcome)
+        if self._traced:
+            self._trace_return(request_id, outcome)
         for source in self._sources:
-            if source.answer(answer.request_id, outcome):
+            if request_id in source.under_way:
+                source.answer(request_id, outcome)
                 return
-        self._tell(answer.request_id, outcome)
+        self._tell(request_id, outcome)
 
     def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
         """Do not call *on_outcome* for the request, which goes on if the protocol has it."""
