@@ -25,7 +25,12 @@ from multipaxos.instruments.simulation.nemesis.swarm import SwarmConfig, draw_sw
 from multipaxos.instruments.simulation.network_model import CALM
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, draw_steps
 from multipaxos.instruments.simulation.random_source import RandomSource
-from multipaxos.instruments.simulation.workloads.commands import NoCommandError, commands_of
+from multipaxos.instruments.simulation.workloads.collections import CollectionCommands
+from multipaxos.instruments.simulation.workloads.commands import (
+    Commands,
+    NoCommandError,
+    commands_of,
+)
 from multipaxos.instruments.simulation.workloads.schedule import (
     Request,
     churning,
@@ -35,6 +40,7 @@ from multipaxos.instruments.simulation.workloads.schedule import (
 )
 from multipaxos.instruments.simulation.workloads.scripts import with_scripts
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
+from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
@@ -170,6 +176,11 @@ class RunPlan:
         return self.focus == "scripts" and is_possible
 
     @property
+    def uses_collections(self) -> bool:
+        """Whether clients use lists and sorted sets: that is the focus, and the chain has them."""
+        return self.focus == "collections" and self.asked_machine.forms == Dictionary.forms
+
+    @property
     def demands_progress(self) -> bool:
         """Whether every request must be answered in the end, which takes resolution and sync."""
         return not {"resolution", "sync"} & set(self.without)
@@ -253,11 +264,16 @@ class RunPlan:
             return drawn
         return tuple(step for step in drawn if step.number in self.kept_faults)
 
+    def commands(self, rng: Random) -> Commands:
+        """Return a generator of the clients' commands."""
+        kind = CollectionCommands if self.uses_collections else commands_of
+        return kind(self.asked_machine, rng)
+
     def request_schedule(self) -> tuple[Request, ...]:
         """Return the requests that are kept."""
         drawn = draw_requests(
             self.seed,
-            machine=self.asked_machine,
+            commands=self.commands(Random(f"{self.seed}/commands")),
             rate=self.rate,
             reads=self.reads,
             seconds=self.seconds,

@@ -42,7 +42,8 @@ from multipaxos.instruments.simulation.operations.schedule import StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
-from multipaxos.instruments.simulation.workloads.commands import Commands, commands_of
+from multipaxos.instruments.simulation.workloads.collections import PlainCollections
+from multipaxos.instruments.simulation.workloads.commands import Commands
 from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.instruments.simulation.workloads.timed_history import check_timed
 from multipaxos.machines import find_machine
@@ -346,7 +347,7 @@ class RandomRun:
 
     @cached_property
     def _reads(self) -> Commands:
-        return commands_of(self.plan.asked_machine, Random(f"{self.plan.variety}/reads"))
+        return self.plan.commands(Random(f"{self.plan.variety}/reads"))
 
     def _draw_read(self) -> Command:
         return self._reads.draw(0, is_read=True)
@@ -490,6 +491,8 @@ class RandomRun:
         try:
             if self.plan.runs_scripts:
                 check_timed(unit for client in self.clients for unit in client.units())
+            elif self.plan.uses_collections:
+                check_linearizable(history_of(self.cluster), PlainCollections())
             else:
                 check_linearizable(history_of(self.cluster), self.cluster.machine)
         except UndecidedError as error:

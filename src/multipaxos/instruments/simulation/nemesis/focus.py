@@ -144,6 +144,17 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         outages=(0.2, 0.5, 0.8),
         plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 20.0},
     ),
+    "collections": Focus(
+        settings={"retransmit_seconds": 0.05, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
+        limits={"part_characters": 4096, "kept_links_max": 2, "link_bytes_max": 8192},
+        messages=(Accept, Forward, SnapshotPart),
+        delay_seconds=0.05,
+        aimed=0.7,
+        triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.FETCHES_PART),
+        faults=(FaultKind.CRASH, FaultKind.CRASH_IN_SAVE, FaultKind.LOST_DISK, FaultKind.PARTITION),
+        outages=(0.02, 0.1, 0.3),
+        plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 30.0},
+    ),
     "rest": Focus(
         settings={
             "lease_seconds": 0.2,

@@ -1,6 +1,7 @@
 """The setup of a script: its servers, clients and faults."""
 
 from dataclasses import dataclass, field
+from random import Random
 from typing import Any, NamedTuple
 
 from composable_paxos import PeerID
@@ -15,6 +16,7 @@ from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.schedule import draw_faults
 from multipaxos.instruments.simulation.network_model import CALM
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
+from multipaxos.instruments.simulation.workloads.commands import commands_of
 from multipaxos.instruments.simulation.workloads.schedule import draw_requests
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
@@ -119,8 +121,9 @@ class Setup:
         asked = self.clients
         if asked is None:
             return []
+        commands = commands_of(self.machine, Random(f"{self.seed}/commands"))
         requests = draw_requests(
-            self.seed, machine=self.machine, rate=asked.rate, reads=READS, seconds=asked.seconds
+            self.seed, commands=commands, rate=asked.rate, reads=READS, seconds=asked.seconds
         )
         return [
             SimulatedClient(

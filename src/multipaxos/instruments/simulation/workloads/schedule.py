@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from multipaxos.instruments.simulation.nemesis.schedule import DRAWS
-from multipaxos.instruments.simulation.workloads.commands import commands_of, filling
+from multipaxos.instruments.simulation.workloads.commands import Commands, filling
 from multipaxos.machines.state_machine import Command, StateMachine
 
 PATIENCE_SECONDS = (4.0, 30.0, 30.0)
@@ -36,16 +36,15 @@ class Request:
 
 
 def draw_requests(
-    seed: int, *, machine: StateMachine, rate: float, reads: float, seconds: float
+    seed: int, *, commands: Commands, rate: float, reads: float, seconds: float
 ) -> tuple[Request, ...]:
     """
     Return the requests of *seconds*: *rate* a second on the average, a share of *reads* in them.
 
-    A longer run begins with the same requests as a shorter one, and every *machine* is asked at the
-    same times.
+    A longer run begins with the same requests as a shorter one, and the times do not depend on
+    the *commands*.
     """
     rng = Random(f"{seed}/requests")
-    commands = commands_of(machine, Random(f"{seed}/commands"))
     requests: list[Request] = []
     at = 0.0
     while True:
