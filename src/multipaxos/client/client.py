@@ -13,12 +13,7 @@ import hiredis
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell, Connect
-from multipaxos.client.errors import (
-    NoReplyError,
-    NotReachableError,
-    ProtocolError,
-    RefusedError,
-)
+from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError, RefusedError
 from multipaxos.client.member_list import members_of, read_member_list
 from multipaxos.client.reconfiguration import FIRST_PAUSE_SECONDS, absent_voters
 from multipaxos.client.servers import (

@@ -186,8 +186,8 @@ class ClientSession:
         """
         Ask a question that changes nothing; return the server that answered, and its reply.
 
-        Raises CommandError if the server rejects it, RefusedError if the user lacks the right, and
-        NotReachableError if no server answers.
+        With None, only greet it. Raises CommandError if the server rejects the question,
+        RefusedError if the user lacks the right, and NotReachableError if no server answers.
         """
         state, attempts = RequestState(), self._attempts(deadline)
         while not attempts.is_over:

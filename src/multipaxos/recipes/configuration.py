@@ -8,6 +8,7 @@ True
 'blue'
 """
 
+import os
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any, Self
 
@@ -18,17 +19,26 @@ from multipaxos.client.mapping import from_json
 from multipaxos.client.shell import finish
 from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
-from multipaxos.recipes.calls import (
-    Call,
-    log,
-)
+from multipaxos.recipes.calls import Call, Job, log
 from multipaxos.recipes.leases import logging_errors
 from multipaxos.recipes.recipe import Recipe, Source
-from multipaxos.system.forking import restart_after_fork
 
 READ_TOGETHER = 1000
 """The most keys that one request reads."""
 FALSE_IN_JSON = frozenset({"false", "null"})
+
+_restarts: dict[Job, Callable[[], None]] = {}
+"""What a forked process does about each job that follows changes."""
+
+
+def _restart_all() -> None:
+    for restart in tuple(_restarts.values()):
+        restart()
+
+
+if hasattr(os, "register_at_fork"):
+    # Hooks run in this order, so those of the clients and of threading have run before.
+    os.register_at_fork(after_in_child=_restart_all)
 
 
 class BaseConfiguration(Recipe, Mapping[str, Any]):
@@ -173,13 +183,13 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
 
     def _start(self) -> None:
         self._failure, self._follower = None, self.runner.job(self._follow)
-        restart_after_fork(self._follower, self._after_fork)
+        _restarts[self._follower] = self._after_fork
         self._follower.start()
 
     def _stop(self) -> None:
         follower, self._follower = self._follower, None
         if follower is not None:
-            restart_after_fork(follower, None)
+            _restarts.pop(follower, None)
             follower.stop()
 
     def _after_fork(self) -> None:

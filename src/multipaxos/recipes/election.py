@@ -13,10 +13,7 @@ The leader holds ``<key>/leader``, and each candidate ``<key>/candidates/<name>`
 from typing_extensions import override
 
 from multipaxos.client.shell import blocking
-from multipaxos.recipes.calls import (
-    Call,
-    offer,
-)
+from multipaxos.recipes.calls import Call, offer
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.lock_record import holder_in

@@ -14,9 +14,7 @@ from typing import Unpack
 from typing_extensions import override
 
 from multipaxos.client.shell import blocking
-from multipaxos.recipes.calls import (
-    Call,
-)
+from multipaxos.recipes.calls import Call
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Waiter
 from multipaxos.recipes.ownership import Owned

@@ -19,11 +19,7 @@ from typing import Generic, TypeAlias, TypeVar
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.lines import WAITING
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.calls import (
-    Call,
-    Deadline,
-    offer,
-)
+from multipaxos.recipes.calls import Call, Deadline, offer
 from multipaxos.recipes.crowds import Gate
 from multipaxos.recipes.leases import Hold, Leases
 

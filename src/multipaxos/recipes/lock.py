@@ -29,11 +29,7 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.machines.holds import READERS
 from multipaxos.machines.lines import COUNTER
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.calls import (
-    Call,
-    Reply,
-    is_refusal,
-)
+from multipaxos.recipes.calls import Call, Reply, is_refusal
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.lock_record import LockRecord, holder_in, parse_record

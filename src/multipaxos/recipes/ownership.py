@@ -13,9 +13,7 @@ from math import inf
 from typing import Any, TypeVar, Unpack, cast
 from weakref import ref
 
-from multipaxos.recipes.calls import (
-    Call,
-)
+from multipaxos.recipes.calls import Call
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.recipe import KeyedRecipe, Options, Source

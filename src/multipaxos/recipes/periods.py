@@ -19,12 +19,7 @@ from typing_extensions import override
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.records import marked
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.calls import (
-    Call,
-    Deadline,
-    is_outage,
-    log,
-)
+from multipaxos.recipes.calls import Call, Deadline, is_outage, log
 from multipaxos.recipes.leases import Hold, Leases
 from multipaxos.recipes.line import Attempt, Blocked, Line, Waiter
 from multipaxos.recipes.lock_record import fields_in, holder_in

@@ -26,10 +26,7 @@ from typing_extensions import override
 
 from multipaxos.client.shell import blocking
 from multipaxos.errors import MultipaxosError
-from multipaxos.recipes.calls import (
-    Call,
-    is_refusal,
-)
+from multipaxos.recipes.calls import Call, is_refusal
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line, ticket_key
 from multipaxos.recipes.recipe import KeyedRecipe

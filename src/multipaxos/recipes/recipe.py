@@ -10,12 +10,7 @@ from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import as_texts
 from multipaxos.errors import MultipaxosError
-from multipaxos.recipes.calls import (
-    Call,
-    Runner,
-    is_outage,
-    log,
-)
+from multipaxos.recipes.calls import Call, Runner, is_outage, log
 from multipaxos.recipes.crowds import Gate
 from multipaxos.recipes.leases import Hold, Leases, OnDoubt, OnLost
 from multipaxos.recipes.runners import AsyncRunner, ThreadRunner

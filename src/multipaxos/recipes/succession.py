@@ -18,10 +18,7 @@ from typing_extensions import override
 from multipaxos.machines.lines import HEIR, WAITING, bell_key
 from multipaxos.machines.records import record_text
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.calls import (
-    Call,
-    offer,
-)
+from multipaxos.recipes.calls import Call, offer
 from multipaxos.recipes.leases import IDLE_SECONDS, Hold, Leases, OnLost
 from multipaxos.recipes.line import Attempt, Blocked, Line, line_key, ticket_key
 

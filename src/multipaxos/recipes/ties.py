@@ -16,10 +16,7 @@ from typing_extensions import override
 
 from multipaxos.client.errors import RefusedError
 from multipaxos.machines.holds import ANCHORS
-from multipaxos.recipes.calls import (
-    Call,
-    offer,
-)
+from multipaxos.recipes.calls import Call, offer
 from multipaxos.recipes.leases import ANCHOR, Hold, Leases, batches
 
 NAMED_MAX = 10

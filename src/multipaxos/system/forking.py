@@ -7,7 +7,6 @@ before anything else runs there.
 """
 
 import os
-from collections.abc import Callable
 from contextlib import suppress
 from io import FileIO
 from typing import Protocol
@@ -22,20 +21,11 @@ class Forked(Protocol):
 
 
 _registered: WeakSet[Forked] = WeakSet()
-_restarts: dict[object, Callable[[], None]] = {}
 
 
 def tell_after_fork(one: Forked) -> None:
     """Call ``one.after_fork()`` in each child process, for as long as *one* exists."""
     _registered.add(one)
-
-
-def restart_after_fork(job: object, restart: Callable[[], None] | None) -> None:
-    """Call *restart* for *job* in each child process, once all is reset; None ends that."""
-    if restart is None:
-        _restarts.pop(job, None)
-    else:
-        _restarts[job] = restart
 
 
 def let_go(descriptor: int) -> None:
@@ -79,8 +69,6 @@ class Children:
 def _reset_all() -> None:
     for one in tuple(_registered):
         one.after_fork()
-    for restart in tuple(_restarts.values()):
-        restart()
 
 
 if hasattr(os, "register_at_fork"):  # Platforms without it have no fork.

@@ -14,7 +14,7 @@ from random import Random
 from typing import TypeAlias
 
 from composable_paxos import PeerID, Quorums
-from multipaxos.chain.links import Chosen, DurableState, Outcome, Refused
+from multipaxos.chain.links import Chosen, Code, DurableState, Outcome, Refused
 from multipaxos.instruments.invariants.names import AGREEMENT, PROGRESS
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -240,7 +240,7 @@ class Runbook:
             for command in (("SET", "large", text), ("MGET", "large", "large", "large")):
                 while cluster.machine.refusal(command) is None:
                     outcome = yield from self._ask(command)
-                    is_busy = isinstance(outcome, Refused) and outcome.reason.startswith("busy")
+                    is_busy = isinstance(outcome, Refused) and outcome.code is Code.BUSY
                     if outcome is not None and not is_busy:
                         break
 
