@@ -21,6 +21,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
 from multipaxos.instruments.exploration.chain.events import parts_of
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.units import inner
 from multipaxos.runtime.driver import Driver
@@ -219,7 +220,7 @@ def test_a_late_vote_costs_a_steady_master_no_work() -> None:
 def test_a_write_at_a_follower_stays_in_the_lane() -> None:
     """It is forwarded, proposed, voted for, counted and announced without the strategies."""
     cluster, master = running_with_master()
-    cluster.run_for(0.1)
+    cluster.run_for(0.2)  # By then the election is saved everywhere.
     left: list[str] = []
     for uid, server in cluster.servers.items():
         vars(server.replica).update(has_open_window=False, _step_aside=partial(left.append, uid))
@@ -336,3 +337,24 @@ def test_the_fast_path_is_dropped_with_any_strategy_it_covers(name: str) -> None
     """Otherwise it would bring back what was left out."""
     if STRATEGIES[name].strategy.is_removable:
         assert "express" not in strategy_names(master=True, without=(name,))
+
+
+class Meddling(BaseReplicatedValue):
+    """A user's strategy, which could do anything before it passes a message on."""
+
+    @override
+    def receive(self, envelope: Envelope) -> None:
+        super().receive(envelope)
+
+
+def test_the_lane_stays_closed_beside_a_strategy_that_extends_one_of_its_events() -> None:
+    """The lane relies on what it found after the last event."""
+    server = type("Server", (Meddling, compose(strategy_names(master=True))), {})
+    cluster = SimulatedCluster(founded=True, replica_class=server)
+    cluster.start()
+
+    cluster.run_for(1)
+
+    replicas: list[Any] = [each.replica for each in cluster.live()]
+    assert any(replica.lease for replica in replicas)
+    assert not any(replica._number for replica in replicas)  # noqa: SLF001

@@ -220,27 +220,24 @@ class Express(
             if envelope.instance < self.instance:
                 return True  # The link was decided without this vote.
             is_current = envelope.instance == self.instance and message.proposal_id == number
+            # If this event has sent the link, the master's own vote is not saved yet.
             if is_current and self.driving and not self.outbox.send:
                 self._count(message)
                 return True
-        elif (
-            type(message) is Forward
-            and not self.outbox.send
-            and keep_charter(message.updates)
-            and self._queue_writes(message.updates)
-        ):
-            for update in message.updates:
-                self._origins[update.request_id] = envelope.sender
-            self._propose_if_due(number)
-            return True
+        elif type(message) is Forward and not self.outbox.send:
+            if keep_charter(message.updates) and self._queue_writes(message.updates):
+                for update in message.updates:
+                    self._origins[update.request_id] = envelope.sender
+                self._propose_if_due(number)
+                return True
         return False
 
     def _take_as_follower(self, envelope: Envelope, number: ProposalID) -> bool:
         """Learn the link in flight, or vote for the next, or both; return false if neither."""
-        message, voted = envelope.message, self.paxos.state.accepted_id
-        learns = envelope.instance == self.instance + 1 and envelope.decided_by == voted == number
         if self.outbox.send:
             return False  # It has voted in this event, and that vote is not saved yet.
+        message, voted = envelope.message, self.paxos.state.accepted_id
+        learns = envelope.instance == self.instance + 1 and envelope.decided_by == voted == number
         if type(message) is Accept:
             is_next = learns or (envelope.instance == self.instance and voted == LOWEST)
             if not (is_next and message.proposal_id == number and _is_routine(message.value)):
@@ -363,7 +360,8 @@ class Express(
 
     def _propose_if_due(self, number: ProposalID) -> None:
         """Do what ``propose_next`` does at a steady master."""
-        if self.has_open_window if self.driving else not keep_charter(self.queue.values()):
+        may_go_early = self.driving and self.has_open_window
+        if may_go_early or not (self.driving or keep_charter(self.queue.values())):
             self._step_aside()
             self.propose_next()
         elif not (self.driving or self._lingers()):
@@ -461,9 +459,11 @@ def _do_nothing() -> None:
 
 @lru_cache
 def _is_covered(server: type) -> bool:
-    """Return whether *server* has only the methods that :class:`Express` replaces."""
+    """Return whether *server* has no strategy that :class:`Express` does not know."""
+    # A subclass may change the lane's private steps. Any hook could change what they rely on.
+    allowed = HARMLESS | {name for name in vars(Express) if name.startswith("_")}
     return all(
-        name in HARMLESS or name in vars(Express) or not isinstance(method, FunctionType)
+        name in allowed or not isinstance(method, FunctionType)
         for layer in server.__mro__
         if layer not in (*Express.__mro__, Pipelining, Heartbeats)
         for name, method in vars(layer).items()
