@@ -2,7 +2,7 @@
 
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeAlias
 
 from composable_paxos import PeerID
 from multipaxos.chain.ledger import outcome_so_far
@@ -23,6 +23,9 @@ from multipaxos.chain.links import (
 from multipaxos.chain.position import ChainPosition
 from multipaxos.machines.sizes import fits_message
 from multipaxos.machines.state_machine import Command
+
+Request: TypeAlias = tuple[RequestID, Command, int | None]
+"""The arguments of :meth:`RequestQueue.propose_update`."""
 
 
 class RequestQueue(ChainPosition):
@@ -48,14 +51,20 @@ class RequestQueue(ChainPosition):
         """
         self.propose_updates(((request_id, command, since),))
 
-    def propose_updates(self, requests: Iterable[tuple[RequestID, Command, int | None]]) -> None:
+    def propose_updates(self, requests: Iterable[Request]) -> None:
         """Take requests that came in together, each as :meth:`propose_update` takes one."""
+        for update in self._updates_of(requests):
+            self.take_update(update, origin=self.uid)
+        self.propose_next()
+
+    def _updates_of(self, requests: Iterable[Request]) -> list[Update]:
+        """Return the updates for *requests*, whose clients wait from now on."""
+        updates = []
         for request_id, command, since in requests:
             self._waiting.add(request_id)
             first_asked = self.instance if since is None else since
-            update = Update(request_id=request_id, command=command, since=first_asked)
-            self.take_update(update, origin=self.uid)
-        self.propose_next()
+            updates.append(Update(request_id=request_id, command=command, since=first_asked))
+        return updates
 
     def withdraw_update(self, request_id: RequestID) -> None:
         """Stop proposing an update whose client is gone, unless it is proposed already."""

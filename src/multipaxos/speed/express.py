@@ -24,7 +24,6 @@ from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.ledger import Effect, outcome_so_far
 from multipaxos.chain.links import (
     Link,
-    RequestID,
     Snapshot,
     Update,
     Updates,
@@ -34,6 +33,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import Envelope, Forward, Sync
 from multipaxos.chain.position import ChainPosition
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
+from multipaxos.chain.request_queue import Request
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.speed.batching import Batching
@@ -188,7 +188,7 @@ class Express(
     # -- the events --------------------------------------------------------------------------------
 
     @override
-    def propose_updates(self, requests: Iterable[tuple[RequestID, Command, int | None]]) -> None:
+    def propose_updates(self, requests: Iterable[Request]) -> None:
         """Propose new writes, keep them for the next link, or forward them to the master."""
         number, requests = self._number, tuple(requests)
         if number is None or not self._queue_writes(updates := self._updates_of(requests)):
@@ -224,12 +224,13 @@ class Express(
             if is_current and self.driving and not self.outbox.send:
                 self._count(message)
                 return True
-        elif type(message) is Forward and not self.outbox.send:
-            if keep_charter(message.updates) and self._queue_writes(message.updates):
-                for update in message.updates:
-                    self._origins[update.request_id] = envelope.sender
-                self._propose_if_due(number)
-                return True
+        elif type(message) is Forward and not self.outbox.send and keep_charter(message.updates):
+            if not self._queue_writes(message.updates):
+                return False
+            for update in message.updates:
+                self._origins[update.request_id] = envelope.sender
+            self._propose_if_due(number)
+            return True
         return False
 
     def _take_as_follower(self, envelope: Envelope, number: ProposalID) -> bool:
@@ -331,16 +332,6 @@ class Express(
         return self._in_flight[1]
 
     # -- the steps ---------------------------------------------------------------------------------
-
-    def _updates_of(
-        self, requests: Iterable[tuple[RequestID, Command, int | None]]
-    ) -> list[Update]:
-        updates = []
-        for request_id, command, since in requests:
-            self._waiting.add(request_id)
-            first_asked = self.instance if since is None else since
-            updates.append(Update(request_id=request_id, command=command, since=first_asked))
-        return updates
 
     def _queue_writes(self, updates: Sequence[Update]) -> bool:
         """Queue *updates* if they are all new writes, and have room; return whether they are."""
