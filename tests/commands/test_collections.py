@@ -7,7 +7,7 @@ from typing import Any
 import hiredis
 import pytest
 from immutables import Map
-from tests.commands.drawing import FILLINGS, Drawing, fillings_for
+from tests.commands.drawing import FILLINGS, Drawing, Words, fillings_for
 from tests.commands.ways import Store
 
 from multipaxos.machines import keyspace
@@ -86,13 +86,15 @@ def test_a_server_draws_anew_for_each_request(name: str) -> None:
     script = b"EVAL", b"return redis.call(ARGV[1], KEYS[1])", b"1", *draw[::-1]
     transaction = b"TRANSACTION", b"2", *draw
 
-    for send in (
-        lambda: store.send([draw])[0],
-        lambda: store.send([script])[0],
-        lambda: store.propose(transaction)[0],
-    ):
-        # Twenty equal draws among seven members would happen once in 10^16 runs.
-        assert len({store.send([filling]) and send() for _ in range(20)}) > 1
+    def drawn_by(request: Words) -> Any:
+        store.send([filling])
+        return store.propose(request)[0] if request is transaction else store.send([request])[0]
+
+    for request in (draw, script, transaction):
+        first = drawn_by(request)
+
+        # Forty equal draws among seven members would happen once in 10^33 runs.
+        assert any(drawn_by(request) != first for _ in range(39)), request
 
 
 # -------------------------------------------------------------------------------------------- scans

@@ -31,6 +31,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.shapes import MAP, SET
 from multipaxos.machines.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.texts import text_of
+from multipaxos.runtime.redis.commands.left_out import reason_for
 
 pytestmark = [
     pytest.mark.live,
@@ -47,6 +48,7 @@ LOOKING_FIRST = (b"GETEX", b"HSCAN", b"SSCAN", b"ZSCAN")
 """Redis looks for their key before it checks their options."""
 NEWER = (b"ZRANK", b"ZREVRANK")
 """Their option came with Redis 7.2."""
+NOT_FOR_USERS = {"PFDEBUG", "PFSELFTEST"}
 ROUNDS = int(os.environ.get("LIKE_REDIS_ROUNDS", "1"))
 
 
@@ -227,7 +229,15 @@ def unordered(reply: Any, together: int) -> Any:
     return Counter(zip(*[iter(reply)] * together, strict=True))
 
 
-# ----------------------------------------------------------------------------------------- the test
+# ---------------------------------------------------------------------------------------- the tests
+
+
+def test_what_is_left_out_says_so(redis: Redis) -> None:
+    """Each command that Redis has for a kind of data is served, or its error names the reason."""
+    for kind in ("list", "hash", "set", "sortedset", "stream", "geo", "bitmap", "hyperloglog"):
+        (names,) = redis.send([(b"ACL", b"CAT", kind.encode())])
+        for name in {one.decode().upper().partition("|")[0] for one in names} - NOT_FOR_USERS:
+            assert (name in SERVED) != bool(reason_for(name)), name
 
 
 def in_newer_script(store: Any, commands: Sequence[Words]) -> list[Any]:

@@ -42,7 +42,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Say,
     Welcome,
 )
-from multipaxos.runtime.redis.commands.command_table import NOT_THERE, shown, values
+from multipaxos.runtime.redis.commands.command_table import shown, values
 from multipaxos.runtime.redis.commands.interpreter import interpret
 from multipaxos.runtime.redis.port.context import Info
 from multipaxos.runtime.redis.port.replies import info_text, role_reply, welcome
@@ -110,22 +110,20 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
         (["MULTIPAXOS", "x"], b"-ERR unknown subcommand 'x'.\r\n"),
         (
             ["FLY", "a", "b"],
-            b"-ERR unknown command 'FLY', with args beginning with: 'a' 'b' %b\r\n"
-            % NOT_THERE.encode(),
+            b"-ERR unknown command 'FLY', with args beginning with: 'a' 'b' \r\n",
         ),
         (
             ["XADD"],
-            b"-ERR unknown command 'XADD', with args beginning with: %b\r\n" % NOT_THERE.encode(),
+            b"-ERR unknown command 'XADD', with args beginning with: (there are no streams here)\r\n",
         ),
         (
             ["f" * 200, "a" * 100, "b" * 100, "c"],
-            b"-ERR unknown command '%b', with args beginning with: '%b' '%b' %b\r\n"
-            % (b"f" * 128, b"a" * 100, b"b" * 25, NOT_THERE.encode()),
+            b"-ERR unknown command '%b', with args beginning with: '%b' '%b' \r\n"
+            % (b"f" * 128, b"a" * 100, b"b" * 25),
         ),
         (
             [b"\xff\r\n+OK"],
-            b"-ERR unknown command '\\xff  +OK', with args beginning with: %b\r\n"
-            % NOT_THERE.encode(),
+            b"-ERR unknown command '\\xff  +OK', with args beginning with: \r\n",
         ),
         (
             ["SET", "x" * 99],
@@ -281,8 +279,8 @@ def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None
         (["ping", b"h\xff"], b"$2\r\nh\xff\r\n"),
         (["ECHO", "hé"], b"$3\r\nh\xc3\xa9\r\n"),
         (["SELECT", "0"], b"+OK\r\n"),
-        (["SELECT", "1"], b"-ERR DB index is out of range\r\n"),
-        (["SELECT", "-1"], b"-ERR DB index is out of range\r\n"),
+        (["SELECT", "1"], b"-ERR DB index is out of range (there is only database 0)\r\n"),
+        (["SELECT", "-1"], b"-ERR DB index is out of range (there is only database 0)\r\n"),
         (["SELECT", "x"], b"-ERR value is not an integer or out of range\r\n"),
         (["CLIENT", "ID"], b":7\r\n"),
         (["CLIENT", "GETNAME"], b"$-1\r\n"),

@@ -10,7 +10,6 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.units import Pipelined
-from multipaxos.runtime.redis.commands.command_table import NOT_THERE
 
 SET_A, SET_B, GET = request("SET", "a"), request("SET", "b"), request("GET")
 NAMED = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
@@ -81,7 +80,7 @@ def test_a_pipeline_of_reads_counts_as_a_read() -> None:
         (request("PING"), b"+PONG\r\n"),
         (
             request("FLY"),
-            b"-ERR unknown command 'FLY', with args beginning with: %b\r\n" % NOT_THERE.encode(),
+            b"-ERR unknown command 'FLY', with args beginning with: \r\n",
         ),
         (request("SET"), b"-ERR wrong number of arguments for 'set' command\r\n"),
         (request("CLIENT", "ID"), b":1\r\n"),

@@ -21,9 +21,9 @@ from multipaxos.runtime.redis.commands.actions import (
     RefusedError,
     Rules,
 )
+from multipaxos.runtime.redis.commands.left_out import reason_for
 
 SHOWN_CHARACTERS_MAX = 128
-NOT_THERE = "(there are no streams, geo indexes, bitmaps or HyperLogLogs here)"
 
 _OPTIONAL = re.compile(r"\[.*\]")
 _ALTERNATIVE = re.compile(r"\| \S+")
@@ -80,9 +80,8 @@ def unknown_command(name: bytes, arguments: Sequence[bytes]) -> RefusedError:
         if room <= 0:
             break
         beginning += f"'{shown(argument)[:room]}' "
-    return RefusedError(
-        f"ERR unknown command '{shown(name)}', with args beginning with: {beginning}{NOT_THERE}"
-    )
+    text = f"ERR unknown command '{shown(name)}', with args beginning with: {beginning}"
+    return RefusedError(text + reason_for(shown(name)))
 
 
 # ------------------------------------------------------------------------------------------- tables

@@ -19,6 +19,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Welcome,
 )
 from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
+from multipaxos.runtime.redis.commands.left_out import NO_SUCH_DATABASE
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
@@ -63,7 +64,7 @@ def _select(request: Request) -> Action:
     if not _INTEGER.fullmatch(request.arguments[0]):
         raise RefusedError("ERR value is not an integer or out of range")
     if int(request.arguments[0]) != 0:
-        raise RefusedError("ERR DB index is out of range")
+        raise RefusedError(NO_SUCH_DATABASE)
     return Say(reply=resp.OK)
 
 

@@ -18,8 +18,9 @@ from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
-from multipaxos.runtime.redis.commands.command_table import NOT_THERE, shown
+from multipaxos.runtime.redis.commands.command_table import shown
 from multipaxos.runtime.redis.commands.interpreter import TABLE, plain_command
+from multipaxos.runtime.redis.commands.left_out import NO_SUCH_DATABASE, reason_for
 from multipaxos.runtime.redis.commands.own_commands import machine_command
 from multipaxos.runtime.redis.commands.script_messages import (
     DATA_BYTES_MAX,
@@ -192,12 +193,14 @@ class Worker:
             case "PING" | "ECHO", [message]:
                 return value_of(message)
             case "SELECT", [number]:
-                return number == b"0" or Failure("ERR DB index is out of range")
+                return number == b"0" or Failure(NO_SUCH_DATABASE)
             case "TIME", []:
                 # Time stands still while a script runs.
                 return tuple(map(str, divmod(self._wall_microseconds, 10**6)))
             case "PING" | "ECHO" | "SELECT" | "TIME", _:
                 return WRONG_NUMBER
             case _:
-                unknown = f"ERR Unknown Redis command called from script: '{name}' {NOT_THERE}"
-                return NOT_ALLOWED if name in TABLE else Failure(unknown)
+                unknown = (
+                    f"ERR Unknown Redis command called from script: '{name}' {reason_for(name)}"
+                )
+                return NOT_ALLOWED if name in TABLE else Failure(unknown.rstrip())
