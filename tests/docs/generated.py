@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import cache
+from itertools import chain
 
 import click
 import yaml
@@ -35,6 +36,7 @@ from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.exploration.chain.case import explored_strategies
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
+from multipaxos.machines import blocking, hashes, lists, ranges, sets, sorted_sets
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed.express import Express
 from multipaxos.speed.hooks import SpeedHooks
@@ -228,16 +230,31 @@ def shared_options() -> str:
 # ------------------------------------------------------------------------------- what a server does
 
 
+_OF_COLLECTIONS = [
+    *chain(*(one.COMMANDS for one in (lists, hashes, sets, sorted_sets, ranges, blocking)))
+]
+
+
 def strings() -> str:
-    """List the syntax of the string commands; those with the same arguments share a row."""
+    """List the syntax of the commands on strings and keys."""
+    # The machine has EVALSHA only for old links.
+    return _syntax_of(one for one in Dictionary.forms if one not in (*_OF_COLLECTIONS, "EVALSHA"))
+
+
+def collections() -> str:
+    """List the syntax of the commands on collections."""
+    return _syntax_of(_OF_COLLECTIONS, by_kind=True)
+
+
+def _syntax_of(commands: Iterable[str], *, by_kind: bool = False) -> str:
+    """Return a table in which those with the same arguments share a row."""
     by_arguments = defaultdict(list)
-    for form in Dictionary.forms.values():
-        name, _, arguments = form.usage.partition(" ")
-        if name != "EVALSHA":  # The machine has it only for old links.
-            by_arguments[arguments].append(name)
+    for name in commands:
+        kind = name[0].replace("R", "L") if by_kind else ""
+        by_arguments[kind, Dictionary.forms[name].usage.partition(" ")[2]].append(name)
     return _table(
         ("commands", "arguments"),
-        [(_names(names), f"`{each}`" if each else "") for each, names in by_arguments.items()],
+        [(_names(names), f"`{each}`" if each else "") for (_, each), names in by_arguments.items()],
     )
 
 
@@ -443,6 +460,7 @@ GENERATED: Mapping[str, Callable[[], str]] = {
         alarms,
         bounds,
         bugs,
+        collections,
         commands,
         hooks,
         keys,

@@ -61,8 +61,8 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
         ("redis.call('time')[2] == redis.call('time')[2]", 1),
         ("redis.pcall('incrby', 'k', 'x').err", "ERR value is not an integer or out of range"),
         (
-            "select(2, pcall(redis.call, 'hset')):sub(1, 52)",
-            "ERR Unknown Redis command called from script: 'HSET'",
+            "select(2, pcall(redis.call, 'xadd'))",
+            "ERR Unknown Redis command called from script: 'XADD' (there are no streams here)",
         ),
         ("redis.sha1hex('abc')", "a9993e364706816aba3e25717850c26c9cd0d89d"),
         ("{bit.band(12, 10), bit.lshift(1, 31), bit.tohex(255, -4)}", [8, -(2**31), "00FF"]),

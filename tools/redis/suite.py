@@ -20,8 +20,8 @@ import multipaxos
 
 UNITS = ("hash", "set", "zset", "list", "list-2", "list-3", "scan", "pubsub")
 OPTIONS = ("--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
-NEEDS_MORE = re.compile(r"(?:unknown (?:sub)?|wn (?:sub)?)command '(\w+)'|DB index is out of range")
-"""The errors of a test that does not apply. Redis' runner cuts off their first ten characters."""
+NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'|is out of range \(there is only")
+"""A command or a database is unknown. Redis' runner cuts off the beginning of such an error."""
 OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
 
 
@@ -66,9 +66,9 @@ def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str
     output = re.sub(r"\x1b\[[0-9;]*m", "", log.read_text(encoding="latin-1"))
     for outcome, text in OUTCOME.findall(output.partition("The End")[0]):
         lacking = NEEDS_MORE.search(text) if outcome == "err" else None
-        if outcome == "ok":
-            counts["passed"] += 1
-        elif lacking or outcome in ("ignore", "skip"):
+        if outcome in ("ok", "skip"):
+            counts["passed" if outcome == "ok" else "skipped"] += 1
+        elif lacking or outcome == "ignore":
             counts["not applicable"] += 1
             if lacking:
                 print(f"  needs {lacking[1] or 'a second database'}:", text.splitlines()[0])

@@ -1,10 +1,10 @@
-# Redis' tests tune how Redis holds small collections, and mostly outside any test, where an error
-# would end their file. No reply depends on that, so these requests are not sent.
+# Redis' tests tune how Redis saves and how it holds small collections, mostly outside any test,
+# where an error would end their file. No reply depends on that, so these requests are not sent.
 
 rename r send_to_server
 
 proc r {args} {
-    if {[regexp {^config (get|set) (hash|list|set|zset)-[a-z-]+} $args -> verb]} {
+    if {[regexp {^config (get|set) (save|(hash|list|set|zset)-)} $args -> verb]} {
         return [expr {$verb eq "get" ? [list [lindex $args 2] 0] : "OK"}]
     }
     if {$args eq "function flush"} {
