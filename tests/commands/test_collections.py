@@ -1,8 +1,9 @@
 """What the comparison with Redis cannot show of collections: draws, scans, sizes, and Redis 7.2."""
 
 from collections import Counter
+from dataclasses import replace
 from random import Random
-from typing import Any
+from typing import Any, ClassVar
 
 import hiredis
 import pytest
@@ -18,6 +19,8 @@ from multipaxos.machines.shapes import MAP, SCORED_PAIRS, SET, Shape
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Propose, Rules
+from multipaxos.runtime.redis.commands.interpreter import interpret
 
 MEMBERS = [f"member {number}" for number in range(1000)]
 
@@ -256,3 +259,20 @@ def test_drawn_commands_meet_collections_of_their_own_kind_and_of_others() -> No
 
         assert Failure(keyspace.WRONG_TYPE) in results, name
         assert any(one and not isinstance(one, Failure) for one in results), name
+
+
+# -------------------------------------------------------------------------------- a user's machine
+
+
+def test_a_users_command_of_the_same_name_is_left_alone() -> None:
+    """It may have been written when there were no collections: it gets no draw and no shape."""
+
+    class Own(Dictionary):
+        forms: ClassVar = {name: replace(COMMANDS[name].form) for name in ("SPOP", "HGETALL")}
+
+    rules, session = Rules(machine=Own(), value_bytes_max=1000), ConnectionState()
+
+    for name in Own.forms:
+        action = interpret([name.encode(), b"key"], session=session, rules=rules)
+
+        assert action == Propose(None, (name, "key"), session.encoding)

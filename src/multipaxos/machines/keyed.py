@@ -56,7 +56,7 @@ DRAWN = frozenset(name for name, declared in COMMANDS.items() if declared.syntax
 
 def declared_in(machine: StateMachine) -> Commands:
     """Return today's commands that *machine* has. A user's machine may have their names too."""
-    return {name: one for name, one in COMMANDS.items() if machine.forms.get(name) == one.form}
+    return {name: one for name, one in COMMANDS.items() if machine.forms.get(name) is one.form}
 
 
 class KeyedMachine(StateMachine):

@@ -83,7 +83,7 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
 
 def completed(command: Command, machine: StateMachine) -> Command:
     """Return *command* with what the server that is asked adds: the time, or a random number."""
-    if command[0] in DRAWN and machine.forms.get(command[0]) == DECLARED[command[0]].form:
+    if command[0] in DRAWN and machine.forms.get(command[0]) is DECLARED[command[0]].form:
         return DECLARED[command[0]].syntax.with_draw(command, secrets.randbits(32))
     if command[0] == TRANSACTION and not DRAWN.isdisjoint(command):
         return pipelines.each_in(command, lambda one: completed(one, inner(machine)))
