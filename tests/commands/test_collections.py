@@ -237,6 +237,14 @@ def test_a_score_is_written_with_the_fewest_digits(text: str) -> None:
     assert text_of_double(float(text)) == text
 
 
+def test_a_range_of_bytes_needs_no_equal_scores() -> None:
+    """It is enough that they rise with the members, as in Redis' own tests."""
+    run = Machine()
+    run("ZADD rising 1 a 2 b 3 c 4 d")
+
+    assert run("ZRANGE rising [b (d BYLEX") == ("b", "c")
+
+
 def test_a_rank_comes_with_its_score() -> None:
     """That is a double in RESP3, and a missing member a null array in RESP2."""
     run, command = Machine(), ("ZREVRANK", "z", "member 2", "WITHSCORE")

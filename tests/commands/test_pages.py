@@ -167,10 +167,6 @@ class Game:
         assert real.rank(member) == (ranked.index((scores[name], name)) if name in scores else None)
         assert real.below(score) == sum(its < score for its, _ in ranked)
         assert real.below(score, inclusive=True) == sum(its <= score for its, _ in ranked)
-        assert real.below(score, member) == sum(one < (score, name) for one in ranked)
-        assert real.below(score, member, inclusive=True) == sum(
-            one <= (score, name) for one in ranked
-        )
 
 
 @pytest.mark.usefixtures("small_pages")

@@ -114,7 +114,10 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
         ),
         (
             ["XADD"],
-            b"-ERR unknown command 'XADD', with args beginning with: (there are no streams here)\r\n",
+            (
+                b"-ERR unknown command 'XADD', with args beginning with: "
+                b"(there are no streams here)\r\n"
+            ),
         ),
         (
             ["f" * 200, "a" * 100, "b" * 100, "c"],

@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import multipaxos
@@ -23,6 +23,15 @@ OPTIONS = ("--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "-
 NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'|is out of range \(there is only")
 """A command or a database is unknown. Redis' runner cuts off the beginning of such an error."""
 OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
+
+
+def master_in(config: Path) -> str | None:
+    """Return the master of a cluster, once it has one and decides."""
+    with suppress(multipaxos.ClientError), multipaxos.connect(config) as store:
+        store.size()
+        master: str | None = store.status()["master"]
+        return master
+    return None
 
 
 @contextmanager
@@ -44,10 +53,10 @@ def follower(directory: Path, first_port: int) -> Iterator[int]:
         subprocess.Popen(command, stdout=log, stderr=log) as servers,  # noqa: S603 - ourselves
     ):
         try:
-            with multipaxos.connect(config, timeout_seconds=60) as store:
-                store.size()
-                while (master := store.status()["master"]) is None:
-                    time.sleep(0.1)
+            while (master := master_in(config)) is None:
+                if servers.poll() is not None:
+                    sys.exit(f"The servers did not start: see {log.name}.")
+                time.sleep(0.5)
             yield next(port for uid, port in ports.items() if uid != master)
         finally:
             servers.terminate()

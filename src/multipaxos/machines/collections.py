@@ -224,11 +224,10 @@ class SortedSet(_Named[tuple[str, float]]):
         line = self._tree.get(self._name(member))
         return None if line is None else self._tree.below(_by_score(line)) - len(self)
 
-    def below(self, score: float, member: str | None = None, *, inclusive: bool = False) -> int:
-        """Return how many lie below *score*, or below *member* with it; *inclusive*, also at it."""
-        name = _BY_SCORE + _digits_of(score) + ("" if member is None else self._spelled(member))
-        just_after = _ABOVE if member is None else TAB
-        return self._tree.below(name + just_after if inclusive else name) - len(self)
+    def below(self, score: float, *, inclusive: bool = False) -> int:
+        """Return how many lie below *score*; *inclusive*, also at it."""
+        name = _BY_SCORE + _digits_of(score)
+        return self._tree.below(name + _ABOVE if inclusive else name) - len(self)
 
     @override
     def range(self, begin: int, end: int) -> list[tuple[str, float]]:

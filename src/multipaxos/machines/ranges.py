@@ -1,5 +1,6 @@
 """Redis's commands on ranges of sorted sets: by rank, by score, or by the members' bytes."""
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias
@@ -12,7 +13,7 @@ from multipaxos.machines.selections import FEW, between
 from multipaxos.machines.sorted_sets import WITH_SCORES, Scored, listed, replace
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.syntax import FailedError, whole
-from multipaxos.machines.texts import as_escaped, from_escaped
+from multipaxos.machines.texts import bytes_of
 
 Limit: TypeAlias = tuple[int, int] | None
 """How many members of a range are skipped, and how many are taken; all, if that is negative."""
@@ -27,21 +28,26 @@ reads, writes = COMMANDS.reads, COMMANDS.writes
 
 def _by_score(word: str, *, is_upper: bool) -> _End:
     """Parse a score, which is left out of the range if ``(`` precedes it."""
-    number = word.removeprefix("(") or "0"
+    number = word.removeprefix("(").lstrip(" ") or "0"
     score = double(number, "ERR min or max is not a float", may_round_off=True)
     return lambda members: members.below(score, inclusive=is_upper != word.startswith("("))
 
 
 def _by_bytes(word: str, *, is_upper: bool) -> _End:
-    """Parse ``-``, ``+``, ``[member`` or ``(member``. All members should have the same score."""
+    """Parse ``-``, ``+``, ``[member`` or ``(member``. Ranks must be in the order of the bytes."""
     if word in ("-", "+"):
         return len if word == "+" else lambda _: 0
     if not word.startswith(("(", "[")):
         raise FailedError("ERR min or max not valid string range item")
-    member, inclusive = from_escaped(as_escaped(word)[1:]), is_upper != word.startswith("(")
-    return lambda members: (
-        members.below(members.range(0, 1)[0][1], member, inclusive=inclusive) if members else 0
-    )
+    search = bisect_right if is_upper != word.startswith("(") else bisect_left
+
+    def rank_in(members: SortedSet) -> int:
+        def member_at(rank: int) -> bytes:
+            return bytes_of(members.range(rank, rank + 1)[0][0])
+
+        return search(range(len(members)), bytes_of(word)[1:], key=member_at)
+
+    return rank_in
 
 
 def _ranks(

@@ -50,6 +50,8 @@ NO_TIME_OF_DAY = "ERR the time of day is missing, which only a server that is as
 SYNTAX = "ERR syntax error"
 
 _BRACKETS = re.compile(r"\[([^\]]+)\]")
+_COUNTED = "counted"
+"""Stands in for :data:`NUMKEYS` while a usage line is split."""
 _ELEMENTS = ("element", "pivot", "member", "field")
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{,18}")
 
@@ -189,10 +191,9 @@ class Syntax:
     ) -> None:
         """With a *check*, which raises FailedError, the optional words are passed as they are."""
         self.usage, self.kinds, self.check = usage, kinds, check
-        usage = usage.replace(NUMKEYS, "#")
-        self.name, *self.needed = (
-            one.replace("#", NUMKEYS) for one in _BRACKETS.sub("", usage).split()
-        )
+        usage = usage.replace(NUMKEYS, _COUNTED)
+        self.name, *needed = _BRACKETS.sub("", usage).split()
+        self.needed = [NUMKEYS if name == _COUNTED else name for name in needed]
         self.lead = len(usage.partition("[")[0].split()) - 1
         groups = [[one.split() for one in each.split(" | ")] for each in _BRACKETS.findall(usage)]
         first, last = (groups[0][0], groups[-1][0]) if groups else ([""], [""])
@@ -261,8 +262,8 @@ class Syntax:
         rest = command[1 + len(self.needed) :]
         if self.supplied:
             return command if rest else (*command, str(draw))
-        is_whole = len(command) <= len(self.needed) or DRAW in map(str.upper, rest)
-        return command if is_whole else (*command, DRAW, str(draw))
+        lacks_draw = len(command) > len(self.needed) and DRAW not in map(str.upper, rest)
+        return (*command, DRAW, str(draw)) if lacks_draw else command
 
     def given(self, command: Command) -> list[str]:
         """Return the first words of those brackets that the valid *command* makes use of."""
