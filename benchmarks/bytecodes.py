@@ -28,6 +28,7 @@ import click
 WARM_UP_ROUNDS = 40
 """Enough for the server to find that the connections are busy."""
 PATIENCE_SECONDS = 60
+TICK_SECONDS = 0.2
 OK = b"+OK\r\n"
 
 
@@ -112,37 +113,31 @@ class Tally:
             self._sent_at = len(self._steps)
 
 
-class StoppableClock:
-    """Stands in for ``time.clock_gettime``."""
-
-    def __init__(self) -> None:
-        """Run for now."""
-        self._real = time.clock_gettime
-        self.stopped_at: float | None = None
-
-    def read(self, clock: int) -> float:
-        """Return the time of *clock*, or that at which it was stopped."""
-        return self.stopped_at or self._real(clock)
-
-
 class TakingTurns:
-    """Stands in for the reactor's ``epoll``. Once it is *told* to, it waits for its turn."""
+    """
+    Stands in for the reactor's ``epoll``. Once it is *told* to, it waits for its turn.
 
-    def __init__(self, poller: select.epoll, told: Connection, clock: StoppableClock) -> None:
+    Until then it advances the server's clock, *now*, whenever nothing has arrived for a while. So
+    peers seem near, however slowly they answer.
+    """
+
+    def __init__(self, told: Connection) -> None:
         """Poll freely for now."""
-        self._poller, self._told, self._clock = poller, told, clock
+        self.poller: select.epoll
+        self.now = time.monotonic()
+        self._told = told
         self._tally: Tally | None = None
-        self._has_worked = False
+        self._takes_turns = self._has_worked = False
 
     def __getattr__(self, name: str) -> Any:
         """Lend the methods of the real one."""
-        return getattr(self._poller, name)
+        return getattr(self.poller, name)
 
     def poll(self, timeout: float | None, events_max: int = -1) -> list[tuple[int, int]]:
         """Return the sockets that are ready. Instead of waiting for one, end the turn."""
-        if self._clock.stopped_at is None:
+        if not self._takes_turns:
             return self._poll_freely(timeout, events_max)
-        while not (events := self._poller.poll(0, events_max)) and timeout != 0:
+        while not (events := self.poller.poll(0, events_max)) and timeout != 0:
             calls = [] if self._tally is None else self._tally.end()
             self._told.send([tuple(call) for call in calls] if self._has_worked else None)
             self._has_worked = False
@@ -153,21 +148,25 @@ class TakingTurns:
     def _poll_freely(self, timeout: float | None, events_max: int) -> list[tuple[int, int]]:
         if self._told.poll():
             self._told.recv()
-            self._clock.stopped_at = self._clock.read(time.CLOCK_BOOTTIME)
+            self._takes_turns = True
             return []
-        return self._poller.poll(min(0.1, 0.1 if timeout is None else timeout), events_max)
+        events = self.poller.poll(0 if timeout == 0 else TICK_SECONDS, events_max)
+        if not events and timeout != 0:
+            self.now += TICK_SECONDS
+        return events
 
 
 def serve(directory: Path) -> None:
     """Run a server that takes its turns from the socket in *directory*."""
-    clock = StoppableClock()
+    told = Client(str(directory / "turns"))
+    told.send(sys.argv[2])
+    turns = TakingTurns(told)
     # Before anything of multipaxos is imported, which takes its clock from here.
-    time.clock_gettime = clock.read
+    time.clock_gettime = lambda _: turns.now
     from multipaxos.runtime.loop.lean_reactor import import_reactor  # noqa: PLC0415
 
-    reactor, told = import_reactor(), Client(str(directory / "turns"))
-    told.send(sys.argv[2])
-    reactor._poller = TakingTurns(reactor._poller, told, clock)  # noqa: SLF001 - it has no hook
+    reactor = import_reactor()
+    turns.poller, reactor._poller = reactor._poller, turns  # noqa: SLF001 - it has no hook
     runpy.run_module("multipaxos", run_name="__main__")
 
 
@@ -217,7 +216,12 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
             connection = listener.accept()
             told[connection.recv()] = connection
         endpoints = [("127.0.0.1", port) for port in ports.values()]
-        if not processes.wait_until(lambda: bool(find_holder(endpoints)), seconds=PATIENCE_SECONDS):
+
+        def has_master() -> bool:
+            time.sleep(4 * TICK_SECONDS)  # Our questions would keep their clocks from advancing.
+            return find_holder(endpoints) is not None
+
+        if not processes.wait_until(has_master, seconds=PATIENCE_SECONDS):
             raise click.ClickException(
                 " ".join(["No server became the master.", *running[0].lines])
             )
