@@ -8,7 +8,7 @@ messages keep the names and limits that their fields had in the first release.
 
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, asdict, dataclass, fields
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import GenericAlias
 from typing import Annotated, Any, NamedTuple, get_args, get_origin
 
@@ -140,8 +140,12 @@ _FORMS: Mapping[Any, _Form] = {
     str: _Form(str),
     ProposalID: _Form(tuple[int, str], from_wire=_proposal_from_wire),
     links.RequestID: _Form(tuple[wire.Client, wire.Integer], from_wire=links.RequestID._make),
-    links.Update: _Form(wire.Update, parts.update_to_wire, parts.update_from_wire),
-    links.Founding: _Form(wire.Founding, parts.founding_to_wire, parts.founding_from_wire),
+    links.Update: _Form(
+        wire.Update, parts.update_to_wire, partial(parts.convert, kind=links.Update)
+    ),
+    links.Founding: _Form(
+        wire.Founding, partial(parts.convert, kind=wire.Founding), parts.founding_from_wire
+    ),
     links.Snapshot: _Form(wire.Snapshot, parts.snapshot_to_wire, parts.snapshot_from_wire),
     links.DecidedLink: _Form(
         tuple[wire.Integer, wire.Link],

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from functools import partial
 from types import UnionType
-from typing import Any, TypeVar, assert_never
+from typing import Any, TypeVar
 
 import msgspec
 from immutables import Map
@@ -36,9 +36,15 @@ A link is sent to several servers and saved on each, always with the same encodi
 SHORT_LINKS_MAX = 64
 """It keeps fewer if they are longer. Short ones may be in flight by the window."""
 _CACHE_BYTES = LINKS_MAX * 2**20
+_SHORT_BYTES = _CACHE_BYTES // SHORT_LINKS_MAX
 
 as_proposal: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
 _NULL = msgspec.Raw(b"null")
+_KINDS: dict[type, Any] = {
+    wire.Updates: links.Updates,
+    wire.NewMaster: links.NewMaster,
+    wire.Nothing: links.Nothing,
+}
 _unchecked_bytes = 0
 _encode_into = msgspec.json.Encoder().encode_into
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
@@ -120,7 +126,9 @@ def decode_link(written: bytes) -> links.Link:
 
 def _remember(link: links.Link, written: bytes) -> None:
     _newest[id(link)] = (link, written)
-    while len(_newest) > SHORT_LINKS_MAX or (len(_newest) - 1) * len(written) > _CACHE_BYTES:
+    if len(_newest) > SHORT_LINKS_MAX:
+        _newest.popitem(last=False)
+    while len(written) > _SHORT_BYTES and (len(_newest) - 1) * len(written) > _CACHE_BYTES:
         _newest.popitem(last=False)
 
 
@@ -155,7 +163,7 @@ def link_to_wire(link: links.Link) -> wire.Link:
             fields = {"updates": updates, "passed": link.passed, "tag": link.tag}
             return convert(fields, wire.Updates)
         case links.Founding():
-            return founding_to_wire(link)
+            return convert(link, wire.Founding)
         case links.NewMaster():
             return convert(link, wire.NewMaster)
         case links.Nothing():
@@ -167,42 +175,22 @@ def link_to_wire(link: links.Link) -> wire.Link:
 
 def link_from_wire(link: wire.Link) -> links.Link:
     """Convert *link* from its wire form."""
-    match link:
-        case wire.Updates():
-            return links.Updates(
-                updates=tuple(map(update_from_wire, link.updates)), passed=link.passed, tag=link.tag
-            )
-        case wire.Founding():
-            return founding_from_wire(link)
-        case wire.NewMaster():
-            return convert(link, links.NewMaster)
-        case wire.Nothing():
-            return links.Nothing()
-        case _:
-            assert_never(link)
-
-
-def update_to_wire(update: links.Update) -> dict[str, object]:
-    """Return the fields of *update* on the wire."""
-    client, sequence = update.request_id
-    return {"client": client, "sequence": sequence, "since": update.since, "do": update.command}
-
-
-def update_from_wire(update: wire.Update) -> links.Update:
-    """Convert *update* from its wire form."""
-    request_id = links.RequestID(update.client, update.sequence)
-    return links.Update(request_id=request_id, command=update.do, since=update.since)
-
-
-def founding_to_wire(link: links.Founding) -> wire.Founding:
-    """Convert the founding *link* to its wire form."""
-    return convert(link, wire.Founding)
+    if isinstance(link, wire.Founding):
+        return founding_from_wire(link)
+    found: links.Link = convert(link, _KINDS[type(link)])
+    return found
 
 
 def founding_from_wire(link: wire.Founding) -> links.Founding:
     """Convert the founding *link* from its wire form."""
     founders_from_wire(link.founders)
     return convert(link, links.Founding)
+
+
+def update_to_wire(update: links.Update) -> dict[str, object]:
+    """Return the fields of *update* on the wire."""
+    client, sequence = update.request_id
+    return {"client": client, "sequence": sequence, "since": update.since, "do": update.command}
 
 
 def _charter_from_wire(known: wire.Charter) -> charter.Charter:

@@ -6,6 +6,7 @@ fields mean, and lend them their names. Every name has a character set and a len
 number a range. Anything else, including unknown fields, is refused.
 """
 
+from operator import attrgetter
 from typing import Annotated, Any, ClassVar, TypeAlias
 
 from msgspec import Meta, Raw, Struct, field
@@ -64,7 +65,9 @@ class Update(Part):
     client: Client
     sequence: Integer
     since: Integer
-    do: Annotated[tuple[str, ...], Meta(min_length=1)]
+    command: Annotated[tuple[str, ...], Meta(min_length=1)] = field(name="do")
+
+    request_id = property(attrgetter("client", "sequence"))
 
 
 class Rules(Part, omit_defaults=True):
