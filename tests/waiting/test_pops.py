@@ -113,6 +113,16 @@ def test_the_waiters_of_a_server_are_served_in_order(cluster: Cluster) -> None:
     assert [one.read() for one in (rival, first, second)] == [[["q", each]] for each in "abc"]
 
 
+def test_a_waiter_that_takes_much_is_not_overtaken(cluster: Cluster) -> None:
+    """Its pop counts as costly, and that of the next waiter does not."""
+    first, second = (waiting(cluster, "B", f"BZMPOP 0 1 q MAX COUNT {count}") for count in (50, 1))
+
+    cluster.ask("ZADD q " + " ".join(f"{score} m{score}" for score in range(51)))
+    cluster.run()
+
+    assert (len(first.read()[0][1]), second.read()) == (50, [["q", [["m0", "0"]]]])
+
+
 def test_a_waiter_at_two_keys_leaves_the_second_to_the_next(cluster: Cluster) -> None:
     """It was first in both lines."""
     both, one = waiting(cluster, "A", "BLPOP a b 0"), waiting(cluster, "A", "BLPOP b 0")
@@ -232,6 +242,21 @@ def test_a_server_that_is_cut_off_says_so(tmp_path: Path, has_master: bool) -> N
 
         assert early.read()[0].startswith("-CLUSTERDOWN")
         assert cluster.ask("BLPOP q 1", "B").startswith("-CLUSTERDOWN")
+
+
+def test_a_server_that_was_removed_ends_all_waits(cluster: Cluster) -> None:
+    """It still hears from the others, but learns no more links."""
+    removed = cluster.followers[0]
+    waiter, subscriber = (
+        waiting(cluster, removed, "BLPOP q 0"),
+        cluster.connect(removed, "SUBSCRIBE a"),
+    )
+
+    cluster.ask(f"MULTIPAXOS MEMBERS REMOVE 0 {removed}")
+    cluster.run(10)
+
+    assert waiter.read()[0].startswith("-CLUSTERDOWN")
+    assert not subscriber.transport.is_open()
 
 
 def test_a_pop_whose_outcome_is_open_outlasts_the_timeout(cluster: Cluster) -> None:

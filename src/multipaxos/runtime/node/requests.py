@@ -16,7 +16,7 @@ from multipaxos.machines.earlier import (
     without_bounds,
     without_limits,
 )
-from multipaxos.machines.keyed import HEAVY
+from multipaxos.machines.keyed import HEAVY, TAKING
 from multipaxos.machines.pipelines import NAMES, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
@@ -234,12 +234,14 @@ class Requests:
         Every server applies a link at once, and holds all its results. A few hundred short commands
         on a long value would take minutes and gigabytes.
         """
-        ready = []
+        ready, is_pop_costly = [], False
         for request in requests:
-            if request[0] in self._costs or self._is_cheap(request[1]):
+            is_behind = is_pop_costly and request[1][0] in TAKING  # Waiters keep their order.
+            if request[0] in self._costs or (not is_behind and self._is_cheap(request[1])):
                 ready.append(request)
             else:
                 self._costly[request[0]] = request
+                is_pop_costly |= request[1][0] in TAKING
         room = WORK_TOGETHER - sum(self._costs.values()) if self._costly else 0
         while self._costly and room > 0:
             request = request_id, command, _ = self._costly.pop(next(iter(self._costly)))

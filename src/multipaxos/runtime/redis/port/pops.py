@@ -75,9 +75,9 @@ class Pops:
             self._server.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
 
     def _next_id(self) -> RequestID:
-        client, number = (
-            self._free_ids.pop() if self._free_ids else (f"pop-{secrets.token_hex(8)}", 0)
-        )
+        if not self._free_ids:
+            return RequestID(f"pop-{secrets.token_hex(8)}", 1)
+        client, number = self._free_ids.pop()
         return RequestID(client, number + 1)
 
     def _end(self, pop: Pop, outcome: Outcome) -> None:

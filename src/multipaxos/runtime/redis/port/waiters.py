@@ -79,9 +79,8 @@ class Waiters:
         """Put *waiter* at the end of the line at each of its keys."""
         self._all[waiter] = self._new[waiter] = None
         for key in waiter.wait.keys:
-            self._lines.setdefault(key, {}).setdefault(waiter.wait.type, OrderedDict())[waiter] = (
-                None
-            )
+            lines = self._lines.setdefault(key, {})
+            lines.setdefault(waiter.wait.type, OrderedDict())[waiter] = None
         if waiter.wait.seconds:
             waiter.timeout.set(self._clock, waiter.wait.seconds, partial(self._time_up, waiter))
         self.stir(waiter.wait.keys)
