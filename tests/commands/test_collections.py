@@ -245,6 +245,14 @@ def test_a_range_of_bytes_needs_no_equal_scores() -> None:
     assert run("ZRANGE rising [b (d BYLEX") == ("b", "c")
 
 
+def test_too_few_keys_get_the_error_of_their_command() -> None:
+    """Redis has other words for one of them."""
+    run = Machine()
+
+    assert run("SINTERCARD 2 s").text.startswith("ERR Number of keys can't be greater")
+    assert run("ZINTERCARD 2 z").text == "ERR syntax error"
+
+
 def test_a_rank_comes_with_its_score() -> None:
     """That is a double in RESP3, and a missing member a null array in RESP2."""
     run, command = Machine(), ("ZREVRANK", "z", "member 2", "WITHSCORE")

@@ -22,6 +22,8 @@ UNITS = ("hash", "set", "zset", "list", "list-2", "list-3", "scan", "pubsub")
 OPTIONS = ("--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
 NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'|is out of range \(there is only")
 """A command or a database is unknown. Redis' runner cuts off the beginning of such an error."""
+NOT_RUN = r"SORT\.\.STORE|sanitize dump"
+"""These need SORT or DUMP. The first would leave a client blocked, which fails later tests."""
 OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
 
 
@@ -67,7 +69,7 @@ def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str
     name = f"unit/{unit}" if unit in ("scan", "pubsub") else f"unit/type/{unit}"
     command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", str(port)]
     command += [*OPTIONS, "--tags", "-needs:debug -needs:repl", "--timeout", "3600"]
-    command += ["--single", name, *others]
+    command += ["--skiptest", f"/{NOT_RUN}", "--single", name, *others]
     log = directory / f"{unit}.log"
     with log.open("wb") as file:
         subprocess.run(command, cwd=directory, stdout=file, check=False)  # noqa: S603 - the user's
@@ -75,7 +77,9 @@ def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str
     output = re.sub(r"\x1b\[[0-9;]*m", "", log.read_text(encoding="latin-1"))
     for outcome, text in OUTCOME.findall(output.partition("The End")[0]):
         lacking = NEEDS_MORE.search(text) if outcome == "err" else None
-        if outcome in ("ok", "skip"):
+        if outcome == "skip" and re.search(NOT_RUN, text):
+            counts["not applicable"] += 1
+        elif outcome in ("ok", "skip"):
             counts["passed" if outcome == "ok" else "skipped"] += 1
         elif lacking or outcome == "ignore":
             counts["not applicable"] += 1

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import Any, TypeAlias
+from typing import Any, NoReturn, TypeAlias
 
 from multipaxos.machines.collections import Set
 from multipaxos.machines.declarations import Table
@@ -12,6 +12,7 @@ from multipaxos.machines.listing import SCAN_KINDS
 from multipaxos.machines.selections import LIMIT, POSITIVE, SCAN, drawn, each_of, scanned, signed
 from multipaxos.machines.shapes import SET
 from multipaxos.machines.state_machine import Result
+from multipaxos.machines.syntax import MISSING_KEYS, FailedError
 
 COMMANDS = Table()
 reads, writes = COMMANDS.reads, COMMANDS.writes
@@ -122,6 +123,13 @@ for _name, _combine in {"SUNION": _union, "SINTER": _intersection, "SDIFF": _dif
     writes(f"{_name}STORE destinationkey key [key ...]")(partial(_store, _combine))
 
 
-@reads("SINTERCARD numkeys key [key ...] [LIMIT limit]", kinds={"limit": LIMIT})
+def _refuse_missing_keys(_: str) -> NoReturn:
+    raise FailedError("ERR Number of keys can't be greater than number of args")
+
+
+@reads(
+    "SINTERCARD numkeys key [key ...] [LIMIT limit]",
+    kinds={"limit": LIMIT, MISSING_KEYS: _refuse_missing_keys},
+)
 def _count_common(keys: Keyspace, names: tuple[str, ...], limit: int | None) -> Result:
     return len([*islice(_intersection([Set(keys, key) for key in names]), limit or None)])

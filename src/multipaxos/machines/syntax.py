@@ -37,6 +37,8 @@ DRAW = "DRAW"
 """Precedes the random number that the server that is asked adds, so that all draw the same."""
 NUMKEYS = "numkeys key [key ...]"
 """Counts as one argument, whose kind converts the number."""
+MISSING_KEYS = "missing keys"
+"""The kind of this name may raise an error of its own if fewer keys follow that number."""
 
 LIMIT = f"{PACKED}<"
 """
@@ -327,6 +329,7 @@ class Syntax:
         count = self._kind(NUMKEYS)(command[place])
         end, after = place + 1 + count, len(self.needed) - place
         if len(command) < end + after:
+            self._kind(MISSING_KEYS)(command[place])
             raise FailedError(SYNTAX)
         return [
             *zip(self._positional, command[1:place], strict=False),
