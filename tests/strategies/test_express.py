@@ -251,7 +251,7 @@ def test_the_lane_counts_only_votes_for_the_link_in_flight(
 
 
 def test_the_lane_refuses_a_write_when_the_queue_is_full() -> None:
-    """It leaves that to the strategies."""
+    """The strategies take the requests one by one."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica

@@ -189,17 +189,20 @@ class Express(
 
     @override
     def propose_updates(self, requests: Iterable[Request]) -> None:
-        """Propose new writes, keep them for the next link, or forward them to the master."""
-        number, requests = self._number, tuple(requests)
-        if number is None or not self._queue_writes(updates := self._updates_of(requests)):
-            self._step_aside()
+        """Take *requests*, then propose what is due, or forward them to the master."""
+        number = self._number
+        if number is None:
             super().propose_updates(requests)
             return
+        updates, is_master = self._updates_of(requests), number.uid == self.uid
         self._complete = _do_nothing
-        if number.uid == self.uid:
+        if not (is_master and self._queue_writes(updates)):
+            for update in updates:
+                self.take_update(update, origin=self.uid)
+        if is_master:
             self._propose_if_due(number)
-        else:
-            self._send_to_leader(number.uid, updates)
+        elif self._to_be_forwarded:
+            self._send_to_leader(number.uid, self._take_new())
 
     @override
     def receive(self, envelope: Envelope) -> None:
@@ -351,11 +354,13 @@ class Express(
 
     def _propose_if_due(self, number: ProposalID) -> None:
         """Do what ``propose_next`` does at a steady master."""
+        # A read may have made the strategies propose the removal of expired keys.
+        has_proposed = self._to_self or self.window
         may_go_early = self.driving and self.has_open_window
-        if may_go_early or not (self.driving or keep_charter(self.queue.values())):
+        if has_proposed or may_go_early or not (self.driving or keep_charter(self.queue.values())):
             self._step_aside()
             self.propose_next()
-        elif not (self.driving or self._lingers()):
+        elif self.queue and not (self.driving or self._lingers()):
             self._propose(number)
 
     def _propose(self, number: ProposalID) -> None:

@@ -81,8 +81,7 @@ class Forwarding(BaseReplicatedValue):
     def propose_next(self) -> None:
         super().propose_next()
         if self._to_be_forwarded:
-            new, self._to_be_forwarded = self._to_be_forwarded, []
-            self._forward([update for update in new if update.request_id in self.queue])
+            self._forward(self._take_new())
         elif (
             # A master's links announce that it leads. Without one, the leader may change any time.
             self.queue
@@ -127,6 +126,10 @@ class Forwarding(BaseReplicatedValue):
         if is_late and leader not in (None, self.uid):
             self.leader_is_late(leader)
         self._forward_oldest()
+
+    def _take_new(self) -> list[Update]:
+        new, self._to_be_forwarded = self._to_be_forwarded, []
+        return [update for update in new if update.request_id in self.queue]
 
     def _is_done(self, update: Update) -> bool:
         return update.request_id not in self.queue and not self.machine.is_read(update.command)
