@@ -64,6 +64,7 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
             "select(2, pcall(redis.call, 'xadd'))",
             "ERR Unknown Redis command called from script: 'XADD' (there are no streams here)",
         ),
+        ("redis.call('rpush', 'l', unpack(cjson.decode('[' .. ('1,'):rep(7998) .. '1]')))", 7999),
         ("redis.sha1hex('abc')", "a9993e364706816aba3e25717850c26c9cd0d89d"),
         ("{bit.band(12, 10), bit.lshift(1, 31), bit.tohex(255, -4)}", [8, -(2**31), "00FF"]),
         ("loadstring('return redis.call(\"ping\")')()", "PONG"),

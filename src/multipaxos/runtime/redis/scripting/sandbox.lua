@@ -8,6 +8,7 @@ local host, make_cjson, make_cmsgpack, encode_reply = ...
 local NO_MEMORY = "not enough memory"
 local READ_ONLY = "Attempt to modify a readonly table"
 local INDEX_LIMIT = 2 ^ 30
+local STACKED_WORDS_MAX = 1000
 local GARBAGE_KILOBYTES_MAX = 16 * 1024
 
 -- The script that is running: its digest, the protocol that it chose, and its settings for cjson.
@@ -72,6 +73,7 @@ local function hosted(name)
 end
 
 local host_call, host_sha1, host_bits = hosted("call"), hosted("sha1"), hosted("bits")
+local host_call_with_table = hosted("call_with_table")
 
 ------------------------------------------------------------------------------------ the library redis
 
@@ -91,8 +93,17 @@ local redis = {
   REDIS_VERSION_NUM = host.version_number,
 }
 
+-- Many words travel in a table: a call to Python needs some of the stack that they may fill.
+local function call(...)
+  local count = select("#", ...)
+  if count > STACKED_WORDS_MAX then
+    return host_call_with_table(running.resp, count, { ... })
+  end
+  return host_call(running.resp, ...)
+end
+
 function redis.call(...)
-  local reply, is_error = host_call(running.resp, ...)
+  local reply, is_error = call(...)
   if is_error then
     error(reply)
   end
@@ -100,7 +111,7 @@ function redis.call(...)
 end
 
 function redis.pcall(...)
-  return (host_call(running.resp, ...))
+  return (call(...))
 end
 
 function redis.error_reply(text, ...)

@@ -62,6 +62,7 @@ class Sandbox:
         self._null = lua.eval(b"newproxy()")
         host = {
             b"call": self._call,
+            b"call_with_table": self._call_with_table,
             b"stop": lambda fault: stop(reason_for(fault)),
             b"sha1": lambda text: digest_of(text).encode(),
             b"bits": bits.operate,
@@ -121,6 +122,9 @@ class Sandbox:
         else:
             value = self._value_of(result, shape, null=None)
         return value, isinstance(result, Failure)
+
+    def _call_with_table(self, version: int, count: int, words: Any) -> tuple[Any, bool]:
+        return self._call(version, *(words[place] for place in range(1, count + 1)))
 
     def _value_of(self, result: Result, shape: Shape, *, null: bool | None) -> Any:
         match result:
