@@ -207,28 +207,32 @@ def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: byt
 
 
 def test_a_waiter_is_not_idle(tmp_path: Path) -> None:
-    """It may wait for longer than any other request."""
+    """It may wait for longer than any other request. That costs no link without a master either."""
     with running(tmp_path, has_master=False) as cluster:
+        links = len(cluster.links["B"])
         client = waiting(cluster, "B", "BLPOP q 0")
 
         cluster.run(ANSWER_SECONDS_MAX + 1)
+        assert len(cluster.links["B"]) == links
         cluster.ask("RPUSH q x")
         cluster.run()
 
         assert client.read() == [["q", "x"]]
 
 
-def test_a_server_that_lags_does_not_answer_nil(cluster: Cluster) -> None:
+@pytest.mark.parametrize("has_master", [True, False])
+def test_a_server_that_lags_does_not_answer_nil(tmp_path: Path, has_master: bool) -> None:
     """The element was there before the wait began."""
-    late = cluster.followers[0]
-    cluster.cut_off.add(late)
-    cluster.ask("RPUSH q x")
+    with running(tmp_path, has_master=has_master) as cluster:
+        late = cluster.followers[-1]
+        cluster.cut_off.add(late)
+        cluster.ask("RPUSH q x")
 
-    client = waiting(cluster, late, "BLPOP q 0.01")
-    cluster.cut_off.clear()
-    cluster.run(3)
+        client = waiting(cluster, late, "BLPOP q 0.01")
+        cluster.cut_off.clear()
+        cluster.run(3)
 
-    assert client.read() == [["q", "x"]]
+        assert client.read() == [["q", "x"]]
 
 
 @pytest.mark.parametrize("has_master", [True, False])

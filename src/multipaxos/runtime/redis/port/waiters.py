@@ -54,7 +54,7 @@ class Waiters:
     A server's waiters.
 
     State: all of them; the line at each key, for each type; the keys whose lines are to be served;
-    those whose turn it is, and those whose pop is under way; those who are new, and wait for a
+    those whose turn it is, and those whose pop is under way; those who are new to the next
     read; and whether a read or the next step is on its way.
     """
 
@@ -112,7 +112,7 @@ class Waiters:
                 self._clock.callLater(0, self._step)
 
     def majority_lost(self) -> None:
-        """Refuse those who wait for a read, like any other reader."""
+        """Refuse those who have not had their read, like any other reader."""
         unread = [one for one in self._all if not one.is_current and one.pop is None]
         self._end_each(unread, Refused(reason=NO_MAJORITY))
 
@@ -166,6 +166,11 @@ class Waiters:
 
     def _read(self) -> None:
         """Make sure that the state is current for those who are new. They share one read."""
+        if self._server.replica.master is None:
+            # A read would take a link, so it is left until nil is to be answered.
+            for waiter in [one for one in self._new if not one.is_up]:
+                del self._new[waiter]
+                self._look_at_keys(waiter)
         if self._new and not self._is_reading:
             self._is_reading, new, self._new = True, self._new, {}
             self._reader.submit(LOOK, partial(self._has_read, new))
@@ -173,23 +178,29 @@ class Waiters:
     def _has_read(self, new: Iterable[Waiter], outcome: Outcome) -> None:
         self._is_reading = False
         for waiter in new:
-            if waiter not in self._all or waiter.pop is not None or waiter.is_current:
-                continue
-            waiter.is_current = True
-            is_known = waiter.command[0] in self._server.replica.machine.forms
-            if not isinstance(outcome, Chosen):
-                self._end(waiter, outcome)
-            elif self._types_at(waiter) - {waiter.wait.type} or not is_known:
-                self._call(waiter)  # Its pop will have the error.
-            elif waiter.is_up:
-                self._time_up(waiter)
+            if waiter in self._all and waiter.pop is None and not waiter.is_current:
+                waiter.is_current = True
+                if isinstance(outcome, Chosen):
+                    self._look_at_keys(waiter)
+                else:
+                    self._end(waiter, outcome)
         self._read()
+
+    def _look_at_keys(self, waiter: Waiter) -> None:
+        is_known = waiter.command[0] in self._server.replica.machine.forms
+        if self._types_at(waiter) - {waiter.wait.type} or not is_known:
+            self._call(waiter)  # Its pop will have the error.
+        elif waiter.is_up:
+            self._time_up(waiter)
 
     def _time_up(self, waiter: Waiter) -> None:
         waiter.is_up = True
-        if waiter.pop is not None or not waiter.is_current:
-            return  # The answer that is on its way ends the wait.
-        if waiter.wait.type in self._types_at(waiter):
+        if waiter.pop is not None:
+            return  # Its outcome ends the wait.
+        if not waiter.is_current:
+            self._new[waiter] = None
+            self.stir(waiter.wait.keys)
+        elif waiter.wait.type in self._types_at(waiter):
             self._call(waiter)
         else:
             self._end(waiter, None)
