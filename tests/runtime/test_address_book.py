@@ -167,6 +167,16 @@ def test_stranger_must_answer_from_each_address() -> None:
     assert first not in server.received
 
 
+def test_a_peer_that_seems_to_have_moved_is_asked_at_both_addresses() -> None:
+    """Even if all its messages so far came from the old one."""
+    server = member()
+    server.arrive(sync())
+
+    server.arrive(sync(instance=9), ELSEWHERE)
+
+    assert reached(server) == [B_ADDRESS, ELSEWHERE]
+
+
 def test_stranger_on_a_stream_is_answered_at_the_port_that_it_names() -> None:
     """A connection's own port is of no use."""
     server = member(tcp_only=True)

@@ -574,3 +574,14 @@ def test_names_are_validated_by_one_rule(is_valid: Any, good: Any, bad: Any) -> 
     """The same rule holds in the configuration, at the client's port and on the wire."""
     assert all(is_valid(name) for name in good)
     assert not any(is_valid(name) for name in bad)
+
+
+def test_a_link_is_encoded_once_until_a_long_one_displaces_it() -> None:
+    """It goes to each peer and to the disk. But texts of many megabytes must not pile up."""
+    short = Updates(updates=(set_to("x"),))
+    text = codec.encode_link(short)
+    assert codec.encode_link(short) is text
+
+    codec.encode_link(Updates(updates=(set_to("x" * 9 * 2**20),)))
+
+    assert codec.encode_link(short) is not text

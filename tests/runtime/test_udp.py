@@ -445,6 +445,24 @@ def test_a_server_that_has_moved_is_found_within_a_second() -> None:
     assert names.asked == ["b.example.com"] * 2
 
 
+def test_a_peer_that_was_heard_is_no_longer_heard_where_its_name_does_not_lead() -> None:
+    """Another program may have that address by now."""
+    names = Names()
+    names.known["b.example.com"] = (("10.0.0.2", 7102),)
+    server = Server(named_config(), look_up=names)
+    server.reactor.run_threads()
+    server.arrive(to_a(), ("10.0.0.2", 7102))
+
+    names.known["b.example.com"] = (("10.0.0.9", 7102),)
+    server.reactor.advance(RESOLVE_SECONDS)
+    server.reactor.run_threads()
+    server.arrive(to_a(), ("10.0.0.2", 7102))
+    server.messenger.send(from_a())
+
+    assert len(server.received) == 1
+    assert server.reactor.written == [(encode_envelope(from_a()), ("10.0.0.9", 7102))]
+
+
 def test_a_server_that_moves_after_another_was_added_is_found() -> None:
     """Names that are known already are looked up as before."""
     names = Names()

@@ -134,7 +134,7 @@ def _as_sent(message: Any) -> Any:
 
 
 def _as_meant(message: Any) -> Any:
-    """Undo :func:`_as_sent`, and check what concerns several fields."""
+    """Undo :func:`_as_sent`; of a Promise, check what concerns several fields."""
     match message:
         case derived.Answered():
             request_id = RequestID(message.client, message.sequence)
@@ -145,8 +145,7 @@ def _as_meant(message: Any) -> Any:
         case IAmAt():
             asked_in, release = _without_release(message.asked_in, is_answer=True)
             return replace(message, asked_in=asked_in, release=release)
-        case Promise():
-            check_acceptance(message.accepted_id, message.accepted_value, message.proposal_id)
+    check_acceptance(message.accepted_id, message.accepted_value, message.proposal_id)
     return message
 
 

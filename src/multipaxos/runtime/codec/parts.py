@@ -109,8 +109,7 @@ def convert(value: object, kind: type[T] | UnionType) -> T:
 
 def encode_link(link: links.Link) -> bytes:
     """Return *link* as JSON; raise MalformedDatagramError if it cannot be encoded."""
-    known = _newest.get(id(link))
-    if known is not None:
+    if known := _newest.get(id(link)):
         return known[1]
     written = as_json(link_to_wire(link))
     _remember(link, written)

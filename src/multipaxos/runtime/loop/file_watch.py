@@ -35,14 +35,10 @@ class FileWatch(ABC):
         self._scheduler = scheduler
         self._tell = tell
         self._last_error = ""
-        self._reported_error = ""
+        self.trouble = ""
+        """Why the latest files were rejected; empty if they were loaded."""
         self._next = Timeout()
         self._load(self._path, is_first=True)
-
-    @property
-    def trouble(self) -> str:
-        """Why the latest files were rejected; empty if they were loaded."""
-        return self._reported_error
 
     def start(self) -> None:
         """Start polling."""
@@ -62,11 +58,11 @@ class FileWatch(ABC):
             path = self._path or self._find_path()
             self._load(path, is_first=False)
             self._path = path
-            self._last_error = self._reported_error = ""
+            self._last_error = self.trouble = ""
         except (ConfigError, OSError) as error:
             before, self._last_error = self._last_error, str(error)
-            if before == self._last_error != self._reported_error:
-                self._reported_error = self._last_error
+            if before == self._last_error != self.trouble:
+                self.trouble = self._last_error
                 self._tell(f"keeps its current {self.what}: {error}")
 
     def _find_path(self) -> Path | None:

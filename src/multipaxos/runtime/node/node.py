@@ -18,7 +18,7 @@ from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.conversions import asked_of, told_by
 from multipaxos.machines.pipelines import TRANSACTION
-from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
+from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.loop.garbage_collection import free_gradually
@@ -101,6 +101,9 @@ class Node:
         """
         self.options = options
         self.config = options.config
+        self.uid, self.cluster = options.uid, options.config.cluster
+        self.value_bytes_max = options.config.value_bytes_max
+        self.machine = replica.newest_machine
         self.storage = storage
         self.observer = observer
         self.clock = clock
@@ -278,26 +281,6 @@ class Node:
         """Disconnect all clients: the server is stopping. Does nothing by default."""
 
     # -- what the client port and the monitor ask --------------------------------------------------
-
-    @property
-    def value_bytes_max(self) -> int:
-        """The maximum size of a value, as JSON."""
-        return self.config.value_bytes_max
-
-    @property
-    def cluster(self) -> str:
-        """The cluster's name."""
-        return self.config.cluster
-
-    @property
-    def uid(self) -> str:
-        """The server's name."""
-        return self.options.uid
-
-    @property
-    def machine(self) -> StateMachine:
-        """The state machine, which defines the commands."""
-        return self.replica.newest_machine
 
     @property
     def instance(self) -> int:

@@ -57,14 +57,10 @@ class ServerCertificate:
         self._now = now
         self._stamp = files.stamp()
         self._context, self.ends = _load(files)
-        self._trouble = ""
+        self.trouble = ""
+        """Why the newest files are not in use; empty if they are."""
         self._told_days: int | None = None
         self._next_look = Timeout()
-
-    @property
-    def trouble(self) -> str:
-        """Why the newest files are not in use; empty if they are."""
-        return self._trouble
 
     def start(self, clock: Scheduler) -> None:
         """Check the files now and periodically, so that warnings appear without clients."""
@@ -104,11 +100,11 @@ class ServerCertificate:
         try:
             self._context, self.ends = _load(self._files)
         except ConfigError as error:
-            if str(error) != self._trouble:
-                self._trouble = str(error)
+            if str(error) != self.trouble:
+                self.trouble = str(error)
                 self._tell(f"clients still get the old certificate: {error}")
             return
-        self._trouble = ""
+        self.trouble = ""
         self._tell(f"new clients get the new certificate, valid until {_day(self.ends)}")
 
 
