@@ -21,6 +21,7 @@ class Source:
     """Server A of a cluster whose master the test names."""
 
     cluster = "main"
+    lacks_majority = False
 
     def __init__(self, master: Address | None = None, *, is_followed: bool = True) -> None:
         """Follow *master*, None: be it."""
@@ -58,6 +59,17 @@ def test_the_master_is_the_server_that_takes_writes(source: Source, address: Add
     found = told("get-master-addr-by-name", "main", source=source)
 
     assert found == [address.host, str(address.port)]
+
+
+def test_a_server_that_is_cut_off_names_no_master() -> None:
+    """Otherwise, clients that ask it first would never find the master of the majority."""
+    source = Source()
+    source.lacks_majority = True
+
+    (master,) = told("MASTERS", source=source, session=replace(CLIENT, encoding=Encoding(3)))
+
+    assert (master["name"], master["flags"]) == ("main", "s_down,master")
+    assert told("get-master-addr-by-name", "main", source=source) is None
 
 
 def test_another_name_has_no_master() -> None:

@@ -34,6 +34,10 @@ class Source(Protocol):
     def cluster(self) -> str:
         """The cluster's name."""
 
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether this server knows that it can decide nothing now."""
+
     def role(self) -> Role:
         """Return this server's role."""
 
@@ -52,13 +56,16 @@ def sentinel_reply(asked: Ask, source: Source, session: ConnectionState) -> resp
     others = [address for address in source.client_addresses().values() if address != own]
     replicas = [address for address in (own, *others) if address != master]
     state = partial(_state, encoding=encoding, source=source, others=len(others))
+    # A server that is cut off sends clients on to the next one, which may know a working master.
+    flags = "s_down,master" if source.lacks_majority else "master"
     match question:
         case "GET-MASTER-ADDR-BY-NAME":
-            return resp.array([resp.bulk(master.host), resp.bulk(str(master.port))])
+            place = resp.array([resp.bulk(master.host), resp.bulk(str(master.port))])
+            return encoding.null if source.lacks_majority else place
         case "MASTER":
-            return state(master, flags="master")
+            return state(master, flags=flags)
         case "MASTERS":
-            return resp.array([state(master, flags="master")])
+            return resp.array([state(master, flags=flags)])
         case "SENTINELS":
             return resp.array([state(address, flags="sentinel") for address in others])
         case _:
@@ -75,7 +82,7 @@ def _state(
     address: Address, *, flags: str, encoding: resp.Encoding, source: Source, others: int
 ) -> resp.Reply:
     told = {
-        "name": source.cluster if flags == "master" else f"{address.host}:{address.port}",
+        "name": source.cluster if flags.endswith("master") else f"{address.host}:{address.port}",
         "ip": address.host,
         "port": address.port,
         "runid": f"{address.host}:{address.port}",
