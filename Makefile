@@ -22,7 +22,7 @@ LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated attacks live live-1 live-2 failover wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated attacks live live-1 live-2 failover celery wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -35,6 +35,9 @@ bench: runtime-venv  ## run a short benchmark of three servers; ARGS="--failover
 
 failover: test-venv  ## start three PostgreSQL servers under Patroni, kill the primary, and count the rows
 	@$(BIN)/python tools/patroni/failover.py
+
+celery: test-venv  ## start three servers and Celery's workers, send tasks, kill the master, and count them
+	@$(BIN)/python -m tools.celery.failover
 
 wheels: runtime-venv  ## build multipaxos, multipaxos-client and composable-paxos into dist
 	@for project in . packaging/multipaxos-client packaging/composable-paxos; do \

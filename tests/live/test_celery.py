@@ -1,0 +1,108 @@
+"""Celery on real servers, as docs/celery.md describes it."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import kombu
+import pytest
+import redis
+from tests.docs.documents import ROOT
+from tools.celery import celery_multipaxos
+from tools.celery.servers import CLUSTER, Multipaxos, Processes, wait_for
+
+from multipaxos.instruments.cli import processes
+
+pytestmark = pytest.mark.live
+
+FAILOVER = """
+import pathlib
+from multipaxos.instruments.cli import processes
+from tools.celery import failover, workload
+
+processes.PORTS = {ports}
+workload.QUICK_RESTORE |= dict(visibility_timeout=2, unacked_restore_interval=0.5)
+failover.fail_over(pathlib.Path({directory!r}), tasks=45, workers=1)
+"""
+PREFIX = "shop/"
+
+
+def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path) -> None:
+    """It runs ``make celery``, with fewer tasks, on the ports of this run."""
+    program = FAILOVER.format(ports=processes.PORTS, directory=str(tmp_path))
+
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+
+    assert "\n0 are lost" in done.stdout, done.stdout + done.stderr
+    assert "and 0 lack a result" in done.stdout
+
+
+@pytest.fixture(scope="module")
+def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    """Give the port of a lone server."""
+    with Processes(tmp_path_factory.mktemp("celery")) as started:
+        servers = Multipaxos(started, processes.loopback_servers("A"))
+        servers.start_all()
+        yield servers.addresses["A"].client.port
+
+
+@pytest.fixture
+def store(port: int) -> Iterator[redis.Redis]:
+    """Give a client of the server, which is empty."""
+    with redis.Redis("127.0.0.1", port) as client:
+        client.flushall()
+        yield client
+
+
+def connect(port: int, transport: Any = celery_multipaxos.Transport) -> Any:
+    """Return kombu's connection through *transport*."""
+    options = {"master_name": CLUSTER, "global_keyprefix": PREFIX}
+    return kombu.Connection("127.0.0.1", port=port, transport=transport, transport_options=options)
+
+
+@pytest.mark.parametrize("no_ack", [False, True])
+def test_the_adapter_fetches_by_priority_and_from_queues_in_turn(
+    port: int, store: redis.Redis, no_ack: bool
+) -> None:
+    """The order is kombu's own, and nothing stays behind."""
+    queues = [kombu.Queue(name, routing_key=name) for name in ("a", "b")]
+    bodies: list[str] = []
+
+    def take(body: str, message: Any) -> None:
+        bodies.append(body)
+        message.ack()
+
+    with connect(port) as connection:
+        for body, priority in (("a-late", 9), ("a1", 0), ("a2", 0), ("b1", 0), ("b2", 0)):
+            connection.Producer().publish(body, routing_key=body[0], priority=priority)
+        with connection.Consumer(queues, callbacks=[take], no_ack=no_ack):
+            while len(bodies) < 5:
+                connection.drain_events()
+
+    assert bodies == ["a1", "b1", "a2", "b2", "a-late"]
+    assert not store.exists(f"{PREFIX}taken", f"{PREFIX}unacked")
+
+
+@pytest.mark.parametrize("transport, kept", [("sentinel", 0), (celery_multipaxos.Transport, 1)])
+def test_only_the_adapter_keeps_a_task_whose_reply_is_lost(
+    port: int, store: redis.Redis, monkeypatch: pytest.MonkeyPatch, transport: Any, kept: int
+) -> None:
+    """If Celery's own transport ever keeps it too, the adapter can do without its fetch."""
+    monkeypatch.setattr(celery_multipaxos, "ABANDONED_SECONDS", -1)
+    with connect(port, transport) as worker:
+        worker.Producer().publish("task", routing_key="a")
+        worker.Consumer([kombu.Queue("a", routing_key="a")]).consume()
+        worker.transport.cycle.on_poll_start()
+        fetching = worker.default_channel.client.connection
+        wait_for("the reply", fetching.can_read)
+        fetching.disconnect()
+
+    with connect(port, transport) as other:
+        other.default_channel.qos.restore_visible(interval=1)
+
+    assert store.llen(f"{PREFIX}a") == kept
+    assert not store.exists(f"{PREFIX}taken")

@@ -1,0 +1,194 @@
+"""
+Celery's Sentinel transport and result backend, with four gaps closed. See docs/celery.md.
+
+1. Celery pops a task with BRPOP, and then records it as unacknowledged. If the worker or its
+   connection dies in between, the task is gone. Here, BLMOVE keeps the task in the list ``taken``
+   until that record exists, and any worker restores what is abandoned there.
+2. Celery stays with a server that is cut off from the others. Here, it asks for the new master.
+3. Celery 5.7 exits if a connection breaks while a fetch is in progress and an error has already
+   come from elsewhere. Here, it connects again.
+4. A chord never ends if the connection breaks while a finished task is counted. Here, the worker
+   counts the task again.
+
+Copy this file beside your application, and call :func:`install`. It needs only Celery 5.7, and
+overrides private methods of its kombu. It works with Redis too.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from queue import Empty
+from typing import Any
+
+from celery.app.backends import BACKEND_ALIASES
+from celery.backends.redis import SentinelBackend
+from kombu.transport import TRANSPORT_ALIASES, redis
+from kombu.utils.json import dumps, loads
+from redis import SSLConnection, exceptions
+from redis.sentinel import SentinelManagedConnection
+
+POLL_SECONDS = 0.1
+"""BLMOVE waits at only one list, so an idle worker looks at its other lists this often."""
+ABANDONED_SECONDS = 5.0
+"""A task that stays in ``taken`` for this long has not reached its worker."""
+
+
+def install() -> None:
+    """
+    Handle all ``sentinel://`` URLs with this file's classes. Call it before Celery connects.
+
+    The setting ``broker_transport`` would not do: kombu forgets it when it tries the next URL.
+    """
+    TRANSPORT_ALIASES["sentinel"] = f"{__name__}:Transport"
+    BACKEND_ALIASES["sentinel"] = f"{__name__}:Backend"
+
+
+class Connection(SentinelManagedConnection):
+    """Leaves a server that is cut off from the others, so that Celery retries at the new master."""
+
+    def read_response(self, *arguments: Any, **options: Any) -> Any:
+        """Return the next reply; raise a ConnectionError if it says that the server is alone."""
+        try:
+            return super().read_response(*arguments, **options)
+        except exceptions.ResponseError as error:
+            is_down = isinstance(error, exceptions.ClusterDownError)
+            if is_down or str(error).startswith(("UNKNOWN", "NOREPLICAS")):
+                self.disconnect()
+                raise exceptions.ConnectionError(str(error)) from error
+            raise
+
+
+class SecureConnection(Connection, SSLConnection):
+    """The same with TLS."""
+
+
+class Backend(SentinelBackend):
+    """Keeps results through our connections."""
+
+    connection_class_ssl = SecureConnection
+
+    def on_chord_part_return(self, *arguments: Any, **options: Any) -> Any:
+        """Count a finished task of a chord, with retries. Celery ignores a second count."""
+        # A count whose reply was lost may have claimed the chord's callback, for so long.
+        claim_seconds = max(5, 2 * (self.app.conf.result_chord_join_timeout or 5))
+        while True:
+            with suppress(exceptions.ConnectionError, exceptions.TimeoutError):
+                return super().on_chord_part_return(*arguments, **options)
+            time.sleep(claim_seconds + 1)
+
+    def _get_pool(self, **options: Any) -> Any:
+        return super()._get_pool(**{"connection_class": Connection, **options})
+
+
+class QoS(redis.QoS):
+    """
+    Keeps the records of unacknowledged tasks.
+
+    State: when this worker first saw each task that is in ``taken``.
+    """
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._seen_at: dict[bytes, float] = {}
+
+    @contextmanager
+    def pipe_or_acquire(self, pipe: Any = None, client: Any = None) -> Iterator[Any]:
+        """Yield a transaction. The first after a fetch records the task, so it also releases it."""
+        with super().pipe_or_acquire(pipe, client) as transaction:
+            if (task := self.channel.arriving) is not None:
+                self.channel.arriving = None
+                # Unlike lrem(), this never adds the prefix of the keys a second time.
+                transaction.pipeline_execute_command("LREM", self.channel.taken, 1, task)
+            yield transaction
+
+    def restore_visible(self, *arguments: Any, **options: Any) -> None:
+        """Record abandoned tasks as long overdue, and then let kombu restore what is overdue."""
+        now = time.monotonic()
+        with self.channel.conn_or_acquire() as client:
+            tasks = client.lrange(self.channel.taken, 0, -1)
+        self._seen_at = {task: self._seen_at.get(task, now) for task in tasks}
+        for task, seen_at in self._seen_at.items():
+            if now - seen_at > ABANDONED_SECONDS:
+                self._record_as_overdue(task)
+        super().restore_visible(*arguments, **options)
+
+    def _record_as_overdue(self, task: bytes) -> None:
+        message = loads(task)
+        tag, route = message["properties"]["delivery_tag"], message["properties"]["delivery_info"]
+        record = dumps([message, route["exchange"], route["routing_key"]])
+        with self.pipe_or_acquire() as transaction:
+            transaction.zadd(self.unacked_index_key, {tag: 0}).hset(self.unacked_key, tag, record)
+            transaction.pipeline_execute_command("LREM", self.channel.taken, 1, task)
+            transaction.execute()
+
+
+class Channel(redis.SentinelChannel):
+    """
+    Fetches tasks with BLMOVE.
+
+    State: the list of the current fetch, or of the last one if that got a task; and the *arriving*
+    task, until it leaves ``taken``.
+    """
+
+    QoS = QoS
+    connection_class = Connection
+    connection_class_ssl = SecureConnection
+    arriving: bytes | None = None
+    _source: str | None = None
+
+    @property
+    def taken(self) -> str:
+        """The key of the list of tasks that are on their way to a worker."""
+        return f"{self.global_keyprefix}taken"
+
+    def close(self) -> None:
+        """Close the channel, even if the fetch in progress fails."""
+        if self._in_poll:
+            with suppress(Empty, exceptions.RedisError):
+                self._brpop_read()
+        super().close()
+
+    def _brpop_start(self, timeout: float | None = None) -> None:
+        queues = self._queue_cycle.consume(len(self.active_queues))
+        lists = [self._q_for_pri(queue, step) for step in self.priority_steps for queue in queues]
+        if not lists:
+            return
+        if self._source != lists[0]:
+            self._source = self._first_with_tasks(lists)
+        seconds = POLL_SECONDS if len(lists) > 1 else timeout or self.brpop_timeout
+        self._in_poll, self._brpop_sent_at = self.client.connection, time.monotonic()
+        source = f"{self.global_keyprefix}{self._source}"
+        self._in_poll.send_command("BLMOVE", source, self.taken, "RIGHT", "LEFT", seconds)
+
+    def _first_with_tasks(self, lists: list[str]) -> str:
+        with self.conn_or_acquire() as client, client.pipeline(transaction=False) as pipeline:
+            for name in lists:
+                pipeline.llen(name)
+            lengths = pipeline.execute()
+        return next((name for name, length in zip(lists, lengths, strict=True) if length), lists[0])
+
+    def _brpop_read(self) -> bool:
+        source, self._source = self._source, None
+        try:
+            task = self.client.parse_response(self.client.connection, "BLMOVE")
+        finally:
+            self._in_poll = None
+        if task is None or source is None:
+            raise Empty
+        queue = source.rsplit(self.sep, 1)[0]
+        self._queue_cycle.rotate(queue)
+        self._source, self.arriving = source, task
+        try:
+            self.connection._deliver(loads(task), queue)  # noqa: SLF001 - as kombu's channel does
+            if self.arriving is not None:  # Its consumer acknowledges nothing.
+                with self.qos.pipe_or_acquire() as transaction:
+                    transaction.execute()
+        finally:
+            self.arriving = None
+        return True
+
+
+class Transport(redis.SentinelTransport):
+    """Carries tasks through our channels."""
+
+    Channel = Channel
