@@ -51,7 +51,6 @@ class ChainPosition:
     Derived from that:
 
     - *voters*, *quorums*: who votes on this link, and how many of them it takes.
-    - *peers*: the other voters.
     - *memoryless*: true until this server votes or learns the chain. It may have lost a state.
     - *is_member*: true if the chain lists this server with its present birth. Only members vote.
     - *is_outsider*: true if the chain does not even list its uid.
@@ -137,6 +136,11 @@ class ChainPosition:
         return None if self.snapshot.master is None else self.snapshot.master.uid
 
     @property
+    def peers(self) -> tuple[PeerID, ...]:
+        """The other voters."""
+        return self._peers
+
+    @property
     def was_member(self) -> bool:
         """Whether the chain has ever named this server in its present life."""
         return self.votes_from > 0 or (
@@ -199,7 +203,7 @@ class ChainPosition:
 
     def _name_voters(self, voters: tuple[PeerID, ...]) -> None:
         self.voters = voters
-        self.peers = tuple(uid for uid in voters if uid != self.uid)
+        self._peers = tuple(uid for uid in voters if uid != self.uid)
 
     def _new_paxos(self, acceptor: AcceptorState) -> PaxosInstance:
         return self.roles(self.uid, self.quorums, acceptor, lowest_number=LOWEST_ORDINARY_NUMBER)
