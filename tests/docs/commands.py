@@ -97,7 +97,7 @@ def check_command(command: str) -> None:
         raise AssertionError(f"{command}: {error.format_message()}") from error
 
 
-def check_shell(command: str) -> None:
+def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
     """Hold *command*, typed at the root of a checkout, against what there is."""
     match shlex.split(command, comments=True):
         case ["make", target, *variables]:
@@ -114,6 +114,8 @@ def check_shell(command: str) -> None:
             check_command(command.removeprefix("/opt/patroni/bin/"))
         case ["/opt/patroni/bin/patroni" | "/opt/patroni/bin/patronictl", *_]:
             pass  # tests/live runs them.
+        case [".venv/bin/python", "-m", str(package), *_]:
+            assert ROOT.joinpath(*package.split("."), "__main__.py").exists(), command
         case [".venv/bin/python", str(script), *_]:
             assert (ROOT / script).exists(), command
         case [".venv/bin/pytest", *arguments]:

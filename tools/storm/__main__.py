@@ -1,6 +1,5 @@
 """The storm: many clients write to real servers that are killed, paused and restarted."""
 
-import os
 import sys
 import tempfile
 import time
@@ -62,8 +61,6 @@ def main(  # noqa: PLR0913 - one for each option
     with tempfile.TemporaryDirectory() as directory:
         cluster = StormCluster(Path(directory), {}, tls=tls, round_trip_seconds=round_trip / 1000)
         cluster.options += server_options
-        # Each connection of redis-py would load all of the system's CAs, and stall the others.
-        os.environ["SSL_CERT_FILE"] = str(cluster.authority.file)
         try:
             cluster.launch(*UIDS)
             cluster.recover()

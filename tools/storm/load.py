@@ -162,6 +162,8 @@ class Load:
 
     def _redis(self, url: str) -> Redis:
         options: dict[str, Any] = {"socket_timeout": PLAIN_PATIENCE_SECONDS}
+        # On a busy machine, handshakes that time out and begin again would crowd out all writes.
+        options["socket_connect_timeout"] = PATIENCE_SECONDS
         if self._cluster.ca_file:
             options["ssl_ca_certs"] = str(self._cluster.ca_file)
         return Redis.from_url(url, retry=Retry(NoBackoff(), 0), **options)
