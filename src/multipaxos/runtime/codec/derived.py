@@ -48,8 +48,8 @@ class Format:
     """
     How one *kind* of message travels: in a *structure* with the envelope's fields, then its own.
 
-    For each own field, there are its *names* in the message, its *attributes* in the structure,
-    and the functions that convert it *to_wire* and *from_wire*.
+    The own fields have *names* in the message, *attributes* in the structure, and functions that
+    convert them *to_wire* and *from_wire*.
     """
 
     def __init__(self, kind: type[ChainMessage]) -> None:

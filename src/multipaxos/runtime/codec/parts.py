@@ -29,12 +29,12 @@ T = TypeVar("T")
 REASON_LENGTH_MAX = 200
 LINKS_MAX = 8
 """
-The cache of encoded links keeps the newest, and so many others if that is a full batch.
+How many links of 1 MiB the cache of encoded links holds, beside the newest; fewer if longer.
 
 A link is sent to several servers and saved on each, always with the same encoding.
 """
 SHORT_LINKS_MAX = 64
-"""It keeps fewer if they are longer. Short ones may be in flight by the window."""
+"""How many short ones it holds: a whole window of them may be in flight."""
 _CACHE_BYTES = LINKS_MAX * 2**20
 _SHORT_BYTES = _CACHE_BYTES // SHORT_LINKS_MAX
 

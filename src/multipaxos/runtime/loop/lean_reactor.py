@@ -57,7 +57,7 @@ def _install_lean_reactor() -> None:
                         self._doReadOrWrite(sockets[descriptor], descriptor, event)  # type: ignore[no-untyped-call]
                     elif why := (reader := sockets[descriptor]).doRead():
                         self._disconnectSelectable(reader, why, isRead=True)  # type: ignore[no-untyped-call]
-                if self._newTimedCalls or self.threadCallQueue or self._justStopped or not calls:
+                if self._newTimedCalls or self.threadCallQueue or self._stopped or not calls:
                     return
                 timeout = calls[0].time - seconds()
                 if not 0 < timeout < WAIT_SECONDS_MAX:

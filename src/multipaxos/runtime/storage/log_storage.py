@@ -39,9 +39,10 @@ It is set high because a state without keys is checksummed whole after every lin
 """
 REVIEWS = 25
 """
-A review brings the history up to date, and asks whether a checkpoint is due.
+The least number of reviews between two checkpoints.
 
-To do that in every save would delay each vote. It is done at least so often between checkpoints.
+A review brings the history up to date, and asks whether a checkpoint is due. To do that in every
+save would delay each vote.
 """
 
 

@@ -1,0 +1,43 @@
+"""The reactor of a server's process, which stays with its sockets while it has no other work."""
+
+import subprocess
+import sys
+
+import pytest
+
+PROGRAM = """
+import os, threading
+from multipaxos.runtime.loop.lean_reactor import import_reactor
+
+reactor, (out, into) = import_reactor(), os.pipe()
+far = reactor.callLater(3600, reactor.stop)
+
+class Reader:
+    fileno = lambda _: out
+    logPrefix = lambda _: "pipe"
+    connectionLost = lambda *_: None
+
+    def doRead(self):
+        os.read(out, 1)
+        {act}
+
+reactor.addReader(Reader())
+reactor.callLater(0, os.write, into, b"x")
+reactor.run()
+"""
+
+
+@pytest.mark.parametrize(
+    "act",
+    [
+        "reactor.stop()",
+        "reactor.callLater(0, reactor.stop)",
+        "far.reset(0)",
+        "threading.Thread(target=reactor.callFromThread, args=[reactor.stop]).start()",
+    ],
+)
+def test_what_a_reader_asks_for_does_not_wait_for_the_next_timer(act: str) -> None:
+    """Nor does the end of the loop. Otherwise the program would run for an hour."""
+    program = [sys.executable, "-c", PROGRAM.format(act=act)]
+
+    assert subprocess.run(program, check=False, timeout=120).returncode == 0
