@@ -6,6 +6,7 @@ from functools import cache
 from hashlib import sha256
 from io import BufferedReader, BytesIO
 from pathlib import Path
+from sqlite3 import connect
 from typing import Any
 
 import pytest
@@ -29,7 +30,7 @@ from multipaxos.machines.values import thaw
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.operations.restore import beginning_of
 from multipaxos.runtime.redis.port.backups import parts_of
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, blocks
 from multipaxos.runtime.storage.backup_file import BackupReader, end_line
 from multipaxos.runtime.storage.link_rows import Checkpoint
 from multipaxos.speed.transfer import OutgoingSnapshot
@@ -230,6 +231,13 @@ def test_a_command_that_fails_in_a_script_is_undone() -> None:
     assert client.eval(script) == "0"
 
 
+def first_save(value: Entries) -> Save:
+    """Return the save of a chain at version 6 that has this *value*."""
+    begin = saves.command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=6", "A:b")
+    state = saves.after(saves.first(), begin).state
+    return Save(state=replace(state, snapshot=replace(state.snapshot, value=value)))
+
+
 @pytest.mark.parametrize("kind", [LogStorage, SqliteStorage, JsonStorage])
 def test_storages_keep_collections(
     kind: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -237,9 +245,7 @@ def test_storages_keep_collections(
     """A checkpoint of SQLite finds the changed pages, although commands name only their keys."""
     monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
     settings = {"cluster": "main", "uid": "A", "sessions_max": 3, "history_max": 9}
-    begin = saves.command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=6", "A:b")
-    state = saves.after(saves.first(), begin).state
-    save = Save(state=replace(state, snapshot=replace(state.snapshot, value=filled(300))))
+    save = first_save(filled(300))
     with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
         storage.save(save)
         for number, line in enumerate([*CHANGES, "COPY hash set REPLACE", "HSET set 7 y"], 2):
@@ -249,6 +255,35 @@ def test_storages_keep_collections(
     with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
         assert storage.load() == save.state
     assert run(save.state.snapshot.value, "HGET set 7", "HGET hash 7")[1] == ("y", "x")
+
+
+@pytest.mark.parametrize("last", ["SET a 1", "FLUSHDB"])
+@pytest.mark.parametrize("saves_more", [0, 3, 20])
+def test_sqlite_writes_many_pages_in_steps(
+    saves_more: int, last: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No save writes much, and a server may stop, or flush its state, after any of them."""
+    for name in ("STEP_BYTES", "BLOCK_BYTES", "GARBAGE_BYTES_MIN"):
+        monkeypatch.setattr(blocks, name, 10_000)
+    monkeypatch.setattr(blocks, "ENTRIES_FEW", 0)
+    monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
+    save, count = first_save(filled(2000)), "SELECT coalesce(max(number), 0) FROM blocks"
+    with closing(saves.storage(tmp_path)) as storage:
+        storage.save(save)
+    lines = ["COPY zset a", *["COPY hash a REPLACE", "HSET a 7 y", "RPOP list"] * saves_more, last]
+
+    for number in (100, 1000):  # The second run meets what the first has left.
+        with closing(saves.storage(tmp_path)) as storage, closing(connect(storage.path)) as file:
+            assert storage.load() == save.state
+            save = Save(state=storage.load() or save.state)
+            for sequence, line in enumerate(lines, number):
+                (before,) = file.execute(count).fetchone()
+                save = saves.after(save.state, saves.command(*line.split(), sequence=sequence))
+                storage.save(save)
+                assert file.execute(count).fetchone()[0] - before <= 3
+
+    with closing(saves.storage(tmp_path)) as storage:
+        assert storage.load() == save.state
 
 
 def test_a_catch_up_sends_a_collection_in_small_parts() -> None:

@@ -212,6 +212,11 @@ class Workspace(Keyspace):
         self._pages[key] = page
 
     @override
+    def _put_new_pages(self, pages: dict[str, Page]) -> None:
+        for key, page in pages.items():
+            self.put_page(key, page)
+
+    @override
     def left(self, expiry: Expiry) -> int | None:
         left = super().left(expiry)
         # An expiry that the scripts have set is as far away at any time.

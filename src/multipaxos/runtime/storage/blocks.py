@@ -13,7 +13,6 @@ import gc
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from math import inf
 from typing import Any, TypeAlias
 
 import msgspec
@@ -32,7 +31,9 @@ BLOCK_BYTES = 64 * 1024
 GARBAGE_BYTES_MIN = 1024 * 1024
 """Less garbage than this is not worth compacting."""
 SWEPT_TOGETHER = 16
-"""The limit on blocks deleted per checkpoint, which keeps saves short."""
+"""The limit on blocks deleted per save, which keeps saves short."""
+STEP_BYTES = 512 * 1024
+"""A checkpoint can be paused whenever it has written this much."""
 
 ENTRIES_FEW = 10_000
 """So many entries are written or freed within milliseconds."""
@@ -60,7 +61,7 @@ class Blocks:
     State: the *entries* on disk; the range of live blocks, from *since* up to but excluding
     *until*; the *oldest* block not yet deleted; the size of the live blocks, and an estimate of it
     without garbage. During compaction also: the keys *left* to copy, and the block number and size
-    at its start.
+    at its start. *changed_bytes* is what the last checkpoint had to write; None while one is begun.
     """
 
     def __init__(self) -> None:
@@ -74,6 +75,7 @@ class Blocks:
         self._left: Iterator[str] | None = None
         self._began_at = 0
         self._bytes_before = 0
+        self.changed_bytes: int | None = 0
 
     def load(self, database: sqlite3.Connection, since: int, until: int) -> None:
         """Read the blocks in ``range(since, until)``. Raises DamagedError."""
@@ -91,24 +93,31 @@ class Blocks:
 
     def bring_to(
         self, database: sqlite3.Connection, now: Map[str, State], keys: Sequence[str] | None
-    ) -> None:
+    ) -> Iterator[None]:
         """
-        Update the log to *now*, which differs from :attr:`entries` only in *keys*.
+        Update the log in steps to *now*, which differs from :attr:`entries` only in *keys*.
 
-        If *keys* is None, compare all entries.
+        If *keys* is None, compare all entries. Nothing may be swept until the last step is taken.
         """
         then, self.entries = self.entries, now
-        if is_mostly_gone(then, now):
-            # To write what is left takes less time than to name what has gone.
+        if self.changed_bytes is None or is_mostly_gone(then, now):
+            # The last checkpoint was given up, or it is quicker to write what is left.
             then, keys, self._left = Map(), None, None
             self.since, self._bytes, self._bytes_alive = self.until, 0, 0
-        appended, count = self._append(database, _differing(then, now, keys))
+        items, self.changed_bytes = _differing(then, now, keys), None
+        appended = count = 0
+        while True:
+            size, more = self._append(database, items, STEP_BYTES)
+            appended, count = appended + size, count + more
+            if size < STEP_BYTES:
+                break
+            yield
         # New keys create no garbage.
         self._bytes_alive += appended * max(0, len(now) - len(then)) // max(1, count)
-        self._tidy(database, 2 * appended + BLOCK_BYTES)
-        self._sweep(database)
+        yield from self._tidy(database, 2 * appended + BLOCK_BYTES)
+        self.changed_bytes = appended
 
-    def _tidy(self, database: sqlite3.Connection, bytes_max: int) -> None:
+    def _tidy(self, database: sqlite3.Connection, bytes_max: int) -> Iterator[None]:
         """Copy about *bytes_max* bytes of live entries, if compaction is due or in progress."""
         if self._left is None:
             if self._bytes <= 2 * self._bytes_alive + GARBAGE_BYTES_MIN:
@@ -117,21 +126,29 @@ class Blocks:
             self._began_at, self._bytes_before = self.until, self._bytes
         now = self.entries
         left = ((key, value) for key in self._left if (value := now.get(key, ABSENT)) is not ABSENT)
-        appended, _ = self._append(database, left, bytes_max)
-        if appended < bytes_max:
-            # Every entry has been appended since compaction began, so the older blocks are dead.
-            self._left = None
-            self.since = self._began_at
-            self._bytes -= self._bytes_before
-            self._bytes_alive = self._bytes
+        while True:
+            step = min(bytes_max, STEP_BYTES)
+            appended, _ = self._append(database, left, step)
+            if appended < step:
+                break
+            bytes_max -= appended
+            if bytes_max <= 0:
+                return
+            yield
+        # Every entry has been appended since compaction began, so the older blocks are dead.
+        self._left = None
+        self.since = self._began_at
+        self._bytes -= self._bytes_before
+        self._bytes_alive = self._bytes
 
-    def _sweep(self, database: sqlite3.Connection) -> None:
+    def sweep(self, database: sqlite3.Connection) -> None:
+        """Delete some dead blocks."""
         if self._oldest < self.since:
             self._oldest = min(self._oldest + SWEPT_TOGETHER, self.since)
             database.execute("DELETE FROM blocks WHERE number < ?", (self._oldest,))
 
     def _append(
-        self, database: sqlite3.Connection, items: Iterator[_Item], bytes_max: float = inf
+        self, database: sqlite3.Connection, items: Iterator[_Item], bytes_max: int
     ) -> tuple[int, int]:
         """Append *items*, up to *bytes_max* bytes; return the bytes and the count."""
         appended = count = 0
@@ -141,7 +158,8 @@ class Blocks:
                 break
             text = as_json(block)
             row = (self.until, text, seal(("block", self.until), text))
-            database.execute("INSERT INTO blocks VALUES (?, ?, ?)", row)
+            # A checkpoint that a crash has cut short may have left a block of this number.
+            database.execute("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?)", row)
             self.until += 1
             appended += len(text)
             count += len(block.set) + len(block.gone)

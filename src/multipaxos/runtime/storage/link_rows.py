@@ -86,12 +86,15 @@ class Checkpoint:
         updates = link.updates if isinstance(link, Updates) else ()
         self._words += 1 + sum(len(update.command) for update in updates)
 
-    def renew(self, instance: int, size: int) -> None:
-        """Record a new checkpoint at *instance*, with a snapshot of *size* bytes."""
-        self.instance = instance
+    def begin_next(self) -> None:
+        """Count the links anew, for a checkpoint that includes all so far."""
         self.is_outdated = False
         self.links = []
         self._links_size = self._words = 0
+
+    def renew(self, instance: int, size: int) -> None:
+        """Record a complete checkpoint at *instance*. The next is due after *size* bytes."""
+        self.instance = instance
         self._size = size
 
 

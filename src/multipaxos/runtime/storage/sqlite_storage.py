@@ -2,6 +2,7 @@
 
 import sqlite3
 from binascii import crc32
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -15,7 +16,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
-from multipaxos.machines.pages import changed_pages
+from multipaxos.machines.pages import ROLL, changed_pages, is_page
 from multipaxos.runtime.codec import decode_snapshot, decode_votes, encode_snapshot, encode_votes
 from multipaxos.runtime.storage.base import (
     NEW,
@@ -63,6 +64,8 @@ DAMAGE = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 """SQLite's error codes for a damaged file; SQLITE_ERROR means a missing table."""
 LOG_PAGES = 1000
 """When the write-ahead log has this many pages, SQLite moves them into the database."""
+PAGE_BYTES_PER_LINK_BYTE = 8
+"""Short links can change many pages, so checkpoints of those are put off until about this ratio."""
 LOG_BYTES_MAX = 16 * 1024 * 1024
 """A longer write-ahead log is truncated once its pages have been moved."""
 
@@ -83,8 +86,8 @@ class SqliteStorage(FileStorage):
     builds the database under a temporary name and renames it, so a crash never leaves a database
     without a state. There is only one connection, which one thread uses at a time.
 
-    Additional state: what the next save needs to know about the tables. A failed save invalidates
-    it, but no save follows a failed one.
+    Additional state: what the next save needs to know about the tables, and the steps that a
+    checkpoint has left. A failed save invalidates it, but no save follows a failed one.
     """
 
     kind = "sqlite"
@@ -100,6 +103,7 @@ class SqliteStorage(FileStorage):
         self._checkpoint = Checkpoint(uid=self.identity.uid, is_keyed=self.machine.is_keyed)
         self._links = LinkRows(history_max=self.history_max)
         self._blocks = Blocks()
+        self._steps: Iterator[None] | None = None
         self._has_entries = False
         self._life: tuple[object, ...] = ()
         self._life_checksum = b""
@@ -271,9 +275,7 @@ class SqliteStorage(FileStorage):
                 and only_links_lead_to(save, before)
                 and not switches_version(save, before)
             )
-            is_cleared = is_mostly_gone(self._blocks.entries, state.snapshot.value)
-            if not are_links_known or is_cleared or self._checkpoint.is_due():
-                self._put_checkpoint(database, state, are_links_known=are_links_known)
+            self._advance_checkpoint(database, state, are_links_known=are_links_known)
             self._links.sweep(database, needed_from=self._checkpoint.instance)
             if self._format != self.identity.format:
                 self._format = self.identity.format
@@ -303,25 +305,43 @@ class SqliteStorage(FileStorage):
         accepted = self._links.accepted
         return self._life_checksum + (b"" if accepted is None else accepted.checksum)
 
-    def _put_checkpoint(
+    def _advance_checkpoint(
         self, database: sqlite3.Connection, state: DurableState, *, are_links_known: bool
     ) -> None:
-        """Write the snapshot of *state* as the new checkpoint."""
+        """Write a checkpoint if one is due. With collections, each save takes a step of it."""
+        value, steps = state.snapshot.value, self._steps
+        is_needed = not are_links_known or self._checkpoint.is_outdated
+        is_due = steps is None and self._checkpoint.is_due()
+        if is_needed or is_due or is_mostly_gone(self._blocks.entries, value):
+            steps = self._put_checkpoint(database, state, are_links_known=are_links_known)
+        # A short command may change many pages. Earlier releases expect whole checkpoints.
+        may_pause = not is_needed and isinstance(value, Map) and is_page(ROLL, value.get(ROLL))
+        self._steps = steps
+        for _ in steps or ():
+            if may_pause:
+                return
+        self._steps = None
+        self._blocks.sweep(database)
+
+    def _put_checkpoint(
+        self, database: sqlite3.Connection, state: DurableState, *, are_links_known: bool
+    ) -> Iterator[None]:
+        """Write the snapshot of *state* as the new checkpoint, which counts after the last step."""
         snapshot = state.snapshot
         entries = entries_of(self.machine, snapshot.value)
-        blocks_from = None
+        blocks_from, links = None, self._checkpoint.links
+        # The keys named since the last checkpoint suffice only if it stored entries.
+        are_named = are_links_known and self._has_entries and not self._checkpoint.is_outdated
+        self._checkpoint.begin_next()
         if entries is not None:
-            keys = None
-            # The keys named since the last checkpoint suffice only if it stored entries.
-            if are_links_known and self._has_entries and not self._checkpoint.is_outdated:
-                keys = keys_named(self._checkpoint.links, self.machine, at_most=len(entries))
+            keys = keys_named(links, self.machine, at_most=len(entries)) if are_named else None
             if keys is not None:
                 keys = (*keys, *changed_pages(self._blocks.entries, entries, keys))
-            self._blocks.bring_to(database, entries, keys)
+            yield from self._blocks.bring_to(database, entries, keys)
             blocks_from = self._blocks.since
             snapshot = replace(snapshot, value=None)
         elif self._blocks.entries:  # A register has only its value without a key left.
-            self._blocks.bring_to(database, Map(), None)
+            yield from self._blocks.bring_to(database, Map(), None)
         self._has_entries = entries is not None
         text = encode_snapshot(snapshot)
         facts = (state.instance, self.sessions_max, blocks_from, self._blocks.until)
@@ -329,7 +349,8 @@ class SqliteStorage(FileStorage):
             "INSERT OR REPLACE INTO snapshot VALUES (1, ?, ?, ?, ?, ?, ?)",
             (*facts, text, seal(("snapshot", *facts), text)),
         )
-        self._checkpoint.renew(state.instance, len(text))
+        changed = (self._blocks.changed_bytes or 0) if entries and ROLL in entries else 0
+        self._checkpoint.renew(state.instance, max(len(text), changed // PAGE_BYTES_PER_LINK_BYTE))
 
     def _make_durable(self, database: sqlite3.Connection) -> None:
         database.execute("PRAGMA journal_mode = WAL")
