@@ -4,11 +4,13 @@ A collection of a million elements beside one of ten: ``python -m benchmarks.ele
 Three real servers hold a list, a hash, a set or a sorted set, and a client adds and removes single
 elements. The bytes sent are those of the loopback interface, so nothing else should use that.
 
-With ``--steps`` there are no servers. This process takes each step that concerns the whole
-collection, and prints the processor time of the longest.
+With ``--steps`` or ``--disk`` there are no servers. This process takes each step that concerns the
+whole collection, and prints the processor time of the longest; or it saves enough changes for
+several checkpoints, and prints the bytes for each change.
 """
 
 import argparse
+import gc
 import random
 import sys
 import tempfile
@@ -17,6 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple, TypeVar
@@ -30,22 +33,27 @@ from multipaxos.chain.links import DecidedLink, DurableState, RequestID, Snapsho
 from multipaxos.instruments.cli.processes import end_all
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.state_machine import State
 from multipaxos.runtime.codec import decode_snapshot, encode_snapshot
+from multipaxos.runtime.loop.garbage_collection import THRESHOLDS
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
-from multipaxos.runtime.storage.backup_file import entry_lines
+from multipaxos.runtime.storage.backup_file import (
+    FORMAT,
+    Header,
+    end_line,
+    entry_lines,
+    header_line,
+)
 from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.speed.transfer import OutgoingSnapshot
 
 T = TypeVar("T")
 
 MACHINE = Dictionary()
+STORAGES = (LogStorage, SqliteStorage, JsonStorage)
 KEY = "collection"
-TOGETHER = 1000
-"""Elements per command, while the collection is filled."""
 FEW = 10
 ROUNDS = 5
-WARM_UP = 1000
-"""So many changes complete the checkpoint that the filling has begun."""
 COMPARED = ("time", "processor", "disk", "wire")
 
 
@@ -75,6 +83,16 @@ def adding(kind: Kind, count: int) -> tuple[str, ...]:
     return (kind.adds, KEY, *(word for _ in range(count) for word in kind.words(new_name())))
 
 
+def filled(kind: Kind, count: int) -> Map[str, State]:
+    """Return a state whose collection has *count* elements, added in five parts."""
+    keys = MACHINE.keyspace_of(Map())
+    keys.charged = -(10**15)  # Lift the limit on one command.
+    for _ in range(5):
+        keys.command = adding(kind, count // 5)
+        MACHINE.commands[kind.adds].run(keys, keys.command)
+    return keys.finish() or Map()
+
+
 class Elements(Million):
     """The servers, with one collection."""
 
@@ -82,11 +100,27 @@ class Elements(Million):
         """Return a new connection to the master."""
         return Connected(self.endpoints[self.master()])
 
-    def add(self, kind: Kind, count: int) -> None:
-        """Add *count* elements."""
-        connected = self.at_master()
-        for begin in range(0, count, TOGETHER):
-            connected.ask(*adding(kind, min(TOGETHER, count - begin)))
+    def begin_with(self, entries: Map[str, State]) -> None:
+        """Restore *entries* at one server, from which the others catch up."""
+        header = Header(
+            multipaxos_backup=FORMAT,
+            taken_at="",
+            cluster="million",
+            chain="0",
+            link=0,
+            machine=MACHINE.kind,
+            version=MACHINE.version,
+            rules={},
+            time=0,
+            entries=len(entries),
+        )
+        text = header_line(header) + entry_lines([*entries.items()])
+        (self.directory / "state").mkdir()
+        (self.directory / "state/A.backup").write_bytes(text + end_line(sha256(text).hexdigest()))
+        for uid in UIDS:
+            self.start(uid)
+        for uid in UIDS:
+            self._wait_for(uid, self.status(self.master())["link"])
 
     def counters(self) -> list[float]:
         """Return the seconds, the servers' processor seconds, and the bytes written and sent."""
@@ -113,7 +147,6 @@ def _number_after(word: str, path: Path) -> int:
 
 def compare(small: Elements, large: Elements, kind: Kind, changes: int) -> None:
     """Let both clusters take turns. Times are medians; bytes are means, to include checkpoints."""
-    large.cost(kind, WARM_UP)
     rounds = [each.cost(kind, changes // ROUNDS) for _ in range(ROUNDS) for each in (small, large)]
     for place, name in enumerate(COMPARED):
         few, many = ([one[place] for one in rounds[side::2]] for side in (0, 1))
@@ -129,18 +162,13 @@ class Steps:
     def __init__(self, name: str, count: int, directory: Path) -> None:
         self.name, self.kind, self.directory = name, KINDS[name], directory
         self.longest: dict[str, float] = {}
-        keys = MACHINE.keyspace_of(Map())
-        keys.charged = -(10**15)  # Lift the limit on one command.
-        for begin in range(0, count, count // 4):
-            keys.command = command = adding(self.kind, min(count // 4, count - begin))
-            MACHINE.commands[command[0]].run(keys, command)
         charter = Charter(
             members=(Member(uid="A", birth="b"),),
             rules=Rules(sessions_max=9, machine_version=MACHINE.version),
             since=0,
         )
         self.state = DurableState(
-            birth="b", snapshot=Snapshot(value=keys.finish(), charter=charter)
+            birth="b", snapshot=Snapshot(value=filled(self.kind, count), charter=charter)
         )
         self.storages: list[FileStorage] = []
 
@@ -176,7 +204,7 @@ class Steps:
         snapshot = self.state.snapshot
         self.step("measure for the quota", snapshot.tally)
         self.send(snapshot)
-        for kind in (LogStorage, SqliteStorage, JsonStorage):
+        for kind in STORAGES:
             with closing(self.storage(kind)) as storage:
                 self.step(f"save all ({kind.kind})", partial(storage.save, Save(state=self.state)))
             with closing(self.storage(kind)) as storage:
@@ -188,7 +216,7 @@ class Steps:
             self.apply("COPY", "COPY", KEY, "copy")
             self.apply("FINGERPRINT", "FINGERPRINT", "copy")
             self.apply("PEXPIRE", "PEXPIRE", "copy", "100000000" if "DEL" in ending else "1")
-            for _ in range(200):  # Enough for checkpoints.
+            for _ in range(100):  # Enough for checkpoints.
                 self.apply("add 100", *adding(self.kind, 100))
             self.apply(ending[0], *ending)
         self.apply("FLUSHDB", "FLUSHDB")
@@ -198,6 +226,17 @@ class Steps:
         CONSOLE.print(
             ", ".join(f"{title} {1000 * took:.0f}" for title, took in self.longest.items())
         )
+
+    def bytes_per_change(self, kind: type[FileStorage], changes: int) -> float:
+        """Add and remove elements one by one; return what a storage of that *kind* writes."""
+        with closing(self.storage(kind)) as storage:
+            storage.save(Save(state=self.state))
+            self.storages, before = [storage], _number_after("wchar:", Path("/proc/self/io"))
+            for _ in range(changes // 2):
+                name = new_name()
+                self.apply("add", self.kind.adds, KEY, *self.kind.words(name))
+                self.apply("remove", *self.kind.remove(name))
+            return (_number_after("wchar:", Path("/proc/self/io")) - before) / changes
 
     def send(self, snapshot: Snapshot) -> None:
         """Send *snapshot* in parts, and back it up."""
@@ -211,6 +250,16 @@ class Steps:
                 number += 1
 
 
+def compare_disk(name: str, options: argparse.Namespace, directory: Path) -> None:
+    """Print what a change writes at both sizes."""
+    kind = next(one for one in STORAGES if one.kind == options.storage)
+    low, high = (
+        Steps(name, count, directory / str(count)).bytes_per_change(kind, options.changes)
+        for count in (FEW, options.elements)
+    )
+    CONSOLE.print(f"{name}, {kind.kind}: {low:,.0f} and {high:,.0f} bytes, ratio {high / low:.2f}")
+
+
 def main() -> None:
     """Measure, and print as it goes."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -220,31 +269,31 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=26_000, help="the first of eighteen ports")
     parser.add_argument("kinds", nargs="*", choices=[*KINDS, []], help="default: all")
     parser.add_argument("--steps", action="store_true", help="time single steps instead")
+    parser.add_argument("--disk", action="store_true", help="count the bytes of a long run instead")
     options = parser.parse_args()
-    if options.steps:
-        for name in options.kinds or KINDS:
-            with tempfile.TemporaryDirectory(prefix="elements-") as directory:
+    gc.set_threshold(*THRESHOLDS)  # As a server does.
+    for name in options.kinds or KINDS:
+        with tempfile.TemporaryDirectory(prefix="elements-") as directory:
+            if options.steps:
                 Steps(name, options.elements, Path(directory)).take()
-        return
-    with cluster(options, options.port) as small, cluster(options, options.port + 9) as large:
-        for name in options.kinds or KINDS:
-            for each in (small, large):
-                each.at_master().ask("FLUSHDB")
-            small.add(KINDS[name], FEW)
-            large.add(KINDS[name], options.elements)
+                continue
+            if options.disk:
+                compare_disk(name, options, Path(directory))
+                continue
+        with cluster(options, options.port) as small, cluster(options, options.port + 9) as large:
+            small.begin_with(filled(KINDS[name], FEW))
+            large.begin_with(filled(KINDS[name], options.elements))
             CONSOLE.print(f"{name}: a change among {FEW} and among {options.elements:,}")
             compare(small, large, KINDS[name], options.changes)
 
 
 @contextmanager
 def cluster(options: argparse.Namespace, port: int) -> Iterator[Elements]:
-    """Run three servers from *port* on."""
+    """Prepare three servers from *port* on, and end them afterwards."""
     settings = argparse.Namespace(keys=0, port=port, python=sys.executable, storage=options.storage)
     with tempfile.TemporaryDirectory(prefix="elements-") as directory:
         servers = Elements(settings, Path(directory))
         try:
-            for uid in UIDS:
-                servers.start(uid)
             yield servers
         finally:
             end_all(list(servers.processes.values()))

@@ -22,7 +22,7 @@ from multipaxos.machines.collections import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import Entries
 from multipaxos.machines.keyspace import FREED_TOGETHER, TOO_MANY_ELEMENTS, WRONG_TYPE, Keyspace
-from multipaxos.machines.pages import PAGE, ROLL, changed_pages
+from multipaxos.machines.pages import HEAD, PAGE, ROLL, changed_pages, key_count
 from multipaxos.machines.quota import is_over_quota, tally_of
 from multipaxos.machines.state_machine import Failure, changes_of
 from multipaxos.machines.units import apply_within
@@ -183,6 +183,13 @@ def test_too_much_for_one_command_is_refused(line: str, monkeypatch: pytest.Monk
     assert (MACHINE.state_after(state, keys), keys.growth) == (state, 0)
 
 
+def test_a_long_command_may_spend_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The elements that it brings along never make it too costly by themselves."""
+    monkeypatch.setattr(keyspace, "CHARGE_MAX", 0)
+
+    assert run(Map(), f"LPUSH list {'x' * 2000} {'y' * 2000}")[1] == (2,)
+
+
 def test_a_full_state_gives_elements_but_takes_none() -> None:
     """Pages count against the quota."""
     tally, machine = tally_of(filled(MANY)), find_machine("dictionary")
@@ -267,7 +274,7 @@ def test_sqlite_writes_many_pages_in_steps(
         monkeypatch.setattr(blocks, name, 10_000)
     monkeypatch.setattr(blocks, "ENTRIES_FEW", 0)
     monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
-    save, count = first_save(filled(2000)), "SELECT coalesce(max(number), 0) FROM blocks"
+    save, count = first_save(filled(2000)), "SELECT count(*) FROM blocks"
     with closing(saves.storage(tmp_path)) as storage:
         storage.save(save)
     lines = ["COPY zset a", *["COPY hash a REPLACE", "HSET a 7 y", "RPOP list"] * saves_more, last]
@@ -336,6 +343,16 @@ def test_new_commands_wait_for_the_switch(version: int) -> None:
     assert client.ask(*push) == 1
 
 
+def test_a_subclass_inherits_no_collections() -> None:
+    """Its version knows nothing of ours, so older servers would not know that it has them."""
+
+    class Own(Dictionary):
+        kind = "own"
+
+    assert Own().refusal(("LPUSH", "a", "1")) == "ERR unknown command 'LPUSH'"
+    assert Own().apply(Map(), ("SET", "a", f"{HEAD}list"))[0] == Map(a=f"{HEAD}list")
+
+
 def test_the_switch_converts_nothing() -> None:
     """The state is the same object."""
     state = Map({"a": "1", "b": ("2", 5)})
@@ -352,4 +369,5 @@ def test_a_register_holds_a_collection_under_the_empty_key() -> None:
         "1 key",
         Failure(WRONG_TYPE),
     )
+    assert key_count(state) == 0  # INFO does not count the value without a key.
     assert register.apply(state, ("RPOP", "")) == (None, "x")

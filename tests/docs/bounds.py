@@ -50,6 +50,16 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "Characters in a key: <machines.syntax.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
             "pattern: <machines.patterns.PATTERN_CHARACTERS_MAX>."
         ),
+        (
+            "An element, field or member of a [collection](explanation/collections.md): as a "
+            "value, but at most <machines.collections.ELEMENT_BYTES_MAX> bytes. Only the quota "
+            "limits their number."
+        ),
+        (
+            "The [work](explanation/collections.md#what-it-costs) of one command on collections: "
+            "<machines.keyspace.CHARGE_MAX> units, and <machines.keyspace.GIVEN_WORK> more for "
+            "each of its characters."
+        ),
         "Characters in a stamp: <machines.lifetimes.STAMP_CHARACTERS_MAX>.",
         "An integer for `INCR`: <machines.expiry.INTEGER_MAX>.",
         (

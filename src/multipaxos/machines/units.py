@@ -227,7 +227,7 @@ def _applied(
     """Return the tally after *command*, its result, and the keyspace that it ran in, if ours."""
     keyed, state = inner(machine), before.state
     # A single command is checked as it runs, but for the oldest versions.
-    is_checked = command[0] not in NAMES and machine.version >= FOURTH_VERSION
+    is_checked = command[0] not in NAMES and keyed.version >= FOURTH_VERSION
     if not (isinstance(keyed, KeyedMachine) and keyed.is_ours) or (
         not is_checked and machine.refusal(command) is not None
     ):
@@ -235,11 +235,12 @@ def _applied(
         return before if after is state else tally_of(after), result, None
     keys = keyed.keyspace_of(state, before)
     result = _run_unit(keyed, keys, command)
-    after = state if result is TOO_COSTLY else keyed.state_after(state, keys)
-    if after is state:
+    if result is TOO_COSTLY or (entries := keys.finish()) is None:
         return before, result, keys
-    if keys.notable is None or type(after) is not Map or type(state) is not Map:
-        return tally_of(after), result, keys  # A register has, or had, only one value.
+    after = keyed.state_of(entries)
+    if keys.notable is None or after is not entries or type(state) is not Map:
+        # A register has, or had, only one value.
+        return before if after is state else tally_of(after), result, keys
     return Tally(after, before.bytes + keys.growth, keys.notable), result, keys
 
 

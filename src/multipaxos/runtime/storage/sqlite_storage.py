@@ -16,7 +16,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
-from multipaxos.machines.pages import ROLL, changed_pages, is_page
+from multipaxos.machines.pages import ROLL, changed_pages
 from multipaxos.runtime.codec import decode_snapshot, decode_votes, encode_snapshot, encode_votes
 from multipaxos.runtime.storage.base import (
     NEW,
@@ -315,7 +315,8 @@ class SqliteStorage(FileStorage):
         if is_needed or is_due or is_mostly_gone(self._blocks.entries, value):
             steps = self._put_checkpoint(database, state, are_links_known=are_links_known)
         # A short command may change many pages. Earlier releases expect whole checkpoints.
-        may_pause = not is_needed and isinstance(value, Map) and is_page(ROLL, value.get(ROLL))
+        has_pages = steps is not None and isinstance(value, Map) and ROLL in value
+        may_pause = not is_needed and (has_pages or self._steps is not None)
         self._steps = steps
         for _ in steps or ():
             if may_pause:
