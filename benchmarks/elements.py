@@ -212,6 +212,7 @@ class Steps:
         self.storages = [self.storage(kind) for kind in (LogStorage, SqliteStorage)]
         for storage in self.storages:
             self.state = storage.load() or self.state
+        self.step("measure for the quota", self.state.snapshot.tally)
         for ending in (("DEL", "copy"), ("EXPIRED", "copy")):
             self.apply("COPY", "COPY", KEY, "copy")
             self.apply("FINGERPRINT", "FINGERPRINT", "copy")

@@ -94,7 +94,7 @@ def test_no_server_setting_affects_the_state() -> None:
         (keyspace, "KEY_WORK", 600),
         (keyspace, "FOUND_WORK", 500),
         (keyspace, "WIDE_WORK", 6),
-        (keyspace, "PAGE_WORK", 5000),
+        (keyspace, "PAGE_WORK", 4000),
         (keyspace, "CHARGE_MAX", 150_000_000),
         (keyspace, "GIVEN_WORK", 25),
         (keyspace, "FREED_TOGETHER", 2000),

@@ -256,6 +256,11 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 INTERNAL = frozenset(
     {
         "TIME_MAX",
+        "BOUNDS_CHARACTERS_MAX",
+        "CHILDREN_MAX",
+        "LEAF_CHARACTERS_MAX",
+        "LINES_MAX",
+        "WAITING_MAX",
         "DIGESTED_MAX",
         "STRANGERS_MAX",
         "WHOLE_CHARACTERS_MAX",

@@ -58,7 +58,7 @@ ESCAPE_WORK = 50
 """The work of converting a character of a text with escapes."""
 SPELLED_TOGETHER = 25
 """The keys visited in one step, if they are not all plain."""
-PAGE_WORK = 5000
+PAGE_WORK = 4000
 """The work of adding a page to a collection."""
 CHARGE_MAX = 150_000_000
 """What one command may spend on collections ..."""
