@@ -272,7 +272,7 @@ def test_sqlite_writes_many_pages_in_steps(
     """No save writes much, and a server may stop, or flush its state, after any of them."""
     for name in ("STEP_BYTES", "BLOCK_BYTES", "GARBAGE_BYTES_MIN"):
         monkeypatch.setattr(blocks, name, 10_000)
-    monkeypatch.setattr(blocks, "ENTRIES_FEW", 0)
+    monkeypatch.setattr(blocks, "ENTRIES_FEW", 50)
     monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
     save, count = first_save(filled(2000)), "SELECT count(*) FROM blocks"
     with closing(saves.storage(tmp_path)) as storage:

@@ -11,7 +11,7 @@ collectors work the same way).
 
 import gc
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeAlias
 
@@ -21,6 +21,7 @@ from immutables import Map
 from multipaxos.chain.links import Link, Updates
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import freeze, is_same, thaw
+from multipaxos.machines.walks import Steps
 from multipaxos.runtime.codec import decode
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.base import DamagedError
@@ -92,7 +93,7 @@ class Blocks:
         self._bytes_alive = self._bytes * len(self.entries) // max(1, count)
 
     def bring_to(
-        self, database: sqlite3.Connection, now: Map[str, State], keys: Sequence[str] | None
+        self, database: sqlite3.Connection, now: Map[str, State], keys: Iterable[str] | None
     ) -> Iterator[None]:
         """
         Update the log in steps to *now*, which differs from :attr:`entries` only in *keys*.
@@ -104,7 +105,8 @@ class Blocks:
             # The last checkpoint was given up, or it is quicker to write what is left.
             then, keys, self._left = Map(), None, None
             self.since, self._bytes, self._bytes_alive = self.until, 0, 0
-        items, self.changed_bytes = _differing(then, now, keys), None
+        self.changed_bytes = None
+        items = yield from _differing(then, now, keys)
         appended = count = 0
         while True:
             size, more = self._append(database, items, STEP_BYTES)
@@ -235,12 +237,14 @@ def _compose(items: Iterator[_Item]) -> _Block:
 
 
 def _differing(
-    then: Map[str, State], now: Map[str, State], keys: Sequence[str] | None
-) -> Iterator[_Item]:
+    then: Map[str, State], now: Map[str, State], keys: Iterable[str] | None
+) -> Steps[Iterator[_Item]]:
     """Return the entries that differ; check only *keys*, unless the counts show other changes."""
     if keys is not None:
         changed, grown = [], 0
-        for key in keys:
+        for count, key in enumerate(keys, 1):
+            if count % ENTRIES_FEW == 0:
+                yield
             before, after = then.get(key, ABSENT), now.get(key, ABSENT)
             if before is not after:
                 changed.append((key, after))

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -336,9 +337,9 @@ class SqliteStorage(FileStorage):
         self._checkpoint.begin_next()
         if entries is not None:
             keys = keys_named(links, self.machine, at_most=len(entries)) if are_named else None
-            if keys is not None:
-                keys = (*keys, *changed_pages(self._blocks.entries, entries, keys))
-            yield from self._blocks.bring_to(database, entries, keys)
+            pages = changed_pages(self._blocks.entries, entries, keys or ())
+            changed = None if keys is None else chain(keys, pages)
+            yield from self._blocks.bring_to(database, entries, changed)
             blocks_from = self._blocks.since
             snapshot = replace(snapshot, value=None)
         elif self._blocks.entries:  # A register has only its value without a key left.
