@@ -338,8 +338,8 @@ class SqliteStorage(FileStorage):
         if entries is not None:
             keys = keys_named(links, self.machine, at_most=len(entries)) if are_named else None
             pages = changed_pages(self._blocks.entries, entries, keys or ())
-            changed = None if keys is None else chain(keys, pages)
-            yield from self._blocks.bring_to(database, entries, changed)
+            named = None if keys is None else chain(keys, pages)
+            yield from self._blocks.bring_to(database, entries, named)
             blocks_from = self._blocks.since
             snapshot = replace(snapshot, value=None)
         elif self._blocks.entries:  # A register has only its value without a key left.
