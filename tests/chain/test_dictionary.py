@@ -290,7 +290,7 @@ def test_no_command_changes_the_state_it_is_given() -> None:
 
 def test_is_read_distinguishes_reads_from_writes() -> None:
     """What reads may be answered by a master alone; what writes never."""
-    reads = {name for name in MACHINE.forms if MACHINE.is_read((name,))}
+    reads = {name for name in MACHINE.of_version(5).forms if MACHINE.is_read((name,))}
 
     assert reads == {
         *("GET", "EXISTS", "TOUCH", "MGET", "STRLEN", "GETRANGE", "TYPE", "MEMORY"),

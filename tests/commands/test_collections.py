@@ -253,6 +253,11 @@ def test_too_few_keys_get_the_error_of_their_command() -> None:
     assert run("ZINTERCARD 2 z").text == "ERR syntax error"
 
 
+def test_a_wrong_type_comes_before_too_long_a_string() -> None:
+    """As in Redis."""
+    assert Machine()("SETRANGE l 9223372036854775807 x") == Failure(keyspace.WRONG_TYPE)
+
+
 def test_a_rank_comes_with_its_score() -> None:
     """That is a double in RESP3, and a missing member a null array in RESP2."""
     run, command = Machine(), ("ZREVRANK", "z", "member 2", "WITHSCORE")

@@ -177,7 +177,8 @@ def for_both(command: Words) -> list[Words]:
     # FLUSHDB spares held locks.
     if has_wrong_number(command) or has_supplied or HELD in command or command[0] in OWN_REPLIES:
         return []
-    if command[0] in NEWER and len(command) > 1 + len(syntax.needed):
+    is_beyond_our_limit = command[0] == b"PEXPIRE" and b"-9223372036854775808" in command
+    if is_beyond_our_limit or (command[0] in NEWER and len(command) > 1 + len(syntax.needed)):
         return []
     if command[0] in LOOKING_FIRST if fault_of(command) else waits_long(command):
         return []
@@ -230,6 +231,14 @@ def unordered(reply: Any, together: int) -> Any:
 
 
 # ---------------------------------------------------------------------------------------- the tests
+
+
+def test_a_command_of_collections_reads_if_it_does_in_redis(redis: Redis) -> None:
+    """So it needs the same right, and may be called from the same scripts."""
+    redis.send([(b"HELLO", b"2")])
+    for name in filter(fillings_for, SERVED):
+        ((info,),) = redis.send([(b"COMMAND", b"INFO", name.encode())])
+        assert SERVED[name].reads == (Typed(b"+", b"readonly") in info[2]), name
 
 
 def test_what_is_left_out_says_so(redis: Redis) -> None:

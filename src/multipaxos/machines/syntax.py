@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, cycle, islice, takewhile
+from operator import call
 from typing import Any, NamedTuple, TypeAlias
 
 from typing_extensions import override
@@ -219,6 +220,9 @@ class Syntax:
         is_plain = self._positional in ([kinds["key"]], [kinds["key"], str])
         is_whole = not (check or self.supplied == "now")
         self.plain_words = 1 + len(self.needed) if is_plain and is_whole else 0
+        has_times = any(isinstance(kind, Time) for kind in self._positional)
+        is_in_order = self._numkeys is None and not (self.repeated and self.options)
+        self._bare_words = 1 + len(self.needed) if is_whole and is_in_order and not has_times else 0
 
     def form(self, *, reads: bool, tells_time: bool) -> CommandForm:
         """Return what clients and tools know of this syntax."""
@@ -284,6 +288,8 @@ class Syntax:
         """
         if len(command) == self.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
             return command[1:]
+        if len(command) == self._bare_words:  # A shortcut: only the needed words, one for one.
+            return [*map(call, self._positional, command[1:])]
         command, now = self.undated(command) if self.takes_moment else (command, None)
         arguments: list[Any] = []
         for kind, word in self._words_in(command):

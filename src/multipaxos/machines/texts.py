@@ -85,7 +85,7 @@ def is_packed(text: str) -> bool:
 
 def as_value(text: str) -> str:
     """Return the value for the bytes of *text*; *text* itself, if it is that."""
-    is_binary = "\0" in text or escapes.has_escapes(text)
+    is_binary = "\0" in text or (not text.isascii() and escapes.has_escapes(text))
     return _pack(escapes.bytes_of(text)) if is_binary and not text.startswith(PACKED) else text
 
 
