@@ -17,6 +17,7 @@ from tests.scripting.servers import Cluster
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import Snapshot
+from multipaxos.embedding.local_watch import _current
 from multipaxos.machines import find_machine, keyspace
 from multipaxos.machines.collections import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
@@ -225,6 +226,14 @@ def test_a_script_fetches_and_replicates_only_what_it_changes() -> None:
 
     assert client.ask_all(["LLEN", "list"], ["ZRANK", "zset", MANY - 1]) == [MANY + 69, 0]
     assert_no_page_is_lost(cluster.servers["A"].replica.snapshot.value)
+
+
+def test_an_embedded_watch_that_missed_changes_sees_no_internals() -> None:
+    """It gets the current value: none of a collection, and a string's without its expiry."""
+    state, _ = run(filled(10), "SET text 1 EX 999")
+    replica = with_state(state).servers["A"].replica
+
+    assert [_current(replica, key) for key in ("list", "text")] == [None, "1"]
 
 
 def test_a_command_that_fails_in_a_script_is_undone() -> None:

@@ -261,6 +261,7 @@ INTERNAL = frozenset(
         "LEAF_CHARACTERS_MAX",
         "LINES_MAX",
         "WAITING_MAX",
+        "WAIT_SECONDS_MAX",
         "DIGESTED_MAX",
         "STRANGERS_MAX",
         "WHOLE_CHARACTERS_MAX",
