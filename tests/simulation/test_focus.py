@@ -50,8 +50,8 @@ def brief(kind: FaultKind) -> Fault:
 @pytest.mark.parametrize(
     "name, focus, invariant, first_seed",
     [
-        ("snapshots mixed by the sender", "transfers", "I9", 33),
-        ("snapshots mixed by the receiver", "transfers", "I9", 1),
+        ("snapshots mixed by the sender", "transfers", "I9", 50),
+        ("snapshots mixed by the receiver", "transfers", "I9", 6),
         ("one server without parts", "transfers", "I12", 13),
         ("lease respected from the bid", "elections", "I10", 29),
         ("acceptance without a value", "rounds", "I10", 2),

@@ -79,7 +79,7 @@ def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) ->
         ),
         (
             "save counted too soon",
-            Scripted(seed=0, kinds=(StepKind.LOAD,)),
+            Scripted(seed=3, kinds=(StepKind.LOAD,)),
             "I12 .* gives up its vote",
         ),
         (
@@ -103,7 +103,7 @@ def test_a_fault_that_needs_an_operator_is_found(mistake: str, plan: RunPlan, wo
     """Most were real faults, which campaigns without an operator could not find."""
 
     def play_seeds() -> None:
-        for seed in range(12):
+        for seed in range(plan.seed, plan.seed + 12):
             real_run(replace(plan, seed=seed)).play()
 
     with MISTAKES[mistake].planted(), pytest.raises(InvariantViolation, match=words):

@@ -59,7 +59,7 @@ def test_scripts_meet_pauses_and_failovers() -> None:
     assert len({prefix.master.uid for prefix in prefixes if prefix.master}) > 1
 
 
-@pytest.mark.parametrize("name, first_seed", [*zip(MISTAKES, (25, 1, 0, 35), strict=True)])
+@pytest.mark.parametrize("name, first_seed", [*zip(MISTAKES, (32, 4, 2, 35), strict=True)])
 def test_a_planted_mistake_is_caught(name: str, first_seed: int) -> None:
     """The same run without the mistake passes."""
     owner, method, wrong = MISTAKES[name]
