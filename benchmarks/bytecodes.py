@@ -42,8 +42,8 @@ class Load(NamedTuple):
 
 
 LOADS = {
-    "one": Load("a write", clients=1, rounds=20),
-    "follower": Load("a write at a follower", clients=1, rounds=20, is_at_follower=True),
+    "one": Load("a write", clients=1, rounds=100),
+    "follower": Load("a write at a follower", clients=1, rounds=100, is_at_follower=True),
     "many": Load("one of 256 writes together", clients=256, rounds=2),
 }
 
