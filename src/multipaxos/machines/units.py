@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
+from typing import Any
 
 from immutables import Map
 from typing_extensions import override
@@ -225,10 +226,11 @@ def _applied(
     machine: StateMachine, before: Tally, command: Command
 ) -> tuple[Tally, Result, Keyspace | None]:
     """Return the tally after *command*, its result, and the keyspace that it ran in, if ours."""
-    keyed, state = inner(machine), before.state
+    keyed: Any = inner(machine)  # isinstance is slow with an abstract class.
+    state = before.state
     # A single command is checked as it runs, but for the oldest versions.
     is_checked = command[0] not in NAMES and keyed.version >= FOURTH_VERSION
-    if not (isinstance(keyed, KeyedMachine) and keyed.is_ours) or (
+    if not getattr(keyed, "is_ours", False) or (
         not is_checked and machine.refusal(command) is not None
     ):
         after, result = apply_safely(machine, state, command)

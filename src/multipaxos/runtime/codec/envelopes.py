@@ -49,9 +49,9 @@ def _built_in() -> frozenset[type]:
 
 
 @cache
-def _as_they_are() -> frozenset[type]:
-    """Return the kinds of message that need nothing but their format."""
-    return _built_in() - _RESHAPED
+def _plain_formats() -> dict[type, derived.Format]:
+    """Return the formats of the messages that travel as they are."""
+    return {kind: derived.format_of(kind) for kind in _built_in() - _RESHAPED}
 
 
 @lru_cache
@@ -72,9 +72,10 @@ def encode_envelope(envelope: Envelope) -> bytes:
     transports enforce the size limits.
     """
     message: Any = envelope.message
-    if type(message) not in _as_they_are():
+    its = _plain_formats().get(type(message))
+    if its is None:
         message = _as_sent(message)
-    its = derived.format_of(message.__class__)
+        its = derived.format_of(message.__class__)
     values = map(call, its.to_wire, map(message.__getattribute__, its.names))
     return as_json(its.structure(*_head_of(envelope), **dict(zip(its.attributes, values))))  # noqa: B905
 

@@ -12,6 +12,9 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import compress, repeat
+from typing import Any
+
+import hiredis
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.keyed import COMMANDS, HEAVY
@@ -22,7 +25,6 @@ from multipaxos.runtime.node.logins import Login
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
 from multipaxos.runtime.redis.commands.interpreter import plain_command
-from multipaxos.runtime.redis.commands.request_reader import read_alone
 from multipaxos.runtime.redis.port.connection import GIVEN_UP_SECONDS, ClientConnection
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.recorder import ACTS
@@ -34,6 +36,10 @@ READ_BYTES = 16 * 1024
 """A longer request is left to its connection ..."""
 LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads) | ACTS | {PUBLISH}
 """... and so are acts to be logged, messages, and costly reads, whose replies would add up."""
+
+_SPLITS = {b"%d\r" % count: 2 * count for count in range(1, 10)}
+"""How many lines precede the last argument of a request, by the start of its header."""
+_pack: Any = hiredis.pack_command
 
 
 @dataclass(slots=True, eq=False)
@@ -139,7 +145,7 @@ class IoWorker:
                 received = client.socket.recv(READ_BYTES)
             except OSError:
                 received = b""
-            request = read_alone(received)
+            request = _read_alone(received)
             command = (
                 None if request is None else plain_command(request, rules, client.login.rights)
             )
@@ -257,6 +263,17 @@ class IoWorker:
         client.connection.take_back(
             unread=unread, unsent=unsent, long_result=long_result, pieces=pieces
         )
+
+
+def _read_alone(received: bytes) -> list[bytes] | None:
+    """
+    Return the arguments if *received* is clearly one complete request, otherwise None.
+
+    The last argument may be long or binary, and is not searched. If another contains a line ending,
+    the headers will not match.
+    """
+    arguments = received[:-2].split(b"\r\n", _SPLITS.get(received[1:3], -1))[2::2]
+    return arguments if arguments and _pack(tuple(arguments)) == received else None
 
 
 def _is_short(result: Result) -> bool:

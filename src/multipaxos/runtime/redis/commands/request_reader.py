@@ -38,8 +38,6 @@ _PIECE_BYTES = 4096
 """How much is split into lines at a time."""
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
 """How many lines a request has, by its first one, unless an argument contains a line ending."""
-_SPLITS = {b"%d\r" % count: 2 * count for count in range(1, 10)}
-"""How many lines precede the last argument of a request, by the start of its header."""
 
 _ARRAY = ord("*")
 _TLS = 0x16
@@ -194,17 +192,6 @@ class RequestReader:
             raise RequestError("Protocol error: unbalanced quotes in request")
         self._begin = end + 1
         return words
-
-
-def read_alone(received: bytes) -> list[bytes] | None:
-    """
-    Return the arguments if *received* is clearly one complete request, otherwise None.
-
-    The last argument may be long or binary, and is not searched. If another contains a line ending,
-    the headers will not match.
-    """
-    arguments = received[:-2].split(b"\r\n", _SPLITS.get(received[1:3], -1))[2::2]
-    return arguments if arguments and _pack(tuple(arguments)) == received else None
 
 
 class _Headers:
