@@ -7,14 +7,14 @@ from dataclasses import replace
 from functools import cache, partial
 from itertools import cycle
 from random import Random
-from typing import Any, ClassVar, TypeVarTuple
+from typing import Any, ClassVar, TypeVarTuple, cast
 
 import pytest
 from tests.strategies.support import others, running_with_master
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, PaxosInstance, ProposalID
-from multipaxos.chain.effects import Applied, Outbox, Timer
+from multipaxos.chain.effects import Answer, Applied, Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Chosen, Refused, RequestID
 from multipaxos.chain.messages import Envelope
@@ -261,6 +261,23 @@ def test_the_lane_refuses_a_write_when_the_queue_is_full() -> None:
 
     outcomes = [answer for part in parts_of(replica.take_outbox()) for answer in part.answers]
     assert [(one.request_id.client, type(one.outcome)) for one in outcomes] == [("y", Refused)]
+
+
+def test_a_follower_in_the_lane_answers_a_retry_without_forwarding_it() -> None:
+    """It knows the outcome."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.2)
+    follower = others(cluster, master)[0]
+    call = cluster.submit(follower, ("SET", "x"))
+    cluster.run_for(0.01)
+    replica: Any = cluster.servers[follower].replica
+
+    replica.propose_update(call.request_id, call.command)
+
+    assert replica._complete is not None  # noqa: SLF001
+    assert replica.take_outbox() == Outbox(
+        answers=(Answer(request_id=call.request_id, outcome=cast("Chosen", call.outcome)),)
+    )
 
 
 def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:
