@@ -27,7 +27,7 @@ from kombu.utils.json import dumps, loads
 from redis import SSLConnection, exceptions
 from redis.sentinel import SentinelManagedConnection
 
-POLL_SECONDS = 0.1
+POLL_SECONDS = 0.25
 """BLMOVE waits at only one list, so an idle worker looks at its other lists this often."""
 ABANDONED_SECONDS = 5.0
 """A task that stays in ``taken`` for this long has not reached its worker."""
