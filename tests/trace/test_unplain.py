@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.runtime import generators
 
 from composable_paxos import LOWEST, Message, ProposalID
-from multipaxos.chain.links import Chosen, DecidedLink, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Code, DecidedLink, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.messages import ChainMessage
 from multipaxos.composition import MESSAGES
 from multipaxos.trace import (
@@ -116,3 +116,12 @@ def test_an_unsupported_type_is_an_internal_error() -> None:
     """Whoever adds a field of a new type to a message must say how it is read."""
     with pytest.raises(AssertionError, match="no way back"):
         unplain({}, set[int])
+
+
+@pytest.mark.parametrize("kind", [Refused, Unknown])
+def test_an_outcome_is_traced_without_its_code(kind: type[Refused | Unknown]) -> None:
+    """So traces of all releases have the same outcomes, and each reads the others'."""
+    outcome = kind(reason="busy", code=Code.BUSY)
+
+    assert through_json(outcome) == {"type": kind.__name__, "reason": "busy"}
+    assert parse_outcome(through_json(outcome)) == outcome

@@ -86,7 +86,7 @@ class Refused:
     """The request was not and will not be proposed by this server, for this *reason*."""
 
     reason: str
-    code: Code | None = field(default=None, compare=False, repr=False)
+    code: Code | None = field(default=None, compare=False, repr=False, metadata={"derived": True})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +94,7 @@ class Unknown:
     """The server cannot tell whether the request was or will be applied, for this *reason*."""
 
     reason: str
-    code: Code | None = field(default=None, compare=False, repr=False)
+    code: Code | None = field(default=None, compare=False, repr=False, metadata={"derived": True})
 
 
 Outcome: TypeAlias = Chosen | Refused | Unknown
