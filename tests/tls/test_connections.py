@@ -182,11 +182,12 @@ def test_old_versions_of_tls_are_refused(port: Port, context: ssl.SSLContext) ->
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_a_client_certificate_can_be_required(
-    authority: Authority, tmp_path: Path, version: ssl.TLSVersion
+@pytest.mark.parametrize("keys", ["client_ca_file", "user_ca_file", "client_ca_file user_ca_file"])
+def test_a_client_certificate_can_be_required_or_optional(
+    authority: Authority, tmp_path: Path, version: ssl.TLSVersion, keys: str
 ) -> None:
-    """It must be from the configured CA; other clients get an error."""
-    port = Port(files_of(authority, client_ca_file=authority.file))
+    """In either case, it must be from the configured CA; other clients get an error."""
+    port = Port(files_of(authority, "server", **dict.fromkeys(keys.split(), authority.file)))
     stranger = Authority(tmp_path, "stranger")
     stranger.issue("eve")
 
@@ -198,7 +199,10 @@ def test_a_client_certificate_can_be_required(
     ann = files_of(authority, "ann", ca_file=authority.file)
     assert port.connect(context(ann)).ask(request("PING")) == b"+PONG\r\n"
     nobody = context(TlsFiles(ca_file=authority.file))
-    assert "it asks for a client certificate" in str(refusal(port, nobody))
+    if "client_ca_file" in keys:
+        assert "it asks for a client certificate" in str(refusal(port, nobody))
+    else:
+        assert port.connect(nobody).ask(request("PING")) == b"+PONG\r\n"
     eve = context(files_of(stranger, "eve", ca_file=authority.file))
     assert "it does not accept this client's certificate" in str(refusal(port, eve))
 

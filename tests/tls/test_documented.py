@@ -28,7 +28,7 @@ def test_the_command_in_the_manual_makes_a_client_s_certificate(tmp_path: Path) 
 
     files = load_config(tmp_path / "A/cluster.toml").tls
     assert files is not None
-    port = Port(replace(files, client_ca_file=files.ca_file))
+    port = Port(replace(files, user_ca_file=files.ca_file))
     own = replace(
         files, certificate_file=tmp_path / "billing.crt", key_file=tmp_path / "billing.key"
     )

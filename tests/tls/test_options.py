@@ -46,6 +46,14 @@ def test_tls_files_come_from_the_configuration(tmp_path: Path) -> None:
     )
 
 
+def test_a_client_shows_the_certificate_in_its_own_configuration(tmp_path: Path) -> None:
+    """That configuration does not say which CA the servers trust."""
+    own = tmp_path / "own.pem"
+    own.touch()
+
+    assert used(tmp_path, '[tls]\ncertificate_file = "own.pem"\n') == TlsFiles(certificate_file=own)
+
+
 def test_options_override_the_configuration(tmp_path: Path) -> None:
     """A certificate from the command line is not paired with the configured key."""
     asking = f'[tls]\n{FILES}client_ca_file = "ca.crt"\n'

@@ -216,7 +216,7 @@ def test_a_certificate_logs_in_as_its_user(tmp_path: Path, common_name: str, rep
     ca = tmp_path / "ca.crt"
     context = ssl.create_default_context(cafile=ca)
     context.load_cert_chain(tmp_path / f"{common_name}.crt", tmp_path / f"{common_name}.key")
-    certificate = ServerCertificate(files_of(authority, client_ca_file=ca), tell=print)
+    certificate = ServerCertificate(files_of(authority, user_ca_file=ca), tell=print)
 
     with running(
         tmp_path, {"ann": User(certificates=("ann.example.org",), write=("ann/",))}

@@ -1,5 +1,6 @@
 """The TLS options of client commands."""
 
+import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -63,8 +64,10 @@ def files_of_client(
     if given is None:
         return configured  # This is not a client command.
     if configured is not None and configured.client_ca_file is None:
-        # No server asks for a certificate, and the servers' own may not be on this machine.
-        configured = replace(configured, certificate_file=None, key_file=None)
+        own = filter(None, (configured.certificate_file, configured.key_file))
+        if not all(os.access(path, os.R_OK) for path in own):
+            # These are a server's files, which its clients do not need.
+            configured = replace(configured, certificate_file=None, key_file=None)
     named = {name: path for name, path in given.items() if path is not None}
     if patroni is not None and not named:
         named = dict(patroni.tls_files)

@@ -43,7 +43,7 @@ OPTIONS_OF = {
     "certificates",
     metavar="NAME",
     multiple=True,
-    help="The common name of a client certificate that logs in as the user.",
+    help="Log in client certificates with this common name. Servers need tls.user_ca_file.",
 )
 @file_option(
     "--password-file",

@@ -48,6 +48,7 @@ KEYS = {
     "tls.key_file": Key("`certificate_file`", "Its private key."),
     "tls.ca_file": Key("the system's", "The CA that clients trust."),
     "tls.client_ca_file": Key("none", "Require client certificates from this CA."),
+    "tls.user_ca_file": Key("none", "Accept client certificates from this CA, but require none."),
     "tls.https": Key("false", "Use TLS on the metrics port too."),
 }
 

@@ -15,14 +15,16 @@ class TlsFiles:
 
     *certificate_file* holds this machine's certificate, then any intermediates; *key_file* holds
     its key, unless that is in the same file. Clients trust the CA in *ca_file*, or the system's
-    CAs. With a *client_ca_file*, servers require a client certificate from that CA. With *https*,
-    the metrics port also uses TLS, without client certificates.
+    CAs. With a *client_ca_file*, servers require a client certificate from that CA. They also
+    accept those from the CA in *user_ca_file*, which by itself requires none. With *https*, the
+    metrics port also uses TLS, without client certificates.
     """
 
     certificate_file: Path | None = None
     key_file: Path | None = None
     ca_file: Path | None = None
     client_ca_file: Path | None = None
+    user_ca_file: Path | None = None
     https: bool = False
 
     def absolute(self) -> Self:

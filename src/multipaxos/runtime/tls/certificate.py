@@ -130,8 +130,9 @@ def _load(files: TlsFiles) -> tuple[Context, datetime]:
         )
     key_file = files.key_file or files.certificate_file
     certificates, _ = read_pair(files.certificate_file, key_file)
-    if files.client_ca_file is not None:
-        read_certificates(files.client_ca_file)
+    client_cas = [path for path in (files.client_ca_file, files.user_ca_file) if path is not None]
+    for path in client_cas:
+        read_certificates(path)
     context = Context(TLS_SERVER_METHOD)
     context.set_min_proto_version(TLS1_2_VERSION)
     context.set_cipher_list(CIPHERS)
@@ -144,8 +145,10 @@ def _load(files: TlsFiles) -> tuple[Context, datetime]:
         context.use_certificate_chain_file(str(files.certificate_file))
         context.use_privatekey_file(str(key_file))
         context.check_privatekey()
+        for path in client_cas:
+            context.load_verify_locations(str(path))
+            context.set_verify(VERIFY_PEER)
         if files.client_ca_file is not None:
-            context.load_verify_locations(str(files.client_ca_file))
             context.set_verify(VERIFY_PEER | VERIFY_FAIL_IF_NO_PEER_CERT)
     except (Error, ValueError) as error:
         raise ConfigError(
