@@ -201,6 +201,19 @@ def test_servers_of_another_cluster_get_no_request(register: LoopbackCluster) ->
     assert len(register.links) == 1
 
 
+@pytest.mark.parametrize("words", [["handover", "B"], ["recover"], ["upgrade"]])
+def test_an_operator_learns_why_no_server_answers(
+    register: LoopbackCluster, words: list[str]
+) -> None:
+    """The servers run, so "none answers" would mislead."""
+    for server in register.by_uid.values():
+        server.password = "secret"
+
+    result = run(register, *words)
+
+    assert (result.exit_code, "requires a password" in result.output) == (2, True), result.output
+
+
 def test_a_server_error_keeps_its_question_mark() -> None:
     """Redis's error for an unneeded password ends with one."""
     told = failure_of(AuthenticationError("are you sure?"), is_read=True).format_message()

@@ -90,6 +90,7 @@ def test_recovery_continues_from_one_survivor(
         "recover", "--accept-loss", "--via", str(cluster.servers["A"].client), lists="ABC"
     )
     assert code == 0, said
+    assert "If there is a cluster key, change it" in said
     cluster.processes["A"].kill()
     cluster.start("A", lists="A")
 

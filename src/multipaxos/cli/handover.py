@@ -8,7 +8,7 @@ import click
 from multipaxos.cli.entry import FailedError
 from multipaxos.cli.failures import failure_of
 from multipaxos.cli.requests import tell
-from multipaxos.cli.statuses import Found, answered, ask_everybody
+from multipaxos.cli.statuses import Found, answered, ask_everybody, require_an_answer
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError
 from multipaxos.trace import printable
@@ -30,6 +30,7 @@ def handover(targets: Targets, uid: str) -> None:
     Exit code 2: the command is invalid.
     """
     targets, answers = ask_everybody(targets)
+    require_an_answer(answers)
     master = _master_in(answers)
     successor = answers.get(uid)
     if successor is None:
@@ -52,8 +53,6 @@ def handover(targets: Targets, uid: str) -> None:
 def _master_in(answers: Found) -> str:
     """Return the master that the most advanced server names; it must have answered too."""
     statuses = answered(answers).values()
-    if not statuses:
-        raise FailedError(f"Not done: none of {', '.join(answers)} answers.")
     master: str | None = max(statuses, key=lambda status: status["link"])["master"]
     if master is None:
         raise FailedError(

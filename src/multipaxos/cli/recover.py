@@ -11,7 +11,7 @@ from composable_paxos import LOWEST, ProposalID
 from multipaxos.cli.entry import EXIT_NOT_DONE, FailedError
 from multipaxos.cli.failures import completed, failure_of
 from multipaxos.cli.requests import tell
-from multipaxos.cli.statuses import answered, ask_everybody, voters_of
+from multipaxos.cli.statuses import answered, ask_everybody, require_an_answer, voters_of
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, RefusedError
 from multipaxos.runtime.node.majority import STILL_ASKING
@@ -50,6 +50,7 @@ def recover(targets: Targets, accept_loss: bool) -> None:
     3: nothing was done, because --accept-loss is missing.
     """
     targets, answers = ask_everybody(targets)
+    require_an_answer(answers)
     best = survivor_of(answered(answers))
     missing = (
         f"{best.uid} has the newest state, and every link from {best.missing_from} on may be "
@@ -66,6 +67,7 @@ def recover(targets: Targets, accept_loss: bool) -> None:
     said = f"{best.uid} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best.uid), "SERVER")
     advice = (
+        "If there is a cluster key, change it with keygen's --next and --force. "
         f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
     )
     line = completed(f"done: {said}. {missing}. {advice}")

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, TypeAlias
 
 from composable_paxos import Quorums
+from multipaxos.cli.failures import failure_of
 from multipaxos.cli.targets import Server, Targets
 from multipaxos.client import Client, ClientError, Identity, NotReachableError
 from multipaxos.configuration.address import parse_address
@@ -23,6 +24,13 @@ EARLIER_RELEASES = {2: "0.2.0", 3: "0.3.0", 4: "0.4.0"}
 def answered(found: Found) -> dict[str, dict[str, Any]]:
     """Return the statuses of the servers that answered."""
     return {uid: each for uid, each in found.items() if not isinstance(each, ClientError)}
+
+
+def require_an_answer(found: Found) -> None:
+    """If no server answered, end the command with the first one's reason."""
+    errors = [each for each in found.values() if isinstance(each, ClientError)]
+    if len(errors) == len(found):
+        raise failure_of(errors[0], is_read=True)
 
 
 def newest_of(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:

@@ -6,13 +6,12 @@ from typing import Any
 import click
 
 from multipaxos.cli.alarms import names
-from multipaxos.cli.failures import NoResultError, completed, failure_of
+from multipaxos.cli.failures import NoResultError, completed
 from multipaxos.cli.members import ask_chain
 from multipaxos.cli.requests import tell
 from multipaxos.cli.status import releases_in_words, unfinished_upgrade
-from multipaxos.cli.statuses import Found, answered, ask_everybody, newest_of
+from multipaxos.cli.statuses import Found, answered, ask_everybody, newest_of, require_an_answer
 from multipaxos.cli.targets import Targets, client_options
-from multipaxos.client import ClientError
 from multipaxos.client.member_list import NO_MEMBERS
 
 
@@ -36,6 +35,7 @@ def upgrade(targets: Targets, step: str | None, force: bool) -> None:
     not answer. Exit code 2: the command is invalid.
     """
     _, found = ask_everybody(targets)
+    require_an_answer(found)
     chain = _chain_in(found)
     members = [member["uid"] for member in chain["members"]]
     statuses = {uid: status for uid, status in answered(found).items() if uid in members}
@@ -62,12 +62,9 @@ def upgrade(targets: Targets, step: str | None, force: bool) -> None:
 def _chain_in(found: Found) -> Mapping[str, Any]:
     """Return the status that knows the newest members and rules."""
     told = [status for status in answered(found).values() if status.get("members")]
-    if told:
-        return newest_of(told)
-    errors = [each for each in found.values() if isinstance(each, ClientError)]
-    if len(errors) == len(found):
-        raise failure_of(errors[0], is_read=True)
-    raise NoResultError("failed", f"Not done: {NO_MEMBERS}.")
+    if not told:
+        raise NoResultError("failed", f"Not done: {NO_MEMBERS}.")
+    return newest_of(told)
 
 
 def _obstacles(
