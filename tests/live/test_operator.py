@@ -60,6 +60,9 @@ def test_a_held_upgrade_can_be_taken_back_until_it_is_finished(
         assert run(cluster, "upgrade", "finish", "--timeout", "60").exit_code == 0
         await_line(cluster, "A", f"the rule machine_version changed from 4 to {RELEASE}")
         assert "nothing to finish" in run(cluster, "upgrade", "finish").output
+        # B always ran this release, though it posed as the older one to hold the chain.
+        assert not any(each.lines_with("B runs an older") for each in cluster.started)
+        await_line(cluster, "B", "A runs an older release")
     finally:
         cluster.end()
 

@@ -177,11 +177,11 @@ def test_many_messages_refused_through_misconfiguration_raise_an_alarm(tmp_path:
     server.messenger.refused[Refusal.OTHER_CLUSTER] += 3
     assert alarms(server) == {}
 
-    server.messenger.refused[Refusal.UNKNOWN_SENDER] += 40
+    for _ in range(40):
+        server.messenger.refuse(Refusal.UNKNOWN_SENDER, "D is no member", ("10.0.0.4", 7101))
 
-    assert alarms(server) == {
-        "MultipaxosMessagesRefused": "refuses messages: unknown sender (40 times)"
-    }
+    said = "refuses messages: unknown sender (40 times, last from 10.0.0.4:7101)"
+    assert alarms(server) == {"MultipaxosMessagesRefused": said}
 
 
 @pytest.mark.parametrize(

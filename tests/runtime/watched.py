@@ -87,7 +87,7 @@ class Watched:
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
         self.log = OperatorLog(self.replica, clock.seconds)
         self._saves: Counter[bool] = Counter()
-        self.health = Health(self.replica, self._saves, self.messenger.refused, clock.seconds)
+        self.health = Health(self.replica, self._saves, self.messenger, clock.seconds)
         server: Any = self
         self.config = config
         self.logins = Logins(config, server.reactor, server.log)

@@ -5,7 +5,6 @@ The names and the thresholds are those of the rules for Prometheus, packaging/mo
 which also say what to do.
 """
 
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -78,7 +77,7 @@ def alarms_of(
             f"keeps another state than {others}, though they applied the same links",
         )
     yield from _drift(health.clocks.differences(), replica.settings.clock_rate_error)
-    yield from _misfits(health.refused.growth())
+    yield from _misfits(health)
     refusals = "; ".join(refused_files)
     if refusals:
         yield "MultipaxosFilesRefused", f"does not use what was changed: {refusals}"
@@ -130,10 +129,13 @@ def _old_certificate(left: timedelta) -> Iterator[tuple[str, str]]:
         yield "MultipaxosCertificateEnds", f"shows clients a certificate that {when}"
 
 
-def _misfits(refused: Counter[Refusal]) -> Iterator[tuple[str, str]]:
-    counts = {refusal: refused[refusal] for refusal in MISFITS if refused[refusal] >= MISFITS_FEW}
-    if counts:
-        reasons = ", ".join(f"{refusal} ({count} times)" for refusal, count in counts.items())
+def _misfits(health: Health) -> Iterator[tuple[str, str]]:
+    reasons = ", ".join(
+        f"{refusal} ({count} times, last from {health.last_refused[refusal]})"
+        for refusal, count in health.refused.growth().items()
+        if refusal in MISFITS and count >= MISFITS_FEW
+    )
+    if reasons:
         yield "MultipaxosMessagesRefused", f"refuses messages: {reasons}"
 
 

@@ -14,7 +14,7 @@ from typing import Generic, TypeVar
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.runtime.node.clock_rates import ClockRates
-from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.messenger import PeerMessenger
 
 T = TypeVar("T")
 
@@ -94,18 +94,15 @@ class Health:
         self,
         replica: BaseReplicatedValue,
         saves: Counter[bool],
-        refused: Counter[Refusal],
+        messenger: PeerMessenger,
         seconds: Callable[[], float],
     ) -> None:
-        """
-        Watch *replica* and two counts that its server keeps, by *seconds*.
-
-        They count the *saves* that were slow (True) or not, and the messages *refused*.
-        """
+        """Watch *replica*, its *saves* that were slow (True) or not, and *messenger*'s refusals."""
         self.lag = Lag(replica, seconds)
         self.clocks = ClockRates(seconds)
         self.saves = Lately(saves, seconds)
-        self.refused = Lately(refused, seconds)
+        self.refused = Lately(messenger.refused, seconds)
+        self.last_refused = messenger.last_refused
 
     def heard(self, envelope: Envelope, answer: IAmAt) -> None:
         """Handle a peer's position report in *envelope*."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update, Updates
-from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS, own_messages
 from multipaxos.configuration.cluster_key import names_of
@@ -130,7 +130,7 @@ class Node:
             rng=replica.rng,
             on_transfer=self._long_messages.note,
         )
-        self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)
+        self.health = Health(replica, self._saves, self.messenger, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.logins = Logins(self.config, reactor, self.log)
         self.users_watch = UsersWatch(self.config, self.logins, reactor, tell)
@@ -504,6 +504,8 @@ class Node:
             if isinstance(envelope.message, IAmAt):
                 self._last_answered[envelope.sender] = now
                 self.health.heard(envelope, envelope.message)
+            elif isinstance(envelope.message, WhereAreYou):
+                # Only questions tell the true release: a holding peer answers with an older one.
                 self.log.look_at_peer(envelope.sender, envelope.message.release)
         self.driver.receive(*envelopes)
 

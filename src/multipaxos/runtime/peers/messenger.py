@@ -67,8 +67,9 @@ class PeerMessenger:
     keeps out stray messages. With a cluster key, the *seals* also keep out attackers: a message
     without a valid seal is not even parsed.
 
-    State: counts of *refused* messages by reason, including those that could not be sent. A refusal
-    never raises or stops the server; *on_refused* receives the reason and the remote address.
+    State: counts of *refused* messages by reason, including those that could not be sent, and the
+    address *last_refused* for each reason. A refusal never raises or stops the server;
+    *on_refused* receives the reason and the remote address.
     """
 
     def __init__(  # noqa: PLR0913 - its callbacks and options
@@ -101,6 +102,7 @@ class PeerMessenger:
         self._ask = ask
         self.on_transfer = on_transfer
         self.refused: Counter[Refusal] = Counter()
+        self.last_refused: dict[Refusal, str] = {}
         self.udp = Datagrams(self)
         self.stream_port = StreamPort(self)
         self._stream_sender = StreamSender(self, rng or SystemRandom())
@@ -208,6 +210,7 @@ class PeerMessenger:
         if refusal is Refusal.WRONG_ADDRESS:
             self.address_book.doubt()
         text = where if isinstance(where, str) else str(Address(host=where[0], port=where[1]))
+        self.last_refused[refusal] = text
         self._on_refused(reason, text)
 
     def _open(self, text: bytes, source: SocketAddress, *, by_stream: bool) -> Envelope:
