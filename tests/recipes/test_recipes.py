@@ -18,6 +18,7 @@ from multipaxos.recipes import (
     AsyncLock,
     AsyncParty,
     AsyncQueue,
+    AsyncReadLock,
     AsyncSemaphore,
     AsyncSession,
 )
@@ -441,3 +442,28 @@ def test_without_a_majority_no_answer_is_invented(
 
     with stage.outage(), pytest.raises(ClientError):
         stage.run(program, method_of(AsyncSession(program)))
+
+
+@pytest.mark.parametrize(
+    "key, method_of",
+    [
+        ("k", lambda session: AsyncLock(session, key="k").acquire),
+        ("k#token", lambda session: AsyncLock(session, key="k").acquire),
+        ("k", lambda session: AsyncReadLock(session, key="k").acquire),
+        ("e/leader", lambda session: AsyncElection(session, key="e").campaign),
+        ("s/0", lambda session: AsyncSemaphore(session, key="s", permits=1).acquire),
+    ],
+)
+def test_a_collection_in_the_way_is_an_error(
+    stage: Stage, key: str, method_of: Callable[[AsyncSession], Any]
+) -> None:
+    """MGET shows its key as missing, but no attempt to take that key can succeed."""
+    program = stage.program()
+    stage.call("SADD", key, "x")
+
+    with stage.counting() as commands, pytest.raises(CommandError, match="WRONGTYPE"):
+        call = stage.start(program, method_of(AsyncSession(program)))
+        stage.wait(1)
+        assert call.returned_at is not None
+
+    assert (len(commands) < 50, stage.call("SMEMBERS", key)) == (True, ("x",))

@@ -44,6 +44,8 @@ GRACE_SECONDS = 1.0
 """How long requests may go on after a deadline. A single attempt has the store's timeout."""
 RETRY_SECONDS = 0.1
 """The pause before a failed request is repeated."""
+RACES_LOST_MAX = 10
+"""After so many transactions whose condition failed, a call checks that it can succeed at all."""
 CALLS_MAX, JOBS_MAX = 8, 4
 """So many calls, and so many jobs in the background, send requests to one store at a time."""
 
@@ -173,7 +175,7 @@ class Call:
     One call of a recipe's method, or one job; use it in a ``with`` block.
 
     State: its *deadline*, without which a request still ends after the store's timeout; its *place*
-    at the *gate*, from each request until the next wait; its *watch*, if any.
+    at the *gate*, from each request until the next wait; its *watch*, if any; the *races lost*.
     """
 
     def __init__(self, runner: Runner, gate: Gate, timeout_seconds: float | None = None) -> None:
@@ -183,6 +185,7 @@ class Call:
         self._gate = gate
         self._place: Signal | None = None
         self._watch: Any = None
+        self._races_lost = 0
 
     def __enter__(self) -> Self:
         return self
@@ -206,9 +209,16 @@ class Call:
             raise UnknownOutcomeError(RESULT_LOST)
         return Reply(outcome.link, result)
 
-    def transact(self, watched: Mapping[str, str | None], *commands: Command) -> Awaitable[Reply]:
+    async def transact(self, watched: Mapping[str, str | None], *commands: Command) -> Reply:
         """Run *commands* atomically if the *watched* keys have these values; else give None."""
-        return self.execute(*pack_transaction(watched, commands))
+        reply = await self.execute(*pack_transaction(watched, commands))
+        self._races_lost += reply.result is None
+        if reply.result is None and self._races_lost >= RACES_LOST_MAX:
+            # MGET shows a collection as missing, so the caller would try for ever. GET raises.
+            for key in (key for key, text in watched.items() if text is None):
+                await self.execute("GET", key)
+            self._races_lost = 0
+        return reply
 
     async def names_under(self, prefix: str) -> list[str]:
         """Return the rest of each key that starts with *prefix*, in order."""
