@@ -323,6 +323,30 @@ def test_a_wait_survives_a_failover(cluster: Cluster) -> None:
     assert sorted(one.read() for one in clients) == [[["q", "a"]], [["q", "b"]]]
 
 
+@pytest.mark.parametrize(
+    "push, pop",
+    [("RPUSH q x", "LPOP q"), ("RPUSH q x", "BLPOP q 0"), ("SET q x", "GETDEL q")],
+)
+def test_taking_what_came_after_watch_aborts_exec(cluster: Cluster, push: str, pop: str) -> None:
+    """The key is missing again, as at WATCH, but the client has seen it otherwise."""
+    client = cluster.connect("B")
+    client.ask("WATCH", "q")
+    cluster.ask(push)
+
+    assert "x" in client.ask(*pop.split())
+    assert client.ask_all(("MULTI",), ("SET", "done", "1"), ("EXEC",))[-1] is None
+
+
+@pytest.mark.parametrize("pop", ["LPOP q", "BLPOP q 0.1"])
+def test_a_pop_that_finds_nothing_keeps_the_watch(cluster: Cluster, pop: str) -> None:
+    """It has seen what WATCH saw."""
+    client = cluster.connect("B")
+    client.ask("WATCH", "q")
+
+    assert client.ask(*pop.split()) is None
+    assert client.ask_all(("MULTI",), ("SET", "done", "1"), ("EXEC",))[-1] == ["OK"]
+
+
 # ----------------------------------------------------------------------------------------- leaving
 
 

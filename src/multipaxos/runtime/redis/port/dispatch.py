@@ -36,6 +36,7 @@ from multipaxos.runtime.redis.port.evaluation import evaluate
 from multipaxos.runtime.redis.port.execution import (
     execute,
     no_array,
+    note_pop,
     propose_beside_watch,
     watch_keys,
 )
@@ -198,18 +199,18 @@ class Dispatcher:
 
     def _block(self, propose: Propose) -> None:
         port, session, command = self._port, self._intake.session, propose.command
+        wait = wait_of(command)
 
         def ended(outcome: Outcome | None) -> None:
             self.end_waiting = self.waiter = None
+            note_pop(self._client, wait.keys, were_empty=outcome is None)
             reply = no_array(session) if outcome is None else replies_to([propose], outcome)
             self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
         if port.has_lost_majority and port.service.lacks_majority:
             ended(Refused(reason=NO_MAJORITY))
             return
-        self.waiter = Waiter(
-            command, wait_of(command), ended, partial(port.record, session, command)
-        )
+        self.waiter = Waiter(command, wait, ended, partial(port.record, session, command))
         self.end_waiting = partial(port.waiters.remove, self.waiter)
         port.waiters.add(self.waiter)
         port.watch_contact()

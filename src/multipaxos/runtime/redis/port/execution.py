@@ -50,24 +50,35 @@ def watch_keys(client: Client, keys: Sequence[str]) -> None:
 
 def propose_beside_watch(client: Client, propose: Propose) -> None:
     """Propose one request, and check in the same step whether a watched key that it sees is new."""
-    session = client.intake.session
-    watched, named = session.watched or Map(), client.port.rules.machine.keys(propose.command)
+    session, machine = client.intake.session, client.port.rules.machine
+    watched, named = session.watched or Map(), machine.keys(propose.command)
     sees_all = not named or propose.command[0] in _SEEING_MORE
     keys = [key for key in (watched if sees_all else named) if key in watched]
     if not keys:
         client.proposals.submit_together([propose])
         return
     look = _look_at(client, keys)
+    # A pop shows what was there before it, and may leave the key as it was at WATCH.
+    before = [] if machine.is_read(propose.command) else [look]
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         seen = None
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
-            result, seen = outcome.result
+            *earlier, result, later = outcome.result
+            seen = later if earlier in ([], [later]) else None
             outcome = Chosen(link=outcome.link, result=result)
         client.intake.become(_noted(session, look, seen))
         return replies_to([propose], outcome)
 
-    client.proposals.submit(client.proposals.pack([propose.command, look]), reply_to)
+    client.proposals.submit(client.proposals.pack([*before, propose.command, look]), reply_to)
+
+
+def note_pop(client: Client, keys: Sequence[str], *, were_empty: bool) -> None:
+    """Record what a blocking pop has shown of those of its *keys* that are watched."""
+    session = client.intake.session
+    if watched := {key for key in keys if key in (session.watched or ())}:
+        seen = (None,) * len(watched) if were_empty else None
+        client.intake.become(_noted(session, _look_at(client, [*watched]), seen))
 
 
 def _look_at(client: Client, keys: Sequence[str]) -> Command:
