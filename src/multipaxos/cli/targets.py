@@ -1,10 +1,12 @@
 """Which servers the client commands ask, and the options that choose them."""
 
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import wraps
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, NamedTuple, Self, cast
 
@@ -31,6 +33,8 @@ from multipaxos.configuration.config import Config
 TIMEOUT_SECONDS = 5.0
 EXPLANATION_SECONDS_MAX = 1.0
 """How long a command asks the servers for details that make an error clearer."""
+
+_NEGATIVE = re.compile(r"-([\d.]*|inf)")
 
 
 class Server(NamedTuple):
@@ -143,7 +147,11 @@ class ClientCommand(click.Command):
 
     @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse *args*; if an option is unknown, explain how to write values with a dash."""
+        """Parse *args*. A negative number is a value; explain how to write others with a dash."""
+        names = {name for option in self.get_params(ctx) for name in option.opts}
+        words = takewhile("--".__ne__, args)
+        unknown = [word for word in words if word[:1] == "-" and word.split("=")[0] not in names]
+        ctx.ignore_unknown_options = all(map(_NEGATIVE.fullmatch, unknown))
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:

@@ -35,7 +35,7 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
     """
     Set the value of KEY, or the one without a key.
 
-    Put -- before a VALUE that begins with a dash: multipaxos set -- -5
+    Put -- before a VALUE that begins with a dash and is no number: multipaxos set -- -x
 
     Exit code 0: the value is set, on a majority of the servers. Exit code 3: it is not set, because
     of --nx or --xx. Exit code 1: no server answered, the servers refused, or the outcome is
@@ -164,8 +164,7 @@ def execute(targets: Targets, command: str, arguments: tuple[str, ...]) -> None:
     Execute any COMMAND of the servers' state machine, such as INCR, MGET, KEYS, or your own.
 
     The result looks as in the shell: (integer) 3, "text", (nil), 1) "first". --json prints it
-    exactly. Put -- before an ARGUMENT that begins with a dash: multipaxos execute -- INCRBY visits
-    -5
+    exactly. Put -- before an ARGUMENT that begins with a dash and is no number.
 
     Exit code 0: done, on a majority of the servers. Exit code 3: the command's condition did not
     hold. Exit code 2: the command does not exist, has the wrong arguments, or does not fit the
