@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
+from multipaxos.cli.values import execute
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
 
@@ -329,13 +330,22 @@ def test_a_chosen_value_is_reported_even_if_printing_fails(
         connection, _ = server.accept()
         with connection:
             assert connection.recv(1000)
-            connection.sendall(b":5\r\n*2\r\n:5\r\n$4\r\ntrue\r\n")
+            connection.sendall(b":5\r\n+OK\r\n*2\r\n:5\r\n$4\r\ntrue\r\n")
             _, error = process.communicate(timeout=30)
 
     assert process.returncode == 1
     assert error == (
         "The value was chosen, in link 5. This could not be printed: No space left on device.\n"
     )
+
+
+def test_a_negative_number_is_no_option() -> None:
+    """Ranges of lists and scores need them, and options may still follow."""
+    words = ["ZRANGE", "z", "-inf", "-1.5", "--json", "BYSCORE"]
+
+    given = execute.make_context("execute", words).params
+
+    assert (given["arguments"], given["as_json"]) == (("z", "-inf", "-1.5", "BYSCORE"), True)
 
 
 def test_commands_end_quietly_when_nobody_reads() -> None:
