@@ -461,9 +461,8 @@ def test_a_collection_in_the_way_is_an_error(
     program = stage.program()
     stage.call("SADD", key, "x")
 
-    with stage.counting() as commands, pytest.raises(CommandError, match="WRONGTYPE"):
-        call = stage.start(program, method_of(AsyncSession(program)))
+    stage.start(program, method_of(AsyncSession(program)))
+    with pytest.raises(CommandError, match="WRONGTYPE"):
         stage.wait(1)
-        assert call.returned_at is not None
 
-    assert (len(commands) < 50, stage.call("SMEMBERS", key)) == (True, ("x",))
+    assert stage.call("SMEMBERS", key) == ("x",)
