@@ -7,7 +7,7 @@ import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -58,8 +58,9 @@ class Processes(AbstractContextManager["Processes"]):
 
     @override
     def __exit__(self, *_: object) -> None:
-        for name in list(self._started):
-            self.kill(name)
+        with ExitStack() as stack:  # It goes on if Ctrl+C interrupts one of them.
+            for name in self._started:
+                stack.callback(self.kill, name)
 
     def start(self, name: str, command: Sequence[str], **environment: str) -> int:
         """Start *command*, with these additions to its *environment*; return its process id."""
