@@ -10,7 +10,7 @@ from multipaxos.chain.links import Snapshot, Updates
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.machines import find_machine
+from multipaxos.machines import find_machine, keyspace
 from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.strategies import expiry
 
@@ -154,6 +154,41 @@ def test_a_read_hides_nothing_that_no_link_has_removed() -> None:
     state, time = replica.snapshot.value, replica.time_to_read_at()
 
     assert replica.machine.at(time).apply(state, ("GET", "a"))[1] == "1"
+
+
+@pytest.mark.parametrize("master", [False, True])
+@pytest.mark.parametrize("end", ["DEL list", "PEXPIRE list 100"])
+def test_an_idle_chain_frees_the_pages_of_a_collection(
+    end: str, master: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the quota could refuse the very write that would free them. Then it rests."""
+    monkeypatch.setattr(keyspace, "FREED_TOGETHER", 2)
+    cluster = running(master=master)
+    ask(cluster, "A", "RPUSH list" + " x" * 1000)
+
+    ask(cluster, "B", end)
+    cluster.run_for(0.5)
+
+    assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
+    count = len(removals(cluster))
+    cluster.run_for(5)
+    assert len(removals(cluster)) == count
+
+
+def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing but the state tells that some are left."""
+    monkeypatch.setattr(keyspace, "FREED_TOGETHER", 1)
+    cluster = running()
+    ask(cluster, "A", "RPUSH list" + " x" * 1000)
+    ask(cluster, "A", "DEL list")
+    assert len(cluster.servers["A"].replica.snapshot.value) > 1
+    for uid in "ABC":
+        cluster.crash(uid)
+        cluster.restart(uid)
+
+    cluster.run_for(10)
+
+    assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
 
 
 def test_many_keys_are_removed_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -30,6 +30,7 @@ from multipaxos.machines.pages import (
     STRING,
     Head,
     Page,
+    has_pages_to_free,
     head_in,
     key_count,
     size_of_page,
@@ -326,6 +327,8 @@ class Keyspace:
         gone = [key for key, end in ends.items() if isinstance(end, int) and end <= self.time]
         for key in gone:
             self._store(key, None)
+        if has_pages_to_free(self._before):
+            self.put_page(ROLL, self.page(ROLL))  # Any change makes finish() free some.
         return len(gone)
 
     def clear(self, spared: Spared = survivors) -> None:

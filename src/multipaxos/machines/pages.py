@@ -91,6 +91,12 @@ def key_count(state: State) -> int:
     return len(state) - pages
 
 
+def has_pages_to_free(state: State) -> bool:
+    """Tell whether *state* still has pages of a collection that is gone."""
+    roll = state.get(ROLL) if isinstance(state, Map) else None
+    return is_page(ROLL, roll) and bool(roll[0][0])  # type: ignore[index]
+
+
 def head_in(entry: Entry, time: int = 0) -> Head | None:
     """Return the head that *entry* holds at *time*, if any."""
     text = text_at(time, entry)

@@ -15,6 +15,7 @@ from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.expiry import SECOND
+from multipaxos.machines.pages import has_pages_to_free
 from multipaxos.machines.state_machine import EXPIRED, End
 
 REMOVED_TOGETHER = 500
@@ -46,7 +47,8 @@ class Expiring(BaseReplicatedValue):
 
     The leader proposes the removal of expired keys; if it is late, any server does. A key exists
     until a link says otherwise, because another server could still find it. So a master removes the
-    keys that are due before it answers a read.
+    keys that are due before it answers a read. Removals also go on while a deleted collection has
+    pages left, because each write frees only some.
 
     State:
 
@@ -174,6 +176,8 @@ class Expiring(BaseReplicatedValue):
         if not over and (records_time or is_due):
             # This removes nothing, but records the time, which a restart would lose.
             over = self._heap[:1]
+        if not over and has_pages_to_free(self.snapshot.value):
+            over = [(0, "")]  # Any key will do.
         if over:
             self._removal = RequestID(f"{self.birth}.expiry", self.instance)
             command = (EXPIRED, *(key for _, key in over))
@@ -194,6 +198,8 @@ class Expiring(BaseReplicatedValue):
                 self._find_ends()
             elif (ends := self.machine.ends(self.snapshot.value, keys)) or self._ends or self._tied:
                 self._note_ends(keys, ends)
+            elif has_pages_to_free(self.snapshot.value):
+                self._await_end()
 
     def _note_ties(self, keys: Collection[str], ends: Iterable[End]) -> dict[str, int]:
         """Record the ties in *ends*; return their times, and those of keys whose anchor is gone."""
@@ -226,7 +232,7 @@ class Expiring(BaseReplicatedValue):
         if len(self._heap) > 2 * len(self._ends) + FORMER_ENDS_MAX:
             self._heap = [(end, key) for key, end in self._ends.items()]
             heapify(self._heap)
-        if self._first_end() != self._awaited:
+        if self._first_end() != self._awaited or has_pages_to_free(self.snapshot.value):
             self._await_end()
 
     def _is_expired_by(self, time: int) -> bool:
@@ -238,7 +244,7 @@ class Expiring(BaseReplicatedValue):
 
     def _await_end(self) -> None:
         """Set the timer for the next expiry."""
-        self._awaited = first = self._first_end()
+        self._awaited = first = 0 if has_pages_to_free(self.snapshot.value) else self._first_end()
         if first is None:
             self.cancel_timer(Timer.EXPIRY)
             return
