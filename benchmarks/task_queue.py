@@ -127,7 +127,7 @@ class Trial:
         wait_for("the senders", lambda: len(work.acknowledged) == before + tasks)
         work.servers.wait_until_whole()
         if not comes_true(lambda: work.is_empty("celery"), seconds=STUCK_SECONDS):
-            self._restart(work.silent_workers(seconds=FAULT_SECONDS))
+            self._restart(work.silent_workers(seconds=STUCK_SECONDS))
             wait_for("an empty queue", lambda: work.is_empty("celery"))
         pause = self._longest_pause(began, set(work.acknowledged[before:]))
         self.pauses.setdefault(fault, []).append(pause)
