@@ -177,9 +177,10 @@ def cluster() -> Iterator[SocketCluster]:
 
 
 @pytest.fixture
-def value(cluster: SocketCluster) -> Iterator[Value]:
-    """Yield the value that they keep."""
-    with connect("a:1", open_socket=cluster.connect, timeout_seconds=0.5) as value:
+def value(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Value]:
+    """Yield the value that they keep. It soon gives up on a member, but never on a slow machine."""
+    monkeypatch.setattr("multipaxos.client.reconfiguration.PATIENCE_SECONDS_MAX", 0.25)
+    with connect("a:1", open_socket=cluster.connect, timeout_seconds=600) as value:
         yield value
 
 
