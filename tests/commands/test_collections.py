@@ -268,6 +268,24 @@ def test_a_rank_comes_with_its_score() -> None:
     assert resp.Encoding(2).shaped(shape).result(run("ZRANK z missing WITHSCORE")) == b"*-1\r\n"
 
 
+@pytest.mark.parametrize(
+    "words, error",
+    [
+        ("ZADD z 1e999 a", "ERR value is not a valid float"),
+        ("ZADD z 1e-999 a", "ERR value is not a valid float"),
+        ("ZADD z INCR -inf a", "ERR resulting score is not a number (NaN)"),
+        ("HRANDFIELD h DRAW 1 WITHVALUES", "ERR syntax error"),
+        (f"HRANDFIELD h {2**62} WITHVALUES", "ERR value is out of range"),
+    ],
+)
+def test_rare_errors_are_those_of_redis(words: str, error: str) -> None:
+    """Random commands seldom reach them."""
+    run = Machine()
+    run("ZADD z inf a")
+
+    assert run(words) == Failure(error)
+
+
 def test_drawn_commands_meet_collections_of_their_own_kind_and_of_others() -> None:
     """Or the generated tests would show little. Each gets a result, and each gets WRONGTYPE."""
     filled, _ = Dictionary().apply_all(Map(), [tuple(map(text_of, one)) for one in FILLINGS])

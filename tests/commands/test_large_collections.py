@@ -8,6 +8,7 @@ from io import BufferedReader, BytesIO
 from pathlib import Path
 from sqlite3 import connect
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from immutables import Map
@@ -28,6 +29,7 @@ from multipaxos.machines.quota import is_over_quota, tally_of
 from multipaxos.machines.state_machine import Failure, changes_of
 from multipaxos.machines.units import apply_within
 from multipaxos.machines.values import thaw
+from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.operations.restore import beginning_of
 from multipaxos.runtime.redis.port.backups import parts_of
@@ -234,6 +236,19 @@ def test_an_embedded_watch_that_missed_changes_sees_no_internals() -> None:
     replica = with_state(state).servers["A"].replica
 
     assert [_current(replica, key) for key in ("list", "text")] == [None, "1"]
+
+
+def test_a_script_sees_nothing_of_a_command_that_is_refused_halfway() -> None:
+    """SREM has changed some pages by then."""
+    state = filled(3000)
+    source = Mock(fetch=lambda keys: {key: thaw(state.get(key)) for key in keys})
+    keys = Workspace(Dictionary(), source, {}, key_count(state))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("multipaxos.machines.keyspace.CHARGE_MAX", 150_000)
+        refused = keys.apply(("SREM", "set", *map(str, range(20))))
+
+    assert isinstance(refused, Failure)
+    assert keys.apply(("SMEMBERS", "set")) == tuple(sorted(map(str, range(3000))))
 
 
 def test_a_command_that_fails_in_a_script_is_undone() -> None:
