@@ -13,6 +13,7 @@ from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network_model import CALM, ROUGH, NetworkModel
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.runtime.driver import PATIENCE_SECONDS
 from multipaxos.speed import parts, replay, transfer
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
@@ -496,6 +497,36 @@ def test_a_server_that_was_away_for_long_fetches_a_large_state(
     assert counted["CatchUp"] == 0
     assert counted["Decided"] > 0
     assert len(traced(cluster, "caught up", server="C", since=since)) == 1
+
+
+@pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
+@pytest.mark.parametrize("loses_power", [False, True])
+def test_a_fetched_state_is_saved_in_the_background(
+    master: bool, loses_power: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server tells no peer of it until that is done, and fetches it again after a power cut."""
+    monkeypatch.setattr(replay.Replaying, "kept_links_max", 2)
+    cluster = filled(seed=1, master=master)
+    server = cluster.servers["C"]
+    cluster.restart("C")
+    assert cluster.run_until(lambda: server.replica.incoming is not None, limit_seconds=9.0)
+    server.disk.save_seconds = 3 * PATIENCE_SECONDS
+    assert cluster.run_until(lambda: has_all(cluster), limit_seconds=9.0)
+    server.disk.save_seconds, since = 0.0, cluster.time.now
+
+    cluster.submit("A", ("SET", "new", "y"))
+    cluster.run_for(2 * PATIENCE_SECONDS)
+
+    assert server.driver is not None
+    assert server.driver.is_saving
+    assert not traced(cluster, "sent", server="C", since=since + 1e-6)
+    if loses_power:
+        cluster.fail_power("C")
+        cluster.restart("C")
+        assert not has_all(cluster)
+    cluster.run_for(5.0)
+    assert has_all(cluster, keys=61)
+    assert len(set(instances(cluster))) == 1
 
 
 @pytest.mark.parametrize("seed", range(6))

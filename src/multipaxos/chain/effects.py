@@ -142,6 +142,7 @@ class Outbox:
     The effects of one event, gathered while it lasts.
 
     - *early*: the effects that need not wait for the save.
+    - *is_save_long*: true if the save has a large snapshot that another server has sent.
     - *timers*: the seconds of each, from the start of the event; None cancels it.
     - *learned*: the links that were applied, even if they changed nothing.
     - *charter*: set when the members or the rules change.
@@ -150,6 +151,7 @@ class Outbox:
 
     early: "Outbox | None" = None
     save: Save | None = None
+    is_save_long: bool = False
     events: tuple[Event, ...] = ()
     send: tuple[Envelope, ...] = ()
     timers: dict[Timer, float | None] = field(default_factory=dict)

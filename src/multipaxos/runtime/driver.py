@@ -32,6 +32,8 @@ If a background save takes longer, the whole server waits for it.
 
 That bounds the backlog, and a server whose disk hangs does not look healthy.
 """
+LONG_PATIENCE_SECONDS = 10.0
+"""The same for the save that ends a large catch-up. It is enough for about a gigabyte."""
 
 ASKS = 4
 """How often a silent peer is asked about the disk before the protocol starts without its answer."""
@@ -88,10 +90,10 @@ class Driver:
     Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
     protocol marks as early.
 
-    While the disk is slow, a *worker* saves in the background. The protocol still sees one event
-    after the other, each with all its effects, because new events wait in a backlog. Only the rest
-    of the server goes on. It may read the decided state meanwhile, so a save goes to the background
-    only if no decision depends on it. The protocol tells that.
+    While the disk is slow, and after a large catch-up, a *worker* saves in the background. The
+    protocol still sees one event after the other, each with all its effects, because new events
+    wait in a backlog. Only the rest of the server goes on. It may read the decided state meanwhile,
+    so a save goes to the background only if no decision depends on it. The protocol tells that.
 
     Events also wait there before the protocol starts, while the *alarm* asks if the disk is old.
     """
@@ -274,7 +276,10 @@ class Driver:
         if self.halted:
             return False  # An answer's callback stopped the server.
         is_slow, self._slow_seconds = self._save_seconds >= self._slow_seconds, SLOW_SECONDS
-        if is_slow and self.worker and not self.replica.save_decides:
+        if self.worker and (
+            (is_slow and not self.replica.save_decides)
+            or (outbox.is_save_long and not save.decided)
+        ):
             self._save_in_background(outbox, self.worker)
             return False
         return self._write(save, self._timed_save)
@@ -424,7 +429,8 @@ class Driver:
     def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
         assert outbox.save is not None
         finish = partial(self._finish_save, outbox)
-        self._background = outbox, self.clock.call_later(PATIENCE_SECONDS, finish)
+        patience = LONG_PATIENCE_SECONDS if outbox.is_save_long else PATIENCE_SECONDS
+        self._background = outbox, self.clock.call_later(patience, finish)
         worker.begin(partial(self._timed_save, outbox.save), finish)
         # Anything that sees the new state must also have seen the changes that led to it.
         changes, outbox.changes = outbox.changes, ()

@@ -63,6 +63,7 @@ class GroupCommit(SpeedHooks):
         if (
             self._wait_is_over
             or self.has_unsaved_vote
+            or self.outbox.is_save_long
             or state.instance - saved.instance > self.decided_links_max
             or not _votes_alike(saved, state)
         ):

@@ -266,8 +266,10 @@ class ChunkedSnapshots(SpeedHooks):
         whole = CatchUp(founding=incoming.founding, snapshot=incoming.finish())
         self.receive_catch_up(replace(envelope, instance=incoming.at, message=whole), whole)
         # A refused snapshot would be refused again, so ask for the rest only after a success.
-        if incoming.at <= self.instance < envelope.instance:
-            self.ask_for_help(envelope.sender)
+        if incoming.at <= self.instance:
+            self.outbox.is_save_long = True
+            if self.instance < envelope.instance:
+                self.ask_for_help(envelope.sender)
 
     def _end_transfer(self) -> None:
         self.incoming = None
