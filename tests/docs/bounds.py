@@ -168,7 +168,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The silence after which a worker is given up: "
-            "<runtime.redis.scripting.process.SILENCE_SECONDS_MAX> s."
+            "<runtime.redis.scripting.process.SILENCE_SECONDS_MAX> s; while it starts, "
+            "<runtime.redis.scripting.process.START_SECONDS_MAX> s."
         ),
         "The script cache: <runtime.redis.commands.script_sources.CACHED_BYTES_MAX> bytes.",
         (

@@ -7,16 +7,23 @@ import sys
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 from tests.runtime.clients import Transport
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
 
 from multipaxos.machines.shapes import PLAIN, Shape
 from multipaxos.machines.state_machine import Result
-from multipaxos.runtime.redis.commands.script_messages import Stop
-from multipaxos.runtime.redis.scripting.process import SILENCE_SECONDS_MAX, WorkerProcess
+from multipaxos.runtime.peers.frames import header
+from multipaxos.runtime.redis.commands.script_messages import Fetch, Stop
+from multipaxos.runtime.redis.scripting.process import (
+    SILENCE_SECONDS_MAX,
+    START_SECONDS_MAX,
+    WorkerProcess,
+)
 from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 
+QUESTION = msgpack.encode(Fetch(["key"]))
 FILL_MEMORY_WITH_REPLIES = """
 import itertools, os
 from multipaxos.machines.shapes import PLAIN
@@ -126,10 +133,22 @@ def test_a_worker_that_ends_is_reported_with_the_cause(
 def test_a_worker_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its own timers do not end a process that is stopped."""
     worker, reactor, reports = start_worker(monkeypatch, "kill -STOP $$")
-    reactor.advance(2 * SILENCE_SECONDS_MAX)
-    assert not reports
+    worker.dataReceived(header(QUESTION) + QUESTION)
+    reactor.advance(2 * START_SECONDS_MAX)
 
-    worker.send("a batch")
+    worker.send("an answer")
     reactor.advance(SILENCE_SECONDS_MAX)
 
-    assert reports == [f"did not answer for {SILENCE_SECONDS_MAX} seconds"]
+    assert reports[1:] == [f"did not answer for {SILENCE_SECONDS_MAX} seconds"]
+
+
+def test_a_worker_gets_more_time_to_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a starved machine, the next one would be just as slow, and no script would ever run."""
+    worker, reactor, reports = start_worker(monkeypatch, "kill -STOP $$")
+
+    worker.send("a batch")
+    reactor.advance(10 * SILENCE_SECONDS_MAX)
+
+    assert not reports
+    reactor.advance(START_SECONDS_MAX)
+    assert reports == [f"did not answer for {START_SECONDS_MAX} seconds"]

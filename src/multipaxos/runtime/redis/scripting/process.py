@@ -20,6 +20,8 @@ from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX, Repor
 
 SILENCE_SECONDS_MAX = 5 * SECONDS_MAX
 """A worker's own timers end each script long before this, so one that is silent is stuck."""
+START_SECONDS_MAX = 300
+"""Its first answer may take longer: on a starved machine, the next worker would start no faster."""
 
 _DECODER = msgpack.Decoder(Report)
 _INHERITED = ("LD_LIBRARY_PATH", "PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPYCACHEPREFIX")
@@ -45,7 +47,7 @@ class WorkerProcess(Protocol):
         self._reader = FrameReader()
         self._is_closed = False
         self._reactor = reactor
-        self._silence = Timeout()
+        self._silence, self._patience_seconds = Timeout(), START_SECONDS_MAX
         ours, theirs = socket.socketpair()
         with ours, theirs:
             arguments = (theirs.fileno(), value_bytes_max, processor_seconds)
@@ -68,7 +70,7 @@ class WorkerProcess(Protocol):
         """Send a batch, or the answer to a question."""
         body = msgpack.encode(message)
         send(cast("TcpTransport", self.transport), header(body) + body)
-        self._silence.set(self._reactor, SILENCE_SECONDS_MAX, self._give_up)
+        self._silence.set(self._reactor, self._patience_seconds, self._give_up)
 
     def close(self) -> None:
         """End the process and its child."""
@@ -86,6 +88,7 @@ class WorkerProcess(Protocol):
         self._reader.feed(data)
         while not self._is_closed and (body := self._reader.next_message()) is not None:
             self._silence.cancel()
+            self._patience_seconds = SILENCE_SECONDS_MAX
             self._on_report(_DECODER.decode(body))
 
     @override
@@ -97,7 +100,7 @@ class WorkerProcess(Protocol):
 
     def _give_up(self) -> None:
         self.close()
-        self._on_report(f"did not answer for {SILENCE_SECONDS_MAX} seconds")
+        self._on_report(f"did not answer for {self._patience_seconds} seconds")
 
 
 def _cause_of(exit_code: int) -> str:
