@@ -230,6 +230,27 @@ def test_a_script_fetches_and_replicates_only_what_it_changes() -> None:
     assert_no_page_is_lost(cluster.servers["A"].replica.snapshot.value)
 
 
+def test_pushes_in_a_row_count_and_travel_as_few() -> None:
+    """Dramatiq gives back a dead worker's messages like this. Their order stays as it was."""
+    client = with_state(filled(10)).connect()
+    script = """
+        for n = 1, 900 do redis.call('RPUSH', 'q', n) end
+        for _, push in ipairs({'Lq', 'Lq', 'Lr', 'Lq', 'Rq'}) do
+            redis.call(push:sub(1, 1) .. 'PUSH', push:sub(2), _, push)
+        end
+        redis.call('RPOP', 'q')
+        redis.call('RPUSH', 'q', 'last')
+        return redis.call('LRANGE', 'q', 0, -1)
+    """
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("multipaxos.runtime.redis.scripting.worker.DATA_BYTES_MAX", 2**17)
+        seen = client.eval(script)
+
+    assert seen == ["Lq", "4", "Lq", "2", "Lq", "1", *map(str, range(1, 901)), "5", "last"]
+    assert client.ask_all(["LRANGE", "q", 0, -1], ["LRANGE", "r", 0, -1]) == [seen, ["Lr", "3"]]
+
+
 def test_an_embedded_watch_that_missed_changes_sees_no_internals() -> None:
     """It gets the current value: none of a collection, and a string's without its expiry."""
     state, _ = run(filled(10), "SET text 1 EX 999")

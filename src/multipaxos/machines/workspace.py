@@ -42,6 +42,9 @@ OVERHEAD_BYTES = 512
 WORK_PER_BYTE = 6
 """The work of a write counts too, because all servers repeat it."""
 FETCHED_TOGETHER = 1000
+PUSHES = ("LPUSH", "RPUSH")
+JOINED_CHARACTERS = 1024
+"""Pushes in a row are joined up to this length. That costs the servers little more than one."""
 
 NOT_UPGRADED = "ERR a script cannot look at all keys until all servers are upgraded"
 
@@ -147,8 +150,18 @@ class Workspace(Keyspace):
             if self._writes.pop(self._replaceable.get(key, 0), None):
                 command, work = ("SET", key, text_at(0, after) or "", "KEEPTTL"), 0
             self._replaceable[key] = self._stores
-        self._writes[self._stores] = command, work
+        self._writes[self._stores] = self._joined(command), work
         return result
+
+    def _joined(self, command: Command) -> Command:
+        """Return *command*. If it continues the last write's push, it replaces that write."""
+        if command[0] in PUSHES and self._writes:
+            last, _ = next(reversed(self._writes.values()))
+            joined = (*last, *command[2:])
+            if last[:2] == command[:2] and len(" ".join(joined)) <= JOINED_CHARACTERS:
+                self._writes.popitem()
+                return joined
+        return command
 
     def count_writes(self) -> None:
         """Count the writes since the last call towards the limit."""
