@@ -509,7 +509,7 @@ def test_a_fetched_state_is_saved_in_the_background(
     cluster = filled(seed=1, master=master)
     server = cluster.servers["C"]
     cluster.restart("C")
-    assert cluster.run_until(lambda: server.replica.incoming is not None, limit_seconds=9.0)
+    assert cluster.run_until(lambda: bool(vars(server.replica)["incoming"]), limit_seconds=9.0)
     server.disk.save_seconds = 3 * PATIENCE_SECONDS
     assert cluster.run_until(lambda: has_all(cluster), limit_seconds=9.0)
     server.disk.save_seconds, since = 0.0, cluster.time.now
