@@ -394,8 +394,7 @@ class Learner:
             return self.resolution
         if message.acceptor not in self.quorums.acceptors or message.value is None:
             return None
-        newest = self._newest.get(message.acceptor, LOWEST)
-        if message.proposal_id < newest or message.proposal_id == LOWEST:
+        if message.proposal_id <= self._newest.get(message.acceptor, LOWEST):
             return None
         self._newest[message.acceptor] = message.proposal_id
         accepted_by = self.accepted_by(message.proposal_id)

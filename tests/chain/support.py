@@ -6,6 +6,7 @@ from random import Random
 from composable_paxos import LOWEST, Accepted, AcceptorState, Message, PeerID, ProposalID
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.events import Event, EventKind
+from multipaxos.chain.ledger import Effect
 from multipaxos.chain.links import (
     DurableState,
     Founding,
@@ -34,6 +35,11 @@ CHARTER = Charter(
 )
 LOWEST_B = ProposalID(2, "B")
 MASTER_B = NewMaster(uid="B", lease_seconds=2.0, bid="bid-of-B")
+
+
+def applied_by(effect: Effect) -> tuple[Command, ...]:
+    """Return the commands that changed the state."""
+    return effect.changes[0].commands if effect.changes else ()
 
 
 def request(number: int = 1, client: str = "client") -> RequestID:

@@ -1,7 +1,7 @@
 """The charter: who votes and by which rules, as commands in links change it."""
 
 import pytest
-from tests.chain.support import CHARTER, FOUNDERS, FOUNDING, RULES, request
+from tests.chain.support import CHARTER, FOUNDERS, FOUNDING, RULES, applied_by, request
 
 from composable_paxos import Quorums
 from multipaxos.chain.ledger import apply_link, charter_of
@@ -237,7 +237,7 @@ def test_a_change_of_members_is_an_ordinary_update() -> None:
     assert effect.snapshot.value == "x"
     assert effect.snapshot.charter is not None
     assert effect.snapshot.charter.voters == ("A", "C")
-    assert effect.applied == (("SET", "x"),)
+    assert applied_by(effect) == (("SET", "x"),)
     assert [outcome for _, outcome in effect.outcomes] == [Chosen(link=5, result=True)] * 3
 
 

@@ -3,7 +3,16 @@
 from typing import ClassVar
 
 import pytest
-from tests.chain.support import CHARTER, FOUNDING, MASTER_B, link_of, read, request, write
+from tests.chain.support import (
+    CHARTER,
+    FOUNDING,
+    MASTER_B,
+    applied_by,
+    link_of,
+    read,
+    request,
+    write,
+)
 from typing_extensions import override
 
 from multipaxos.chain.ledger import apply_link, outcome_so_far
@@ -283,8 +292,8 @@ def test_a_link_reports_each_of_its_changes() -> None:
 
     effect = apply_link(Snapshot(), 1, link, machine=Register(), sessions_max=9)
 
-    assert effect.applied == (("SET", "x"), ("SET", "y"))
-    assert changes_of(effect.applied, None, Register()) == ((None, "x"), (None, "y"))
+    assert applied_by(effect) == (("SET", "x"), ("SET", "y"))
+    assert changes_of(applied_by(effect), None, Register()) == ((None, "x"), (None, "y"))
 
 
 def test_a_request_that_is_in_the_chain_already_changes_nothing() -> None:
@@ -293,7 +302,7 @@ def test_a_request_that_is_in_the_chain_already_changes_nothing() -> None:
 
     effect = apply_link(before, 2, link_of(write("x")), machine=Register(), sessions_max=9)
 
-    assert effect.applied == ()
+    assert applied_by(effect) == ()
 
 
 def test_a_large_result_is_not_remembered() -> None:

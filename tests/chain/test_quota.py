@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
-from tests.chain.support import CHARTER, link_of, request
+from tests.chain.support import CHARTER, applied_by, link_of, request
 from typing_extensions import override
 
 from multipaxos.chain.ledger import Effect, apply_link
@@ -62,8 +62,8 @@ def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> No
 
     assert size_of(FULL) == MIB
     assert is_over_quota(result)
-    assert (effect.snapshot.value, effect.applied) == (FULL, ())
-    assert apply(FULL, words, 2)[0].applied == apply(FULL, words, 0)[0].applied == (words,)
+    assert (effect.snapshot.value, applied_by(effect)) == (FULL, ())
+    assert applied_by(apply(FULL, words, 2)[0]) == applied_by(apply(FULL, words, 0)[0]) == (words,)
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
     assert isinstance(results, tuple)
     assert is_over_quota(results[0])
     assert results[1:] == (1, True, None)
-    assert changes_of(effect.applied, FULL, MACHINE) == (("k", None), ("m", "1"))
+    assert changes_of(applied_by(effect), FULL, MACHINE) == (("k", None), ("m", "1"))
 
 
 def test_a_transaction_is_refused_as_a_whole() -> None:

@@ -12,6 +12,7 @@ from dataclasses import asdict, dataclass, field, replace
 from random import Random
 from typing import Any
 
+from tests.chain.support import applied_by
 from typing_extensions import override
 
 from multipaxos.chain.ledger import apply_link, outcome_so_far
@@ -260,7 +261,7 @@ class FakeCluster:
             sessions_max=self.sessions_max,
         )
         self.snapshots.append(effect.snapshot)
-        self.links.append(changes_of(effect.applied, before.value, self.machine))
+        self.links.append(changes_of(applied_by(effect), before.value, self.machine))
         ((_, outcome),) = effect.outcomes
         return outcome
 

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 from zlib import crc32
 
+from tests.chain.support import applied_by
+
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
 from multipaxos.machines import find_machine
@@ -46,7 +48,7 @@ def replay(lines: Iterable[str]) -> Iterator[str]:
         effect = apply_link(snapshot, number, link, machine=newest, sessions_max=9)
         after, outcome = effect.snapshot, effect.outcomes[0][1]
         machine = newest.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
-        changes = changes_of(effect.applied, snapshot.value, machine)
+        changes = changes_of(applied_by(effect), snapshot.value, machine)
         state = crc32(json.dumps(thaw(after.value), sort_keys=True).encode())
         seen = [after.digest, size_of(after.value), state, plain(outcome.result), changes]  # type: ignore[union-attr]
         yield f"{crc32(json.dumps(seen).encode()):08x}"

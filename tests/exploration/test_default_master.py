@@ -20,10 +20,10 @@ STEPS = ("_propose", "_vote", "_count")
 @pytest.mark.parametrize(
     "bounds, state, states",
     [
-        pytest.param({"links": 3}, "register", 8_000, id="a write and a renewal"),
-        pytest.param({"reads": 1}, "dictionary", 6_936, id="a read beside it"),
-        pytest.param({"crashes": 1}, "register", 15_996, id="a crash"),
-        pytest.param({"servers": 3, "proposers": 1}, "register", 71_384, id="three servers"),
+        pytest.param({"links": 3}, "register", 8_368, id="a write and a renewal"),
+        pytest.param({"reads": 1}, "dictionary", 7_408, id="a read beside it"),
+        pytest.param({"crashes": 1}, "register", 16_430, id="a crash"),
+        pytest.param({"servers": 3, "proposers": 1}, "register", 76_972, id="three servers"),
     ],
 )
 def test_the_default_master_is_safe(

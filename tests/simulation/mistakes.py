@@ -67,7 +67,8 @@ def recover_in_place(right: Method, server: Recovering) -> None:
 
     def stay(_instance: int, founding: Founding, snapshot: Snapshot) -> None:
         assert snapshot.charter is not None
-        server.founding, server.votes_from = founding, server.instance
+        server.founding, server.chain_id = founding, founding.chain_id
+        server.votes_from = server.instance
         charter = replace(snapshot.charter, since=server.instance - 1)
         server.advance_instance(server.instance, replace(snapshot, charter=charter), learned=None)
 

@@ -31,7 +31,7 @@ from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 Ts = TypeVarTuple("Ts")
 
 OWN = {"_covers_server", "_number", "_complete", "_in_flight", "_foreseen", "save_decides"}
-OWN |= {"take_outbox", "roles"}
+OWN |= {"_is_uncounted", "take_outbox", "roles"}
 """What the twin lacks: the lane's state, and what this test and the audit have replaced."""
 CACHED = {"_durable", "_keys_by_link", "rng", "outbox"}
 """What may differ between events, and shows in what comes of them."""
@@ -45,6 +45,10 @@ def twin_of(replica: BaseReplicatedValue) -> BaseReplicatedValue:
     twin = object.__new__(class_without_lane(server))
     vars(twin).update(copied(replica))
     twin.paxos.__class__ = twin.roles  # The audit knows only which link the original is at.
+    if vars(replica).get("_number") and vars(replica)["_is_uncounted"]:
+        # The lane counts a follower's own vote only when it steps aside.
+        number, link = twin.paxos.state.accepted_id, twin.paxos.state.accepted_value
+        twin.paxos.receive_accepted(Accepted(acceptor=twin.uid, proposal_id=number, value=link))
     return twin
 
 
@@ -152,13 +156,13 @@ class TwinDriver(Driver):
         # The lane does not check again whether it is steady, so each of its steps must keep it so.
         lane: Any = self.replica
         assert lane._number == lane._steady_number()  # noqa: SLF001
-        knows, should = vars(self.replica), vars(self.twin)
+        # The next event finds both with the same objects: somebody may ask for identity.
+        twin, self.twin = self.twin, twin_of(self.replica)
+        knows, should = vars(self.twin), vars(twin)
         assert knows.keys() - OWN == should.keys() - OWN
         for name in should.keys() - OWN - CACHED:
             assert knows[name] is should[name] or told(knows[name]) == told(should[name]), name
-        assert self.replica.durable == self.twin.durable
-        # The next event finds both with the same objects: somebody may ask for identity.
-        self.twin = twin_of(self.replica)
+        assert self.replica.durable == twin.durable
         return outbox
 
 

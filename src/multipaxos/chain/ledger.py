@@ -1,9 +1,9 @@
 """Applying links: the state that the chain leads to, as pure functions."""
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import NamedTuple
 
+from multipaxos.chain.effects import Applied
 from multipaxos.chain.links import (
     FORGOTTEN,
     Chosen,
@@ -46,16 +46,11 @@ PIPELINED_RESULTS_MAX = 128
 
 
 class Effect(NamedTuple):
-    """
-    What a link does: the *snapshot* after it, and the *outcomes* of its requests.
-
-    *applied* are the commands that changed the state, in order; *machine* has applied them.
-    """
+    """What a link does: the *snapshot* after it, its requests' *outcomes*, and any *changes*."""
 
     snapshot: Snapshot
     outcomes: tuple[tuple[RequestID, Outcome], ...] = ()
-    applied: tuple[Command, ...] = ()
-    machine: StateMachine | None = None
+    changes: tuple[Applied, ...] = ()
 
 
 def apply_link(
@@ -70,15 +65,11 @@ def apply_link(
     *machine* applies; *sessions_max* counts only while it has no rules. Raises UnknownVersionError
     if *machine* lacks that version.
     """
-    match link:
-        case Updates():
-            return _apply_updates(snapshot, number, link, machine, sessions_max)
-        case Founding():
-            return Effect(replace(snapshot, charter=charter_of(link)))
-        case NewMaster():
-            return Effect(replace(snapshot, master=link))
-        case _:
-            return Effect(snapshot)
+    if isinstance(link, Updates):
+        return _apply_updates(snapshot, number, link, machine, sessions_max)
+    if isinstance(link, Founding):
+        return Effect(snapshot.replaced(charter=charter_of(link)))
+    return Effect(snapshot.replaced(master=link) if isinstance(link, NewMaster) else snapshot)
 
 
 def charter_of(founding: Founding) -> Charter | None:
@@ -97,13 +88,14 @@ def outcome_so_far(
 
     *sessions* and *forgotten_before* are those of the :class:`Snapshot` after them.
     """
-    session = sessions.get(update.request_id.client)
+    client, sequence = update.request_id
+    session = sessions.get(client)
     if session is None:
         # If it was applied and forgotten, that was in a link from *since* on.
         return None if update.since >= forgotten_before else FORGOTTEN
-    if session.sequence < update.request_id.sequence:
+    if session.sequence < sequence:
         return None
-    if session.sequence == update.request_id.sequence:
+    if session.sequence == sequence:
         return Chosen(link=session.link, result=session.result)
     reason = f"a later request of this client, {session.sequence}, is in the chain"
     return Unknown(reason=reason, code=Code.SUPERSEDED)
@@ -144,14 +136,8 @@ def _apply_updates(
             if not is_read:
                 done.append(command)
                 sessions.pop(request_id.client, None)
-                if (
-                    result is not True
-                    and characters_of(result) > RESULT_CHARACTERS_MAX
-                    and not is_kept_as_taken(machine, command, result)
-                ):
-                    result = _shortened(
-                        result, is_pipeline=_is_pipeline(command, charter, quota_mib)
-                    )
+                if result is not True and characters_of(result) > RESULT_CHARACTERS_MAX:
+                    result = _kept_of(result, command, machine, charter, quota_mib)
                 sessions[request_id.client] = Session(
                     sequence=request_id.sequence, link=number, result=result
                 )
@@ -161,20 +147,26 @@ def _apply_updates(
         outcomes.append((request_id, outcome))
     value, named = tally.state, machine.keys_of_all(done)
     digest = digest_after(snapshot.digest, value, named, machine) if done else snapshot.digest
-    after = Snapshot(
+    after = snapshot.replaced(
         value=value,
         sessions=sessions,
         forgotten_before=forgotten_before,
-        master=snapshot.master,
-        charter=charter,
         digest=0 if charter is None else digest,
         time=time,
         tag=link.tag,
         known=Tally(value, tally.bytes, tally.notable, named),
     )
-    if charter is not None and charter is not snapshot.charter:
+    if charter is not snapshot.charter and charter is not None:
         after = _amended(after, charter, machine, newest)
-    return Effect(after, tuple(outcomes), tuple(applied), machine)
+    changes = Applied(
+        link=number,
+        commands=tuple(applied),
+        before=snapshot.value,
+        machine=machine,
+        after=value,
+        keys=named,
+    )
+    return Effect(after, tuple(outcomes), (changes,) if applied else ())
 
 
 def _amended(
@@ -184,8 +176,8 @@ def _amended(
     value, new = after.value, newest.of_version(charter.rules.machine_version)
     if not needs_no_conversion(old, after.tally()):
         value = new.upgraded_from(old.version, value)
-    is_master_left = after.master is not None and charter.member(after.master.uid) is None
-    return replace(after, value=value, master=None if is_master_left else after.master)
+    master = after.master if after.master and charter.member(after.master.uid) else None
+    return after.replaced(value=value, charter=charter, master=master)
 
 
 def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) -> bool:
@@ -198,17 +190,16 @@ def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) ->
     )
 
 
-def _is_pipeline(command: Command, charter: Charter | None, quota_mib: int) -> bool:
-    """Tell whether the results of *command* are remembered one by one; older chains keep less."""
-    return (
-        charter is not None
-        if command[0] == PIPELINE
-        else command[0] == TRANSACTION and quota_mib > 0
-    )
-
-
-def _shortened(result: Result, *, is_pipeline: bool) -> Result:
+def _kept_of(
+    result: Result, command: Command, machine: StateMachine, charter: Charter | None, quota_mib: int
+) -> Result:
     """Return what a session keeps of a long *result*; of a pipeline's, the short ones."""
+    if is_kept_as_taken(machine, command, result):
+        return result
+    # Older chains keep less.
+    is_pipeline = (command[0] == PIPELINE and charter is not None) or (
+        command[0] == TRANSACTION and quota_mib > 0
+    )
     if is_pipeline and isinstance(result, tuple) and len(result) <= PIPELINED_RESULTS_MAX:
         return tuple(
             one if characters_of(one) <= PIPELINED_CHARACTERS_MAX else TOO_LARGE for one in result

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, Self, TypeAlias
 
 from typing_extensions import override
 
@@ -19,6 +19,7 @@ UPDATE_BYTES_MAX = 200
 """The most that a link with one update takes beside its command."""
 SHORTHAND = "renewals:"
 """The prefix of a bid in the history that stands for many. No server draws a name like it."""
+NO_VOTES = AcceptorState()
 
 # -- requests --------------------------------------------------------------------------------------
 
@@ -208,7 +209,7 @@ class Session:
     result: Result
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Snapshot:
     """
     The state after the links so far; equal on every server at the same instance.
@@ -231,6 +232,12 @@ class Snapshot:
     tag: str = ""
     known: Tally | None = field(default=None, compare=False, repr=False, metadata={"derived": True})
     """The tally of *value*, or of an older one, if there is any yet. It is never saved or sent."""
+
+    def replaced(self, **fields: object) -> Self:
+        """Do what ``dataclasses.replace`` does, in a fraction of the time: each link needs it."""
+        snapshot = object.__new__(type(self))
+        vars(snapshot).update(vars(self), **fields)
+        return snapshot
 
     def tally(self) -> Tally:
         """Return the size of *value*, and more. Only the first call for a state may take long."""
@@ -278,7 +285,7 @@ def acceptor_on_entering(
     for vote in early_votes:
         if vote.link == instance and snapshot.follows(vote.after):
             return vote.acceptance
-    return AcceptorState()
+    return NO_VOTES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -317,7 +324,7 @@ class DurableState:
     founding: Founding | None = None
     instance: int = 0
     votes_from: int = 0
-    acceptor: AcceptorState = field(default_factory=AcceptorState)
+    acceptor: AcceptorState = NO_VOTES
     snapshot: Snapshot = field(default_factory=Snapshot)
     early_votes: tuple[EarlyVote, ...] = ()
 

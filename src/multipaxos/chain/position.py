@@ -23,6 +23,7 @@ from composable_paxos import (
 from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
 from multipaxos.chain.events import Event, EventKind, Reason, Refusal, literally, name_of
 from multipaxos.chain.links import (
+    NO_VOTES,
     DecidedLink,
     DurableState,
     Founders,
@@ -50,7 +51,8 @@ class ChainPosition:
 
     Derived from that:
 
-    - *voters*, *quorums*: who votes on this link, and how many of them it takes.
+    - *chain_id*: the chain's name; empty until link 0 is known.
+    - *voters*, *quorums*: who votes on this link, and how many it takes. *peers*: the other voters.
     - *memoryless*: true until this server votes or learns the chain. It may have lost a state.
     - *is_member*: true if the chain lists this server with its present birth. Only members vote.
     - *is_outsider*: true if the chain does not even list its uid.
@@ -88,6 +90,7 @@ class ChainPosition:
         self.birth = state.birth
         self.founders: Founders = state.founders
         self.founding: Founding | None = state.founding
+        self.chain_id = state.chain_id
         self.instance = state.instance
         self.votes_from = state.votes_from
         self.snapshot = state.snapshot
@@ -126,19 +129,9 @@ class ChainPosition:
         return self._durable
 
     @property
-    def chain_id(self) -> str:
-        """The chain's name; empty until link 0 is known."""
-        return "" if self.founding is None else self.founding.chain_id
-
-    @property
     def master(self) -> PeerID | None:
         """The master that the links before this instance name; None if they name none."""
         return None if self.snapshot.master is None else self.snapshot.master.uid
-
-    @property
-    def peers(self) -> tuple[PeerID, ...]:
-        """The other voters."""
-        return self._peers
 
     @property
     def was_member(self) -> bool:
@@ -150,7 +143,7 @@ class ChainPosition:
     @property
     def is_untouched(self) -> bool:
         """Whether this server has neither proposed nor promised anything in this instance."""
-        return self.paxos.proposal_id == LOWEST and self.paxos.state.promised_id == LOWEST
+        return self.paxos.proposal_id == self.paxos.state.promised_id == LOWEST
 
     @property
     def usual_quorums(self) -> Quorums:
@@ -173,7 +166,7 @@ class ChainPosition:
         self.founders = ()
         self.early_votes = ()
         self._take_place()
-        self.paxos = self._new_paxos(AcceptorState())
+        self.paxos = self._new_paxos(NO_VOTES)
 
     def _take_place(self) -> None:
         """Derive the voters, quorums and limits from the durable state."""
@@ -203,7 +196,7 @@ class ChainPosition:
 
     def _name_voters(self, voters: tuple[PeerID, ...]) -> None:
         self.voters = voters
-        self._peers = tuple(uid for uid in voters if uid != self.uid)
+        self.peers = tuple(uid for uid in voters if uid != self.uid)
 
     def _new_paxos(self, acceptor: AcceptorState) -> PaxosInstance:
         return self.roles(self.uid, self.quorums, acceptor, lowest_number=LOWEST_ORDINARY_NUMBER)

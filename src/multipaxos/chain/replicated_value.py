@@ -25,12 +25,13 @@ from composable_paxos import (
     Resolution,
 )
 from multipaxos.chain.catch_up_hooks import CatchUpHooks
-from multipaxos.chain.effects import Applied, Changes, Outbox, Timer, timer_method
+from multipaxos.chain.effects import Changes, Outbox, Timer, timer_method
 from multipaxos.chain.events import EventKind, Reason, Refusal, literally
 from multipaxos.chain.joining_hooks import JoiningHooks
 from multipaxos.chain.leader_hooks import LeaderHooks
 from multipaxos.chain.ledger import Effect, apply_link
 from multipaxos.chain.links import (
+    NO_VOTES,
     DecidedLink,
     Founding,
     Link,
@@ -306,7 +307,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
             self.halt(f"At link {number}, {error}")
             return
         if isinstance(link, Founding):
-            self.founding = link
+            self.founding, self.chain_id = link, link.chain_id
         self._report_link(link, effect)
         self.advance_instance(number + 1, effect.snapshot, learned=link)
 
@@ -318,18 +319,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         """Pass the decided *link* on to the disk, and its *effect* to watchers and clients."""
         self.unsaved_links.append(DecidedLink(number=self.instance, link=link))
         self.outbox.learned += (link,)
-        if effect.applied:
-            before, after = self.snapshot, effect.snapshot
-            applied = Applied(
-                link=self.instance,
-                commands=effect.applied,
-                before=before.value,
-                machine=effect.machine or self.machine,
-                # New rules may have converted the state.
-                after=after.value if after.charter is before.charter else None,
-                keys=after.tally().named,
-            )
-            self.outbox.changes += (applied,)
+        self.outbox.changes += effect.changes
         for request_id, outcome in effect.outcomes:
             self.queue.pop(request_id, None)
             self.answer(request_id, outcome)
@@ -341,7 +331,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         links = f"link {first}" if first == last else f"links {first} to {last}"
         text = literally(f"caught up with {links}")
         self.note(EventKind.CAUGHT_UP, text, instance=instance, value=snapshot.value)
-        self.founding = founding
+        self.founding, self.chain_id = founding, founding.chain_id
         self.outbox.changes += (Changes(link=last, changes=None),)
         for update in tuple(self.queue.values()):
             self.settle(update, snapshot)
@@ -372,7 +362,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         Every server does this, because it may have been restarted without ``pipelining``.
         """
         if not self.early_votes:
-            return AcceptorState()
+            return NO_VOTES
         acceptor = acceptor_on_entering(self.instance, self.snapshot, self.early_votes)
         self.early_votes = tuple(vote for vote in self.early_votes if vote.link > self.instance)
         if acceptor.accepted_value is not None:

@@ -21,7 +21,7 @@ from multipaxos.chain.links import (
     updates_in,
 )
 from multipaxos.chain.position import ChainPosition
-from multipaxos.machines.sizes import fits_message
+from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, fits_message
 from multipaxos.machines.state_machine import Command
 
 Request: TypeAlias = tuple[RequestID, Command, int | None]
@@ -113,7 +113,8 @@ class RequestQueue(ChainPosition):
         An acceptor reports its vote to every later proposer, so one vote that fits no message would
         silence it for good.
         """
-        return fits_message(update.command, self.link_bytes_max - UPDATE_BYTES_MAX)
+        is_short = ESCAPE_BYTES_MAX * update.characters <= self.link_bytes_max
+        return is_short or fits_message(update.command, self.link_bytes_max - UPDATE_BYTES_MAX)
 
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
         """Answer *update*, and drop it, if the links of *snapshot* tell its outcome."""

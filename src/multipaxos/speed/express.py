@@ -18,13 +18,13 @@ from typing import Any, TypeVar
 
 from typing_extensions import override
 
-from composable_paxos import LOWEST, Accept, Accepted, AcceptorState, ProposalID, Resolution
+from composable_paxos import LOWEST, Accept, Accepted, PaxosInstance, ProposalID, Resolution
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.ledger import Effect, outcome_so_far
 from multipaxos.chain.links import (
+    NO_VOTES,
     Link,
-    Snapshot,
     Update,
     Updates,
     keep_charter,
@@ -63,7 +63,6 @@ K = TypeVar("K")
 
 HARMLESS = frozenset({"choose_quorums", "first_rules", "roles"})
 """Hooks that another strategy may extend: they are called here too, or much earlier."""
-_NO_VOTES = AcceptorState()
 _RESOLVED = Event(kind=EventKind.RESOLVED, template="a link is decided", details={})
 
 
@@ -100,7 +99,8 @@ class Express(
 
     - *_number*: the master's proposal number while this server is steady; otherwise None.
     - *_complete*: what completes the outbox of this event; None if the strategies do that.
-    - *_foreseen*: an instance, its snapshot, the accepted link, and what that link would do.
+    - *_foreseen*: an instance's roles, the link that they accepted, and what that link would do.
+    - *_is_uncounted*: true if a follower has not counted its own vote. Only the master gets others.
     """
 
     strategy = Strategy(
@@ -125,7 +125,8 @@ class Express(
         self._covers_server = _is_covered(server)
         self._number: ProposalID | None = None
         self._complete: Callable[[], None] | None = None
-        self._foreseen: tuple[int, Snapshot, Link, Effect] | None = None
+        self._foreseen: tuple[PaxosInstance, Link, Effect] | None = None
+        self._is_uncounted = False
         self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
 
     # -- recognizing the common case ---------------------------------------------------------------
@@ -184,6 +185,13 @@ class Express(
     def _step_aside(self) -> None:
         """Leave the rest of this event to the strategies."""
         self._number = self._complete = None
+        self._count_own_vote()
+
+    def _count_own_vote(self) -> None:
+        if self._is_uncounted:
+            number, link = self.paxos.state.accepted_id, self.paxos.state.accepted_value
+            self.paxos.receive_accepted(Accepted(acceptor=self.uid, proposal_id=number, value=link))
+            self._is_uncounted = False
 
     # -- the events --------------------------------------------------------------------------------
 
@@ -285,15 +293,13 @@ class Express(
         """
         link = self.paxos.state.accepted_value
         if self._number and link and self.machine.is_built_in:
-            self._foreseen = self.instance, self.snapshot, link, super()._effect_of(link)
+            self._foreseen = self.paxos, link, super()._effect_of(link)
 
     @override
     def _effect_of(self, link: Link) -> Effect:
         foreseen, self._foreseen = self._foreseen, None
-        if foreseen is not None:
-            instance, snapshot, accepted, effect = foreseen
-            if accepted is link and snapshot is self.snapshot and instance == self.instance:
-                return effect
+        if foreseen and foreseen[0] is self.paxos and foreseen[1] is link:
+            return foreseen[2]
         return super()._effect_of(link)
 
     # -- reading between events --------------------------------------------------------------------
@@ -377,24 +383,25 @@ class Express(
         self._stop_waiting()
         for uid in self.peers:
             self.send(uid, accept)
-        self._accept(accept)
+        self.paxos.receive_accepted(self._accept(accept))
 
     def _vote(self, message: Accept) -> None:
         """Accept the master's link, and tell the master."""
         self._accept(message)
+        self._is_uncounted = True
         self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
         number = message.proposal_id
         self.send(number.uid, Accepted(acceptor=self.uid, proposal_id=number, value=None))
 
-    def _accept(self, accept: Accept) -> None:
-        """Accept a link, count this server's own vote, and have it saved."""
+    def _accept(self, accept: Accept) -> Accepted:
+        """Accept a link, and have the vote saved."""
         self._accepted_at = self.now
         accepted = self.paxos.receive_accept(accept)
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
-        self.paxos.receive_accepted(accepted)
         if self.is_watched and not self.is_only_counted:
             self._note_vote(accept, accepted)
         self._complete = self._save_vote
+        return accepted
 
     def _count(self, message: Accepted) -> None:
         """Count a vote; if it decides the link, apply that, and propose the next one."""
@@ -429,7 +436,7 @@ class Express(
         self.cancel_timer(Timer.RETRANSMIT if self.driving else Timer.TAKEOVER)
         self._last_at, self.decided_by = first_seen_at, number
         self.instance, self.snapshot = self.instance + 1, effect.snapshot
-        self.paxos = self._new_paxos(_NO_VOTES)
+        self.paxos = self._new_paxos(NO_VOTES)
         self._follow_ends()
         self.digests.append(self.snapshot.digest)
 
