@@ -368,7 +368,7 @@ def greeting(model: ChainModel, stage: EventPlayer, peer: str) -> Envelope:
     """Return a Sync of *peer* about the last link."""
     return Envelope(
         cluster=stage.membership.cluster,
-        chain_id=model.founding.chain_id,
+        chain_id=stage.founding.chain_id,
         instance=model.bounds.links,
         sender=peer,
         receiver=stage.membership.uid,

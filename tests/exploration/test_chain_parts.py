@@ -34,8 +34,8 @@ def test_respect_outlasts_lease_timers_started_earlier() -> None:
 
     ended = clocks.after(respected, clocks.move(1, [TimerChange(FOREIGN, TimerAction.FIRED)]))
 
-    assert clocks.running[respected] == timer_bit(0, LEFT)
-    assert clocks.running[ended] == 0
+    assert clocks.running(respected) == timer_bit(0, LEFT)
+    assert clocks.running(ended) == 0
 
 
 def test_respect_may_end_before_lease_timers_started_later() -> None:
@@ -47,7 +47,7 @@ def test_respect_may_end_before_lease_timers_started_later() -> None:
 
     ended = clocks.after(again, clocks.move(1, [TimerChange(FOREIGN, TimerAction.FIRED)]))
 
-    assert clocks.running[ended] == timer_bit(0, LEFT)
+    assert clocks.running(ended) == timer_bit(0, LEFT)
 
 
 @pytest.mark.parametrize("held_seconds, left", [(0.98, 0), (0.99, timer_bit(0, LEFT)), (1.0, 1)])
@@ -59,7 +59,7 @@ def test_respect_that_is_too_short_is_outlived(held_seconds: float, left: int) -
 
     ended = clocks.after(respected, clocks.move(1, [TimerChange(FOREIGN, TimerAction.FIRED)]))
 
-    assert clocks.running[ended] == left
+    assert clocks.running(ended) == left
 
 
 def test_cancelled_respect_ends_no_lease_timer() -> None:
@@ -70,7 +70,7 @@ def test_cancelled_respect_ends_no_lease_timer() -> None:
 
     ended = clocks.after(respected, clocks.move(1, [change_of(FOREIGN, None)]))
 
-    assert clocks.running[ended] == timer_bit(0, LEFT)
+    assert clocks.running(ended) == timer_bit(0, LEFT)
     assert change_of(LEFT, 1.0) == TimerChange(LEFT, TimerAction.SET, 1.0)
 
 

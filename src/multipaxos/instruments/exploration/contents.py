@@ -134,6 +134,18 @@ class ByType(dict[type, T]):
         return self.setdefault(kind, self._find(kind))
 
 
+class Numbering(dict[T, int]):
+    """Gives each key the next number when it is first looked up. *listed* has them by number."""
+
+    def __init__(self, *first: T) -> None:
+        super().__init__({key: number for number, key in enumerate(first)})
+        self.listed = list(first)
+
+    def __missing__(self, key: T) -> int:
+        self.listed.append(key)
+        return self.setdefault(key, len(self))
+
+
 def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
     if issubclass(kind, BaseReplicatedValue | PaxosInstance):
         return _of_attributes

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from logging import getLogger
 from random import Random
 
@@ -39,7 +39,7 @@ UNCOUNTED = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
 """Timers that end a lease or finish deferred work. They do not count as *firings*."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class ChainBounds:
     """
     Upper limits for a run. Every run within them is explored.
@@ -157,7 +157,7 @@ class ChainBounds:
         joining = self.uids[len(self.founders) :]
         return tuple(_change("ADD", uid, *_addresses_of(uid)) for uid in joining)
 
-    @property
+    @cached_property
     def requests(self) -> tuple[tuple[int, RequestID, Command], ...]:
         """
         The clients' requests, each with the position of the server that gets it first.
@@ -182,6 +182,10 @@ class ChainBounds:
         ]
         changes = [(0, RequestID(f"operator{n + 1}", 1), one) for n, one in enumerate(self.changes)]
         return (*calls, *changes)
+
+    def request(self, request_id: RequestID) -> tuple[int, Command]:
+        """Return the position of a request among :attr:`requests`, and its command."""
+        return next((n, each[2]) for n, each in enumerate(self.requests) if each[1] == request_id)
 
 
 @lru_cache

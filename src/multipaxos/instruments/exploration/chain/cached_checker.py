@@ -10,18 +10,20 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
 from composable_paxos import Quorums
-from multipaxos.chain.links import Founding, Link
+from multipaxos.chain.links import Link
 from multipaxos.composition import choice_in
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.checker import (
     Fact,
-    TransitionChecker,
+    check_step,
     facts_in,
     facts_on,
+    tell,
 )
 from multipaxos.instruments.exploration.chain.history import History
 from multipaxos.instruments.exploration.chain.server import ChainServer
 from multipaxos.instruments.exploration.chain.states import Local, Outcome
+from multipaxos.instruments.exploration.contents import Numbering
 from multipaxos.instruments.exploration.roles.network import single_bits
 from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants, ShownDisk
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
@@ -38,20 +40,15 @@ class CachedChecker:
     State: the cached verdicts, the known facts, and the bit set of the facts about each link.
     """
 
-    def __init__(
-        self, bounds: ChainBounds, servers: Sequence[ChainServer], founding: Founding
-    ) -> None:
-        """Begin without a verdict; *founding* is link 0."""
+    def __init__(self, bounds: ChainBounds, servers: Sequence[ChainServer]) -> None:
+        """Begin without a verdict."""
         self.bounds = bounds
         self.servers = servers
-        self.founding = founding
         self.quorums = QuorumsInUse(bounds.uids, Quorums.majority(bounds.founders))
         for uid, server in zip(bounds.uids, servers, strict=True):
             self.quorums.choose(uid, choice_in(server.stage.replica_class, bounds.founders))
-        self._commands = {request_id: command for _, request_id, command in bounds.requests}
         self._verdicts: dict[object, CheckResult] = {}
-        self._facts: list[Fact] = []
-        self._bits: dict[Fact, int] = {}
+        self._facts = Numbering[Fact]()
         self._about: dict[int, int] = {}
         self._in_mail: list[list[int]] = [[] for _ in servers]
         """For each server, the facts in each message to it."""
@@ -93,24 +90,24 @@ class CachedChecker:
             on_chosen=on_chosen,
             quorums=self.quorums,
         )
-        checkers.take_as_chosen(0, self.founding)
+        checkers.take_as_chosen(0, self.servers[0].stage.founding)
         return checkers
 
     def _hear(self, past: History, n: int, outcome: Outcome, shown: int) -> CheckResult:
-        hearing = TransitionChecker(self.checkers, past.chosen)
-        earlier = {
-            request_id: so_far.outcome
-            for (_, request_id, _), so_far in zip(self.bounds.requests, past.calls, strict=True)
-        }
+        newly_chosen: list[ChosenLink] = []
+        checkers = self.checkers(newly_chosen.append)
+        for link, value in past.chosen:
+            checkers.take_as_chosen(link, value)
         try:
             # A step may span several links: a decision is saved with the next vote, and one
             # message may both report a decision and ask for a vote on the next link.
             for link in outcome.links:
-                hearing.tell(link, self._facts_of(shown & self.bits_about((link,))))
-            hearing.check(self.bounds.uids[n], outcome.step, self._commands, earlier)
+                tell(checkers.votes, link, self._facts_of(shown & self.bits_about((link,))))
+            newly_chosen.clear()
+            check_step(checkers, self.bounds.uids[n], outcome.step, past, self.bounds)
         except InvariantViolation as violation:
             return violation, ()
-        return None, tuple(hearing.newly_chosen)
+        return None, tuple((one.link, one.value) for one in newly_chosen)
 
     # -- facts as bits -----------------------------------------------------------------------------
 
@@ -127,13 +124,10 @@ class CachedChecker:
     def _bits_of(self, facts: Iterable[Fact]) -> int:
         bits = 0
         for fact in facts:
-            bit = self._bits.get(fact)
-            if bit is None:
-                bit = self._bits[fact] = 1 << len(self._facts)
-                self._facts.append(fact)
-                self._about[fact.link] = self._about.get(fact.link, 0) | bit
+            bit = 1 << self._facts[fact]
+            self._about[fact.link] = self._about.get(fact.link, 0) | bit
             bits |= bit
         return bits
 
     def _facts_of(self, bits: int) -> list[Fact]:
-        return [fact for place, fact in enumerate(self._facts) if bits >> place & 1]
+        return [fact for fact, place in self._facts.items() if bits >> place & 1]

@@ -6,110 +6,62 @@ state, so they are fed the votes that it shows: on the disks, and in the message
 delivered. Links that all servers have closed come from the past's list of chosen links.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
-from operator import attrgetter, itemgetter
-from typing import TypeAlias
+from operator import itemgetter
+from typing import TypeVar
 
 from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox
-from multipaxos.chain.links import (
-    DurableState,
-    EarlyVote,
-    Link,
-    Outcome,
-    RequestID,
-    tag_of,
-)
+from multipaxos.chain.links import DurableState, EarlyVote, tag_of
 from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.events import parts_of
+from multipaxos.instruments.exploration.chain.history import History
 from multipaxos.instruments.exploration.chain.states import Transition
 from multipaxos.instruments.invariants.cluster import VOTES, Invariants, ServerCheck
-from multipaxos.instruments.invariants.records import ChosenLink
-from multipaxos.machines.state_machine import Command
+from multipaxos.instruments.invariants.votes import Votes
 from multipaxos.speed.pipelining import AcceptedEarly
 
+T = TypeVar("T")
+
 
 @dataclass(frozen=True, slots=True)
-class HasAccepted:
+class Fact:
     """
-    An acceptance by the server *uid* on *link*.
+    What the server *uid* has *said* on *link*, in that *life* of its disk.
 
-    *life* numbers the disk that it was saved on. *value* is None if the message carries only the
-    proposal's number.
+    A bare number is a promise. An Accepted may lack its value, and an AcceptedEarly has only its
+    tag.
     """
 
     link: int
-    proposal_id: ProposalID
-    value: Link | None
     uid: PeerID
     life: int
-
-
-@dataclass(frozen=True, slots=True)
-class HasPromised:
-    """A promise by the server *uid* on *link*; *life* numbers the disk that it was saved on."""
-
-    link: int
-    proposal_id: ProposalID
-    uid: PeerID
-    life: int
-
-
-@dataclass(frozen=True, slots=True)
-class WasAsked:
-    """On *link*, acceptors were asked to accept *value* under the proposal's number."""
-
-    link: int
-    proposal_id: ProposalID
-    value: Link
-
-
-@dataclass(frozen=True, slots=True)
-class HasAcceptedEarly:
-    """
-    Server *uid* voted early for the value with *tag* on *link*, in that *life* of its disk.
-
-    *vote* is None if the message carries only the tag.
-    """
-
-    link: int
-    tag: str
-    vote: EarlyVote | None
-    uid: PeerID
-    life: int
-
-
-Fact: TypeAlias = HasAccepted | HasAcceptedEarly | HasPromised | WasAsked
+    said: ProposalID | Accept | Accepted | EarlyVote | AcceptedEarly
 
 
 def facts_on(disk: DurableState, uid: PeerID, life: int) -> Iterator[Fact]:
     """Yield the votes on the *disk* of *uid*, which is in the given *life*."""
-    acceptor = disk.acceptor
-    yield HasPromised(disk.instance, acceptor.promised_id, uid, life)
-    if acceptor.accepted_id > LOWEST:
-        yield HasAccepted(disk.instance, acceptor.accepted_id, acceptor.accepted_value, uid, life)
+    saved = disk.acceptor
+    yield Fact(disk.instance, uid, life, saved.promised_id)
+    if saved.accepted_id > LOWEST:
+        accepted = Accepted(acceptor=uid, proposal_id=saved.accepted_id, value=saved.accepted_value)
+        yield Fact(disk.instance, uid, life, accepted)
     for vote in disk.early_votes:
-        yield HasAcceptedEarly(vote.link, tag_of(vote.value), vote, uid, life)
+        yield Fact(vote.link, uid, life, vote)
 
 
 def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
     """Yield the votes that *envelope* shows. *life* is that of its sender's disk."""
-    link = envelope.instance
-    match envelope.message:
-        case Prepare(proposal_id=proposal_id):
-            yield HasPromised(link, proposal_id, proposal_id.uid, life)
-        case Promise(acceptor=peer, proposal_id=proposal_id):
-            yield HasPromised(link, proposal_id, peer, life)
-        case Accept(proposal_id=proposal_id, value=value):
-            yield WasAsked(link, proposal_id, value)
-        case Accepted(acceptor=peer, proposal_id=proposal_id, value=value):
-            yield HasAccepted(link, proposal_id, value, peer, life)
-            yield HasPromised(link, proposal_id, peer, life)
-        case AcceptedEarly(link=later, tag=tag):
-            yield HasAcceptedEarly(later, tag, None, envelope.sender, life)
-        case _:
-            pass
+    link, message = envelope.instance, envelope.message
+    uid = message.acceptor if isinstance(message, Promise | Accepted) else envelope.sender
+    if isinstance(message, Prepare | Promise | Accepted):
+        yield Fact(link, uid, life, message.proposal_id)
+    if isinstance(message, Accept | Accepted):
+        yield Fact(link, uid, life, message)
+    if isinstance(message, AcceptedEarly):
+        yield Fact(message.link, uid, life, message)
 
 
 def told_by(outbox: Outbox, disk: DurableState) -> tuple[object, ...]:
@@ -119,74 +71,50 @@ def told_by(outbox: Outbox, disk: DurableState) -> tuple[object, ...]:
     return disk, outbox.save, votes, left
 
 
-class TransitionChecker:
-    """
-    The check of one step.
+def tell(votes: Votes, link: int, facts: Collection[Fact]) -> None:
+    """Feed *votes* all *facts* about *link* from before a step."""
 
-    State: the checkers, fed with the earlier votes, and the links *newly_chosen* by the step.
-    """
+    def all_of(kind: type[T]) -> list[tuple[T, PeerID, int]]:
+        return [(f.said, f.uid, f.life) for f in facts if isinstance(f.said, kind)]
 
-    def __init__(
-        self,
-        checkers: Callable[[Callable[[ChosenLink], None]], Invariants],
-        chosen: Iterable[tuple[int, Link]],
-    ) -> None:
-        """Begin with new *checkers*, and the links that were *chosen* already."""
-        self.newly_chosen: list[tuple[int, Link]] = []
-        self.cluster = checkers(lambda one: self.newly_chosen.append((one.link, one.value)))
-        for link, value in chosen:
-            self.cluster.take_as_chosen(link, value)
+    accepted = all_of(Accepted)
+    asked = [(accept.proposal_id, accept.value) for accept, _, _ in all_of(Accept)]
+    # If an acceptance carries no value, an Accept or another acceptor's disk supplies it. If
+    # neither does, all receivers have closed the link, and the past holds its chosen value.
+    known = dict(asked) | {v.proposal_id: v.value for v, _, _ in accepted if v.value is not None}
+    for proposal_id, value in sorted((*asked, *known.items()), key=itemgetter(0)):
+        votes.travelled(link, proposal_id, value)
+    by_tag = {tag_of(vote.value): vote for vote, _, _ in all_of(EarlyVote)}
+    early = [(tag_of(vote.value), uid, life) for vote, uid, life in all_of(EarlyVote)]
+    early += [(message.tag, uid, life) for message, uid, life in all_of(AcceptedEarly)]
+    for tag, uid, life in sorted(early, key=itemgetter(0, 1)):
+        if tag in by_tag:
+            votes.accepted_early(by_tag[tag], uid, life=life)
+    for vote, uid, life in sorted(accepted, key=lambda each: (each[0].proposal_id, each[1])):
+        if vote.proposal_id in known:
+            votes.accepted(link, vote.proposal_id, vote.value, uid, life=life)
+    for proposal_id, uid, life in sorted(all_of(ProposalID), key=itemgetter(1, 0)):
+        if proposal_id > LOWEST:
+            votes.voted(link, proposal_id, uid, life=life)
+            votes.promised(link, proposal_id, uid, life=life)
+            votes.promise_reached(link, proposal_id, uid)
 
-    def tell(self, link: int, facts: Collection[Fact]) -> None:
-        """Feed the checkers all *facts* about *link* from before the step."""
-        votes = self.cluster.votes
-        accepted = [fact for fact in facts if isinstance(fact, HasAccepted)]
-        asked = [(fact.proposal_id, fact.value) for fact in facts if isinstance(fact, WasAsked)]
-        # If an acceptance carries no value, an Accept or another acceptor's disk supplies it. If
-        # neither does, all receivers have closed the link, and the past holds its chosen value.
-        known = dict(asked)
-        known.update((vote.proposal_id, vote.value) for vote in accepted if vote.value is not None)
-        for proposal_id, value in sorted((*asked, *known.items()), key=itemgetter(0)):
-            votes.travelled(link, proposal_id, value)
-        early = [fact for fact in facts if isinstance(fact, HasAcceptedEarly)]
-        by_tag = {fact.tag: fact.vote for fact in early if fact.vote is not None}
-        for fact in sorted(early, key=attrgetter("tag", "uid")):
-            if fact.tag in by_tag:
-                votes.accepted_early(by_tag[fact.tag], fact.uid, life=fact.life)
-        for vote in sorted(accepted, key=attrgetter("proposal_id", "uid")):
-            if vote.proposal_id in known:
-                votes.accepted(link, vote.proposal_id, vote.value, vote.uid, life=vote.life)
-        self.newly_chosen.clear()
-        promised = [fact for fact in facts if isinstance(fact, HasPromised)]
-        for promise in sorted(promised, key=attrgetter("uid", "proposal_id")):
-            if promise.proposal_id > LOWEST:
-                votes.voted(link, promise.proposal_id, promise.uid, life=promise.life)
-                votes.promised(link, promise.proposal_id, promise.uid, life=promise.life)
-                votes.promise_reached(link, promise.proposal_id, promise.uid)
 
-    def check(
-        self,
-        uid: PeerID,
-        step: Transition,
-        requests: dict[RequestID, Command],
-        earlier: dict[RequestID, Outcome | None],
-    ) -> None:
-        """Check *step* of server *uid*. Raises InvariantViolation."""
-        disk = self.cluster.disks[uid]
-        disk.state, disk.life = step.outboxes[0][0], step.losses
-        check = ServerCheck(self.cluster, uid, disk)
-        for _, outbox in step.outboxes:
-            for envelope in () if outbox.early is None else outbox.early.send:
-                check.sent(envelope)
-            if outbox.save is not None:
-                disk.state = outbox.save.state
-                check.saved(outbox)
-            for envelope in outbox.send:
-                check.sent(envelope)
-            for answer in (answer for part in parts_of(outbox) for answer in part.answers):
-                self.cluster.check_return(
-                    uid,
-                    requests[answer.request_id],
-                    answer,
-                    earlier=earlier.get(answer.request_id),
-                )
+def check_step(
+    checkers: Invariants, uid: PeerID, step: Transition, past: History, bounds: ChainBounds
+) -> None:
+    """Check *step* of server *uid*, which follows *past*. Raises InvariantViolation."""
+    disk = checkers.disks[uid]
+    disk.state, disk.life = step.outboxes[0][0], step.losses
+    check = ServerCheck(checkers, uid, disk)
+    for _, outbox in step.outboxes:
+        for envelope in () if outbox.early is None else outbox.early.send:
+            check.sent(envelope)
+        if outbox.save is not None:
+            disk.state = outbox.save.state
+            check.saved(outbox)
+        for envelope in outbox.send:
+            check.sent(envelope)
+        for answer in (answer for part in parts_of(outbox) for answer in part.answers):
+            call, command = bounds.request(answer.request_id)
+            checkers.check_return(uid, command, answer, earlier=past.calls[call].outcome)

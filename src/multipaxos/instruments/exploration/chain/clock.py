@@ -13,9 +13,11 @@ because the master trusts its lease for longest.
 
 from collections.abc import Iterable, Sequence
 from enum import Enum
+from functools import cache
 from typing import NamedTuple, TypeAlias
 
 from multipaxos.chain.effects import Timer
+from multipaxos.instruments.exploration.contents import Numbering
 
 OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
 LEASE_TIMERS = frozenset({*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE})
@@ -78,35 +80,23 @@ class Clocks:
     def __init__(self, servers: int, *, rate_error: float) -> None:
         """Begin with no lease timer running."""
         self._slowest_to_fastest = (1 - rate_error) / (1 + rate_error)
-        self.readings: list[Reading] = []
-        self.running: list[int] = []
-        self._numbers: dict[Reading, int] = {}
-        self._moves: list[Move] = [(0, ())]
-        self._move_numbers: dict[Move, int] = {}
-        self._after: dict[tuple[int, int], int] = {}
-        self._number_of(Reading(0, (0,) * servers, (0.0,) * (len(OWN_LEASE_TIMERS) * servers)))
+        idle = Reading(0, (0,) * servers, (0.0,) * (len(OWN_LEASE_TIMERS) * servers))
+        self._readings = Numbering(idle)
+        self._moves = Numbering[Move]((0, ()))
+        self.after = cache(self._after)
+
+    def running(self, reading: int) -> int:
+        """Return the bit set of the lease timers that run in *reading*."""
+        return self._readings.listed[reading].running
 
     def move(self, server: int, changes: Iterable[TimerChange]) -> int:
         """Return the number of the move that consists of *changes* at *server*."""
         relevant = tuple(change for change in changes if change.timer in LEASE_TIMERS)
-        if not relevant:
-            return 0
-        move = (server, relevant)
-        number = self._move_numbers.get(move)
-        if number is None:
-            number = self._move_numbers[move] = len(self._moves)
-            self._moves.append(move)
-        return number
+        return self._moves[server, relevant] if relevant else 0
 
-    def after(self, reading: int, move: int) -> int:
+    def _after(self, reading: int, move: int) -> int:
         """Return the number of the reading after *move*."""
-        if not move:
-            return reading
-        number = self._after.get((reading, move))
-        if number is None:
-            number = self._number_of(self._moved(self.readings[reading], self._moves[move]))
-            self._after[reading, move] = number
-        return number
+        return self._readings[self._moved(self._readings.listed[reading], self._moves.listed[move])]
 
     def _moved(self, reading: Reading, move: Move) -> Reading:
         running, outlived, lengths = reading.running, list(reading.outlived), list(reading.seconds)
@@ -134,11 +124,3 @@ class Clocks:
         """Return the lease timers that surely run out within *seconds* on any other clock."""
         longest = seconds * self._slowest_to_fastest + ROUNDING
         return sum(1 << place for place, length in enumerate(lengths) if length <= longest)
-
-    def _number_of(self, reading: Reading) -> int:
-        number = self._numbers.get(reading)
-        if number is None:
-            number = self._numbers[reading] = len(self.readings)
-            self.readings.append(reading)
-            self.running.append(reading.running)
-        return number

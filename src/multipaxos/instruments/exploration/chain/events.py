@@ -6,11 +6,11 @@ from typing import TypeAlias
 
 from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.ledger import charter_of
-from multipaxos.chain.links import Chosen, DurableState, RequestID, Snapshot, Update
+from multipaxos.chain.links import Chosen, DurableState, Founding, RequestID, Snapshot, Update
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
-from multipaxos.composition import check_sendable
+from multipaxos.composition import check_sendable, rules_in
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.clock import (
     OWN_LEASE_TIMERS,
@@ -23,6 +23,7 @@ from multipaxos.instruments.exploration.contents import copy_of
 from multipaxos.machines.state_machine import Command
 
 CLUSTER = "explored"
+FIRST_CHAIN = "explored-chain"
 
 OVER = tuple(
     TimerChange(timer, TimerAction.CANCELLED) for timer in (*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE)
@@ -123,9 +124,16 @@ class EventPlayer:
         self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
         self.settings = bounds.settings
         self.chance = Chance(server)
+        self.founding = Founding(
+            chain_id=FIRST_CHAIN,
+            machine_kind=bounds.machine.kind,
+            founders=tuple((uid, f"birth-of-{uid}") for uid in bounds.founders),
+            rules=rules_in(replica_class, bounds.founders, bounds.settings, bounds.machine),
+        )
 
-    def start(self, disk: DurableState, *, life: int = 0, losses: int = 0) -> Played:
-        """Start the server's process on *disk*."""
+    def start(self, disk: DurableState | None = None, *, life: int = 0, losses: int = 0) -> Played:
+        """Start the server's process on *disk*, or on one that holds only link 0."""
+        disk = disk or self._new_disk(losses)
         chance = self.chance
         chance.life, chance.drawn, chance.owner = life, (0, 0), None
         replica = self.replica_class(
@@ -164,6 +172,17 @@ class EventPlayer:
         played.process = played.process._replace(drawn=chance.drawn)
         return played
 
+    def _new_disk(self, losses: int) -> DurableState:
+        """Return the disk at first, or after so many *losses*: link 1 is in progress."""
+        uid, founding = self.membership.uid, self.founding
+        return DurableState(
+            birth=f"birth-{losses + 1}-of-{uid}" if losses else f"birth-of-{uid}",
+            founders=founding.founders if uid in self.bounds.founders and not losses else (),
+            founding=founding,
+            instance=1,
+            snapshot=Snapshot(value=self.bounds.machine.initial(), charter=charter_of(founding)),
+        )
+
     def _restart(self, process: Process, restart: Restart) -> Played:
         during = restart.during
         left = None if during is None else before_save(self.play(process, during).outboxes)
@@ -175,15 +194,7 @@ class EventPlayer:
         return played
 
     def _forget(self, process: Process) -> Played:
-        founding = process.disk.founding
-        assert founding is not None
-        disk = DurableState(
-            birth=f"birth-{process.losses + 2}-of-{self.membership.uid}",
-            founding=founding,
-            instance=1,
-            snapshot=Snapshot(value=self.bounds.machine.initial(), charter=charter_of(founding)),
-        )
-        played = self.start(disk, life=process.life + 1, losses=process.losses + 1)
+        played = self.start(life=process.life + 1, losses=process.losses + 1)
         played.changes[:0] = OVER
         return played
 

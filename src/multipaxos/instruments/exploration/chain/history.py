@@ -37,7 +37,8 @@ class History:
     retries: int = 0
     calls: tuple[CallSoFar, ...] = ()
     chosen: tuple[tuple[int, Link], ...] = ()
-    violation: str = ""
+    violation: tuple[str, int | None, str] | None = None
+    """The arguments of the InvariantViolation with which its last step ended the run."""
 
     def called(self, call: int, server: int) -> "History":
         """Return the past after the client of *call* asks *server*, for the first time or again."""

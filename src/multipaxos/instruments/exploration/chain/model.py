@@ -6,7 +6,7 @@ The servers are real instances of composed classes, which may have a planted bug
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from functools import reduce
+from functools import cache, reduce
 from operator import or_
 from typing import TypeAlias
 
@@ -14,10 +14,8 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.ledger import charter_of
-from multipaxos.chain.links import DurableState, Founding, Link, NewMaster, Snapshot
+from multipaxos.chain.links import DurableState, NewMaster
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
-from multipaxos.composition import rules_in
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
 from multipaxos.instruments.exploration.chain.cached_checker import CachedChecker
 from multipaxos.instruments.exploration.chain.clock import Clocks
@@ -33,7 +31,7 @@ from multipaxos.instruments.exploration.chain.events import (
 from multipaxos.instruments.exploration.chain.history import History, check_calls, not_called
 from multipaxos.instruments.exploration.chain.server import ChainServer
 from multipaxos.instruments.exploration.chain.states import Local, Outcome, Transition
-from multipaxos.instruments.exploration.contents import Contents
+from multipaxos.instruments.exploration.contents import Contents, Numbering
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.invariants.leases import check_believers
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -44,8 +42,6 @@ State: TypeAlias = tuple[int, ...]
 
 Action: TypeAlias = tuple[int, Event]
 """A server, by position, and what happens to it."""
-
-FIRST_CHAIN = "explored-chain"
 
 
 class ChainModel(Model[State, Action]):
@@ -67,45 +63,23 @@ class ChainModel(Model[State, Action]):
         ]
         for server in self.servers:
             server.others = self.servers
-        founders = tuple((uid, f"birth-of-{uid}") for uid in bounds.founders)
-        self.founding = Founding(
-            chain_id=FIRST_CHAIN,
-            machine_kind=bounds.machine.kind,
-            founders=founders,
-            rules=rules_in(replica_class, bounds.founders, bounds.settings, bounds.machine),
-        )
         # If the chain forgets clients, they must state that they have seen no link yet.
         since = None if bounds.sessions is None else 1
         self.calls = [
             (where, Call(request_id, command, since))
             for where, request_id, command in bounds.requests
         ]
-        self._call_of = {call.request_id: n for n, (_, call) in enumerate(self.calls)}
         self.prologue: list[Action] = []
-        self.pasts: list[History] = []
-        self._open_calls: list[list[list[Call]]] = []
-        """For each past and each server, the calls that clients may still make there."""
-        self._past_numbers: dict[History, int] = {}
-        self._violations: dict[int, InvariantViolation] = {}
-        self.checker = CachedChecker(bounds, self.servers, self.founding)
+        self._past_numbers = Numbering[History]()
+        self.pasts = self._past_numbers.listed
+        self._calls_at = cache(self._find_calls)
+        self._violation_in = cache(self._find_violation)
+        self.checker = CachedChecker(bounds, self.servers)
         self.sometimes = dict(self._expectations())
         if issubclass(replica_class, Pipelining):
             self.sometimes["a server votes early"] = lambda state: any(
                 disk.early_votes for disk in self._disks(state)
             )
-
-    def disk(self, server: int) -> DurableState:
-        """Return the initial disk of *server*: a founded chain with link 1 in progress."""
-        uid = self.bounds.uids[server]
-        return DurableState(
-            birth=f"birth-of-{uid}",
-            founders=self.founding.founders if uid in self.bounds.founders else (),
-            founding=self.founding,
-            instance=1,
-            snapshot=Snapshot(
-                value=self.bounds.machine.initial(), charter=charter_of(self.founding)
-            ),
-        )
 
     # -- the model ---------------------------------------------------------------------------------
 
@@ -114,14 +88,14 @@ class ChainModel(Model[State, Action]):
         """Return the one state in which all servers have started."""
         numbers: list[int] = []
         steps: list[Transition] = []
-        for n, server in enumerate(self.servers):
-            local, step = server.started(server.stage.start(self.disk(n)))
+        for server in self.servers:
+            local, step = server.started(server.stage.start())
             numbers.append(local)
             steps.append(step)
         for step in steps:
             for receiver, mail in step.mail:
                 numbers[receiver] = self.servers[receiver].receive(numbers[receiver], mail)
-        past = self._past_number(History(calls=not_called(self.bounds)))
+        past = self._past_numbers[History(calls=not_called(self.bounds))]
         state: State = (*numbers, 0, past)
         if self.bounds.elected:
             state = self._elected(state)
@@ -137,7 +111,7 @@ class ChainModel(Model[State, Action]):
             action, state = arrivals[0]
             self.prologue.append(action)
         past = replace(self.pasts[state[-1]], firings=0)
-        return (*state[:-1], self._past_number(past))
+        return (*state[:-1], self._past_numbers[past])
 
     @override
     def successors(self, state: State) -> Iterator[tuple[Action, State]]:
@@ -151,7 +125,7 @@ class ChainModel(Model[State, Action]):
         past = self.pasts[state[-1]]
         if past.violation:
             return
-        dry = ~self.clocks.running[state[self.bounds.servers]]
+        dry = ~self.clocks.running(state[-2])
         shown_by = self.checker.shown_in(state)
         shown_by_all = reduce(or_, shown_by)
         may_crash = past.crashes < self.bounds.crashes
@@ -169,7 +143,7 @@ class ChainModel(Model[State, Action]):
                 if not may_fire and type(event) is Fire and event.timer not in UNCOUNTED:
                     continue
                 yield (n, event), self._after(state, n, outcome, local, shown)
-            for call in self._open_calls[state[-1]][n]:
+            for call in self._calls_at(n, state[-1]):
                 for outcome, local in server.called(state[n], call, may_crash=may_crash):
                     yield (n, outcome.event), self._after(state, n, outcome, local, shown)
 
@@ -183,7 +157,7 @@ class ChainModel(Model[State, Action]):
                 check_believers(believers)
             except InvariantViolation as violation:
                 return violation
-        return self._violations.get(state[-1])
+        return self._violation_in(state[-1])
 
     def _expectations(self) -> Iterator[tuple[str, Callable[[State], bool]]]:
         """Yield what must happen in some run, or the bounds are too small to show much."""
@@ -216,7 +190,7 @@ class ChainModel(Model[State, Action]):
         return len({link.uid for _, link in chosen if isinstance(link, NewMaster)}) > 1
 
     def _has_named(self, state: State) -> bool:
-        births = dict(self.founding.founders)
+        births = dict(self.servers[0].stage.founding.founders)
         return any(
             member.birth and births.get(member.uid) != member.birth
             for disk in self._disks(state)
@@ -246,7 +220,7 @@ class ChainModel(Model[State, Action]):
         believed = 0
         for server, local in zip(self.servers, state, strict=False):
             believed |= server.locals[local].believes
-        return believed & self.clocks.running[state[self.bounds.servers]]
+        return believed & self.clocks.running(state[-2])
 
     # -- after an event ----------------------------------------------------------------------------
 
@@ -291,15 +265,16 @@ class ChainModel(Model[State, Action]):
     def _checked(self, state: State, n: int, outcome: Outcome, seen: int) -> int:
         past = self.pasts[state[-1]]
         violation, chosen = self.checker.check(n, outcome, past, seen)
-        is_free = isinstance(outcome.event, Receive) and not outcome.step.answers
-        if is_free and violation is None and not chosen:
+        if isinstance(outcome.event, Receive) and not (outcome.step.answers or violation or chosen):
             return state[-1]
-        after = self._past_number(
-            self._told(self._used(past, n, outcome.event), outcome.step, chosen, violation)
-        )
+        past = self._used(past, n, outcome.event)
+        for answer in outcome.step.answers:
+            past = past.answered(self.bounds.request(answer.request_id)[0], answer)
+        if chosen:
+            past = replace(past, chosen=(*past.chosen, *chosen))
         if violation is not None:
-            self._violations[after] = violation
-        return after
+            past = replace(past, violation=violation.args)
+        return self._past_numbers[past]
 
     def _used(self, past: History, n: int, event: Event) -> History:
         match event:
@@ -313,39 +288,18 @@ class ChainModel(Model[State, Action]):
             case Fire(timer=timer) if self.bounds.firings is not None and timer not in UNCOUNTED:
                 return replace(past, firings=past.firings + 1)
             case Call(request_id=request_id):
-                return past.called(self._call_of[request_id], n)
+                return past.called(self.bounds.request(request_id)[0], n)
             case _:
                 return past
 
-    def _told(
-        self,
-        past: History,
-        step: Transition,
-        chosen: tuple[tuple[int, Link], ...],
-        violation: InvariantViolation | None,
-    ) -> History:
-        for answer in step.answers:
-            past = past.answered(self._call_of[answer.request_id], answer)
-        if chosen:
-            past = replace(past, chosen=(*past.chosen, *chosen))
-        if violation is not None:
-            past = replace(past, violation=str(violation))
-        return past
-
-    def _calls_at(self, server: int, past: History) -> list[Call]:
+    def _find_calls(self, server: int, past: int) -> list[Call]:
+        """Return the calls that clients may still make at *server* after the *past*."""
         return [
             call
             for number, (first, call) in enumerate(self.calls)
-            if past.may_call(number, server, self.bounds, first)
+            if self.pasts[past].may_call(number, server, self.bounds, first)
         ]
 
-    def _past_number(self, past: History) -> int:
-        number = self._past_numbers.get(past)
-        if number is None:
-            number = self._past_numbers[past] = len(self.pasts)
-            self.pasts.append(past)
-            self._open_calls.append([self._calls_at(n, past) for n in range(self.bounds.servers)])
-            wrong = check_calls(past, self.bounds)
-            if wrong is not None:
-                self._violations[number] = wrong
-        return number
+    def _find_violation(self, past: int) -> InvariantViolation | None:
+        broken = self.pasts[past].violation
+        return InvariantViolation(*broken) if broken else check_calls(self.pasts[past], self.bounds)

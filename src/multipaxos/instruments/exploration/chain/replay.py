@@ -7,12 +7,10 @@ A path omits echoes: deliveries whose only effect is a reply. The replay restore
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 from composable_paxos import Accept, Accepted, PeerID
 from multipaxos.chain.effects import Answer, Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import quorums_in
 from multipaxos.instruments.exploration.chain.events import (
@@ -52,8 +50,8 @@ def with_echoes(model: ChainModel, path: Sequence[Action]) -> list[Action]:
     told: list[tuple[Action, list[object] | None]] = []
     network: dict[object, Envelope] = {}
     processes: list[Process] = []
-    for n, server in enumerate(model.servers):
-        played = server.stage.start(model.disk(n))
+    for server in model.servers:
+        played = server.stage.start()
         processes.append(played.process)
         _add(network, played)
     told.extend(_echoes(model, processes, network))
@@ -136,7 +134,7 @@ class ChainReplay:
         )
         self.processes = []
         for n, server in enumerate(model.servers):
-            played = server.stage.start(model.disk(n))
+            played = server.stage.start()
             self.watchers[n].started(memory=True)
             self._tell(n, played)
             self.processes.append(played.process)
@@ -212,13 +210,11 @@ class ChainReplay:
     def _tell_answers(self, watcher: TraceObserver, answers: Iterable[Answer]) -> None:
         for answer in answers:
             watcher.answered(answer)
-            watcher.returned(answer.request_id, self._command(answer.request_id), answer.outcome)
+            _, command = self.model.bounds.request(answer.request_id)
+            watcher.returned(answer.request_id, command, answer.outcome)
 
     def _running(self, n: int) -> frozenset[Timer]:
         return self.processes[n].timers if n < len(self.processes) else frozenset()
-
-    def _command(self, request_id: RequestID) -> Any:
-        return next(call.command for _, call in self.model.calls if call.request_id == request_id)
 
     def _count(self, envelope: Envelope) -> None:
         link, message = envelope.instance, envelope.message
