@@ -1,10 +1,11 @@
 """Separate learners: what one can resolve from each set of acceptances."""
 
 from collections.abc import Callable, Iterable
+from functools import cache
 from typing import NamedTuple
 
 from composable_paxos import Accepted, Learner, PaxosInstance, ProposalID, Quorums, Value
-from multipaxos.instruments.exploration.contents import copy_of
+from multipaxos.instruments.exploration.contents import Numbering, copy_of
 from multipaxos.instruments.exploration.roles.snapshots import frozen
 
 
@@ -28,9 +29,8 @@ class Learners:
         # The learner's attributes. Learning must change no others.
         self.own = frozenset(vars(Learner(quorums)))
         self.instances = [new_instance()]
-        self.contents = [frozen(self.instances[0])]
-        self.numbers = {self.contents[0]: 0}
-        self.steps: dict[tuple[int, Accepted], int] = {}
+        self._contents = Numbering(frozen(self.instances[0]))
+        self._step = cache(self._play)
 
     def beliefs(self, acceptances: Iterable[Accepted]) -> list[Belief]:
         """Return all that a learner can resolve from any subset of *acceptances*, in any order."""
@@ -51,20 +51,13 @@ class Learners:
                     queue.append(after)
         return found
 
-    def _step(self, number: int, message: Accepted) -> int:
-        after = self.steps.get((number, message))
-        if after is None:
-            instance = copy_of(self.instances[number])
-            instance.receive_accepted(message)
-            content = frozen(instance)
-            before = self.contents[number]
-            moved = {
-                name for (name, now), (_, then) in zip(content, before, strict=True) if now != then
-            }
-            assert moved <= self.own, f"to learn changes {moved}: explore with learners in place"
-            after = self.numbers.setdefault(content, len(self.instances))
-            if after == len(self.instances):
-                self.instances.append(instance)
-                self.contents.append(content)
-            self.steps[number, message] = after
+    def _play(self, number: int, message: Accepted) -> int:
+        instance = copy_of(self.instances[number])
+        instance.receive_accepted(message)
+        content, before = frozen(instance), dict(self._contents.listed[number])
+        moved = {name for name, now in content if now != before[name]}
+        assert moved <= self.own, f"to learn changes {moved}: explore with learners in place"
+        after = self._contents[content]
+        if after == len(self.instances):
+            self.instances.append(instance)
         return after

@@ -34,12 +34,13 @@ occur in no server and no message.
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field, fields
-from functools import partial
+from functools import cache, partial, reduce
+from operator import or_
 from typing import Any
 
 from typing_extensions import override
 
-from composable_paxos import Accept, Accepted, PaxosInstance, PeerID, Quorums
+from composable_paxos import Accept, PaxosInstance, PeerID, Quorums
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.exploration.roles.bounds import SERVERS, VALUES, RoleBounds
 from multipaxos.instruments.exploration.roles.checker import Findings, RoleChecker, View
@@ -53,8 +54,6 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 
 CRASH_BITS = 4
 CRASH_MASK = (1 << CRASH_BITS) - 1
-SLICE_BITS = 14
-SLICE_MASK = (1 << SLICE_BITS) - 1
 
 
 @dataclass(eq=False)
@@ -87,7 +86,7 @@ class RolesModel(Model[int, Event]):
             else None
         )
         self.checker = RoleChecker(self.uids, self.quorums, self.checked)
-        self.verdicts: dict[tuple[int, tuple[View, ...]], Findings] = {}
+        self._verdict_on = cache(self._check)
         self.sometimes = dict(self._expectations())
 
     def new_server(self, uid: PeerID, *, learners_apart: bool) -> RoleServer:
@@ -159,17 +158,11 @@ class RolesModel(Model[int, Event]):
     def verdict(self, state: int) -> Findings:
         """Return the verdict on the proposals and disks of *state*."""
         views = tuple([states.entries[state >> states.shift & MASK].view for states in self.locals])
-        key = (state & self.network.proposals, views)
-        verdict = self.verdicts.get(key)
-        if verdict is None:
-            proposals = [
-                sent.message
-                for sent in self.network.messages_of(key[0])
-                if isinstance(sent.message, Accept | Accepted)
-            ]
-            verdict = self.checker.check(proposals, views, self.learners)
-            self.verdicts[key] = verdict
-        return verdict
+        return self._verdict_on(state & self.network.proposals, views)
+
+    def _check(self, proposals: int, views: tuple[View, ...]) -> Findings:
+        messages: Any = [sent.message for sent in self.network.messages_of(proposals)]
+        return self.checker.check(messages, views, self.learners)
 
     def is_request_new(self, before: int, after: int) -> bool:
         """Tell whether an Accept was sent on the way from the state *before* to *after*."""
@@ -211,10 +204,7 @@ class RolesModel(Model[int, Event]):
     @override
     def portable(self, states: Sequence[int]) -> Any:
         # Send the states unchanged, with the meaning of their numbers and bits.
-        used = 0
-        for state in states:
-            used |= state
-        bits = single_bits(used & -self.network.lowest)
+        bits = single_bits(reduce(or_, states) & -self.network.lowest)
         meanings = [
             {
                 number: known.entries[number].packed
@@ -227,35 +217,14 @@ class RolesModel(Model[int, Event]):
     @override
     def resident(self, portable: Any) -> list[int]:
         states, meanings, messages = portable
-        numbers = [
-            (
-                known.shift,
-                {
-                    number: known.number_of_packed(packed) << known.shift
-                    for number, packed in theirs.items()
-                },
-            )
-            for known, theirs in zip(self.locals, meanings, strict=True)
-        ]
         bits = {theirs: self.network.bit_of(sent) for theirs, sent in messages.items()}
-        # Translate the bits in slices, since many states have a slice in common.
-        used = sum(bits)
-        slices = [
-            (mask, {0: 0})
-            for mask in (SLICE_MASK << place for place in range(0, used.bit_length(), SLICE_BITS))
-            if mask & used
-        ]
-        sent_bits = -self.network.lowest
+        # Many states have the same messages.
+        translate = cache(lambda theirs: sum(map(bits.__getitem__, single_bits(theirs))))
         translated = []
         for state in states:
-            new = state & CRASH_MASK
-            for mask, known_parts in slices:
-                part = state & mask & sent_bits
-                if part not in known_parts:
-                    known_parts[part] = sum(bits[bit] for bit in single_bits(part))
-                new |= known_parts[part]
-            for shift, ours in numbers:
-                new |= ours[state >> shift & MASK]
+            new = state & CRASH_MASK | translate(state & -self.network.lowest)
+            for known, packed in zip(self.locals, meanings, strict=True):
+                new |= known.number_of_packed(packed[state >> known.shift & MASK]) << known.shift
             translated.append(new)
         return translated
 

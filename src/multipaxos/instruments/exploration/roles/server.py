@@ -5,7 +5,6 @@ The effect depends only on the local state. So the explorer runs the real roles 
 of local state and event, and caches the result.
 """
 
-import zlib
 from collections import deque
 from collections.abc import Collection, Hashable
 from dataclasses import KW_ONLY, dataclass, field
@@ -26,7 +25,7 @@ from composable_paxos import (
 )
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.exploration.contents import copy_of
-from multipaxos.instruments.exploration.roles.snapshots import canonical, frozen
+from multipaxos.instruments.exploration.roles.snapshots import frozen
 from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, broken_by
 
 Reply: TypeAlias = Prepare | Promise | Accept | Accepted | Nack | Resolution | None
@@ -111,10 +110,6 @@ class Local:
     def saved(self) -> AcceptorState:
         """What is on the disk: each event saves before anything leaves."""
         return self.instance.state
-
-    def fingerprint(self) -> int:
-        """Return a number that is the same in each process."""
-        return zlib.crc32(canonical((self.rounds, self.content)).encode())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

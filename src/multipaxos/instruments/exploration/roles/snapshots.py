@@ -1,7 +1,6 @@
 """Hashable snapshots of the roles: a state is identified by its object's whole content."""
 
 from collections.abc import Hashable
-from dataclasses import fields, is_dataclass
 from typing import Any
 
 from composable_paxos import ProposalID
@@ -33,16 +32,3 @@ def _frozen(value: Any) -> Hashable:
             hash(value)
             content: Hashable = value
             return content
-
-
-def canonical(content: object) -> str:
-    """Return *content* as text that is the same in every process, with sets sorted."""
-    match content:
-        case frozenset():
-            return f"{{{','.join(sorted(map(canonical, content)))}}}"
-        case tuple():
-            return f"({','.join(map(canonical, content))})"
-    if is_dataclass(content) and not isinstance(content, type):
-        parts = (canonical(getattr(content, field.name)) for field in fields(content))
-        return f"{type(content).__name__}({','.join(parts)})"
-    return repr(content)

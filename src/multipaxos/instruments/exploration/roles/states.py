@@ -1,8 +1,9 @@
 """The numbered local states of one server of the roles model, and the effects of events on them."""
 
 import pickle
+import zlib
 from collections.abc import Iterator, Sequence
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TypeAlias
 
 from composable_paxos import AcceptorState
@@ -55,7 +56,8 @@ class Entry:
     @cached_property
     def fingerprint(self) -> int:
         """A hash that is the same in every process. Only parallel searches need it."""
-        return self.local.fingerprint()
+        votes = self.local.rounds, self.local.saved, self.local.instance.proposal_id
+        return zlib.crc32(repr(votes).encode())
 
     @cached_property
     def packed(self) -> bytes:
@@ -92,7 +94,7 @@ class LocalStates:
         self.entries: list[Entry] = []
         self.breaking: set[int] = set()
         self._numbers: dict[Local, int] = {}
-        self._unpacked: dict[bytes, int] = {}
+        self.number_of_packed = cache(self._unpack)
 
     def number_of(self, local: Local) -> int:
         """Return the number of *local*, assigning one if it is new."""
@@ -106,13 +108,9 @@ class LocalStates:
                 self.breaking.add(number)
         return number
 
-    def number_of_packed(self, packed: bytes) -> int:
+    def _unpack(self, packed: bytes) -> int:
         """Return the number of a local state that another process packed."""
-        number = self._unpacked.get(packed)
-        if number is None:
-            local = pickle.loads(packed)  # noqa: S301 - written by our own processes
-            number = self._unpacked[packed] = self.number_of(local)
-        return number
+        return self.number_of(pickle.loads(packed))  # noqa: S301 - written by our own processes
 
     def entry_in(self, state: int) -> Entry:
         """Return the server's entry in the global *state*."""
