@@ -6,7 +6,7 @@ Faults are drawn from a seed, so they are reproducible.
 
 from collections.abc import Callable
 from enum import StrEnum
-from functools import partial
+from functools import cache, partial
 from itertools import permutations, product
 from random import Random
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
@@ -20,7 +20,6 @@ from multipaxos.instruments.simulation.network_model import (
     ROUGH,
     DelayLaw,
     NetworkModel,
-    heavy_tail,
 )
 
 __all__ = [
@@ -126,7 +125,8 @@ class SimulatedNetwork(Generic[E]):
     """
     Carries envelopes after a delay, or loses, duplicates and reorders them.
 
-    *weather* is the network model, and *postal* observes losses and duplicates.
+    *weather* is the network model, which may change at any time. *postal* observes losses and
+    duplicates.
     *deliver* hands an envelope to its receiver and returns False if the receiver is down.
     Partitions are checked on departure and on arrival. Each wire, from one server to another, has
     its own random source derived from *seed*, so traffic on one does not affect another.
@@ -150,29 +150,12 @@ class SimulatedNetwork(Generic[E]):
         self.in_flight = 0
         self.delivered = 0
         self._time = time
-        self._seed = seed
         self._deliver = deliver
         self.observer = postal
-        self._chances: dict[Wire, Chance] = {}
+        self._chance_on = cache(lambda wire: Random(f"{seed}/{wire[0]}->{wire[1]}").random)
         self._stopped_until: dict[Wire, float] = {}
         self._spells: dict[type, tuple[float, bool]] = {}
         self._spell_chance = Random(f"{seed}/jams").random
-
-    @property
-    def weather(self) -> NetworkModel:
-        """How the network behaves; it may change at any time."""
-        return self._model
-
-    @weather.setter
-    def weather(self, weather: NetworkModel) -> None:
-        self._model = weather
-        self._least = weather.delay_seconds_min
-        self._spread = weather.delay_seconds_max - weather.delay_seconds_min
-        self._is_eventful = (
-            weather.law is not DelayLaw.UNIFORM
-            or max(weather.loss, weather.duplication, weather.detour) > 0
-            or bool(weather.hindrances)
-        )
 
     def under_way(self) -> list[E]:
         """Return the messages in flight in order of arrival; a duplicate appears twice."""
@@ -187,17 +170,21 @@ class SimulatedNetwork(Generic[E]):
     def arrive(self, envelope: E) -> None:
         """Let *envelope*, which was taken, arrive now."""
         self.in_flight += 1
-        self._arrive(envelope, (envelope.sender, envelope.receiver))
+        self._arrive(envelope)
 
     def carry(self, envelope: E, *, delay_seconds: float | None = None) -> None:
         """Deliver *envelope* after *delay_seconds*; by default the network model sets the delay."""
-        wire = (envelope.sender, envelope.receiver)
         if delay_seconds is None:
-            self._post(envelope, wire, self._chances.get(wire) or self._new_chances(wire))
-            return
+            arrives_at = self._draw_arrival(envelope)
+        else:
+            arrives_at = self._time.now + delay_seconds + self._jam_seconds(type(envelope.message))
         self.in_flight += 1
-        arrives_at = self._time.now + delay_seconds + self._jam_seconds(type(envelope.message))
-        self._time.call_at(arrives_at, partial(self._arrive, envelope, wire))
+        self._time.call_at(arrives_at, partial(self._arrive, envelope))
+
+    def repeat(self, envelope: E, *, delay_seconds: float | None = None) -> None:
+        """Carry one more copy of *envelope*."""
+        self.observer.duplicated(envelope)
+        self.carry(envelope, delay_seconds=delay_seconds)
 
     def send(self, envelope: E) -> None:
         """Send *envelope* on its way, or lose it."""
@@ -205,15 +192,14 @@ class SimulatedNetwork(Generic[E]):
         if wire in self.wires.blocked:
             self.observer.dropped(envelope, LostBecause.PARTITION)
             return
-        chance = self._chances.get(wire) or self._new_chances(wire)
-        if self._is_eventful:
-            self._send_eventfully(envelope, wire, chance)
+        chance = self._chance_on(wire)
+        own = self.weather.hindrances.get(type(envelope.message), self.weather)
+        if own.loss and chance() < own.loss:
+            self.observer.dropped(envelope, LostBecause.LOSS)
             return
-        # Fast path for a network that only delays.
-        time = self._time
-        self.in_flight += 1
-        delay_seconds = self._least + self._spread * chance() if self._spread else self._least
-        time.call_at(time.now + delay_seconds, partial(self._arrive, envelope, wire))
+        self.carry(envelope)
+        if own.duplication and chance() < own.duplication:
+            self.repeat(envelope)
 
     def _arrivals(self) -> list[tuple[Planned, Any]]:
         # Keeping a separate list would slow down every message of a campaign.
@@ -223,19 +209,10 @@ class SimulatedNetwork(Generic[E]):
             if isinstance(planned.action, partial) and planned.action.func == self._arrive
         ]
 
-    def _send_eventfully(self, envelope: E, wire: Wire, chance: Chance) -> None:
-        model = self._model.hindrances.get(type(envelope.message), self._model)
-        if model.loss and chance() < model.loss:
-            self.observer.dropped(envelope, LostBecause.LOSS)
-            return
-        self._post(envelope, wire, chance)
-        if model.duplication and chance() < model.duplication:
-            self.observer.duplicated(envelope)
-            self._post(envelope, wire, chance)
-
-    def _post(self, envelope: E, wire: Wire, chance: Chance) -> None:
-        model, time = self._model, self._time
-        arrives_at = time.now + self._draw_delay(chance)
+    def _draw_arrival(self, envelope: E) -> float:
+        model, wire = self.weather, (envelope.sender, envelope.receiver)
+        chance = self._chance_on(wire)
+        arrives_at = self._time.now + model.draw_delay(chance)
         own = model.hindrances.get(type(envelope.message), model)
         if own.detour:
             luck = chance()
@@ -246,12 +223,11 @@ class SimulatedNetwork(Generic[E]):
             arrives_at += self._jam_seconds(type(envelope.message))
         if model.law is DelayLaw.BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)
-        self.in_flight += 1
-        time.call_at(arrives_at, partial(self._arrive, envelope, wire))
+        return arrives_at
 
     def _jam_seconds(self, kind: type) -> float:
         """Return for how much longer all messages of this *kind* are held up."""
-        own, now = self._model.hindrances.get(kind), self._time.now
+        own, now = self.weather.hindrances.get(kind), self._time.now
         if own is None or not own.jam:
             return 0.0
         until, is_jammed = self._spells.get(kind, (0.0, False))
@@ -261,29 +237,19 @@ class SimulatedNetwork(Generic[E]):
             self._spells[kind] = (until, is_jammed)
         return until - now if is_jammed else 0.0
 
-    def _draw_delay(self, chance: Chance) -> float:
-        model = self._model
-        if model.law is DelayLaw.HEAVY_TAIL:
-            return heavy_tail(chance(), model.delay_seconds_min, model.delay_seconds_max)
-        return self._least + self._spread * chance() if self._spread else self._least
-
     def _wait_for_burst(self, arrives_at: float, wire: Wire, chance: Chance) -> float:
         until = self._stopped_until.get(wire, 0.0)
         luck = chance()
-        if self._time.now >= until and luck < self._model.burst:
-            until = self._time.now + self._model.burst_seconds_max * (luck / self._model.burst)
+        if self._time.now >= until and luck < self.weather.burst:
+            until = self._time.now + self.weather.burst_seconds_max * (luck / self.weather.burst)
             self._stopped_until[wire] = until
         return max(arrives_at, until)
 
-    def _arrive(self, envelope: E, wire: Wire) -> None:
+    def _arrive(self, envelope: E) -> None:
         self.in_flight -= 1
-        if wire in self.wires.blocked:
+        if (envelope.sender, envelope.receiver) in self.wires.blocked:
             self.observer.dropped(envelope, LostBecause.PARTITION)
         elif self._deliver(envelope):
             self.delivered += 1
         else:
             self.observer.dropped(envelope, LostBecause.RECEIVER_DOWN)
-
-    def _new_chances(self, wire: Wire) -> Chance:
-        chance = self._chances[wire] = Random(f"{self._seed}/{wire[0]}->{wire[1]}").random
-        return chance

@@ -5,7 +5,7 @@ Delays are drawn with additions, multiplications and divisions only. Those are e
 on every machine; logarithms and powers are not.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -61,6 +61,14 @@ class NetworkModel:
     burst_seconds_max: float = 0.0
     hindrances: Mapping[type, Hindrance] = field(default_factory=dict, hash=False)
 
+    def draw_delay(self, chance: Callable[[], float]) -> float:
+        """Return the seconds that a message takes; *chance* draws evenly from [0, 1)."""
+        least, most = self.delay_seconds_min, self.delay_seconds_max
+        if self.law is DelayLaw.HEAVY_TAIL:
+            # It exceeds x with a probability of about least / x: a bounded Pareto law.
+            return least / (1.0 - chance() * (1.0 - least / most))
+        return least if least == most else least + (most - least) * chance()
+
 
 NONE = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.001)
 """No randomness: every message takes one millisecond."""
@@ -68,15 +76,6 @@ NONE = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.001)
 CALM = NetworkModel()
 ROUGH = NetworkModel(loss=0.05, duplication=0.05, detour=0.1, detour_seconds_max=0.3)
 CRUEL = NetworkModel(loss=0.2, duplication=0.2, detour=0.2, detour_seconds_max=4.0)
-
-
-def heavy_tail(chance: float, least: float, most: float) -> float:
-    """
-    Return a number from *least* to *most*, for *chance* drawn evenly from [0, 1).
-
-    It exceeds x with a probability of about *least* / x: a bounded Pareto law.
-    """
-    return least / (1.0 - chance * (1.0 - least / most))
 
 
 def often_short(chance: float, most: float) -> float:

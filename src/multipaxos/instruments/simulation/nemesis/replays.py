@@ -37,5 +37,4 @@ class Replays:
         replayed = [each for uid in gone() for each in self._last.get(uid, {}).values()]
         replayed += self._rng.sample(self._recorded, min(1, len(self._recorded)))
         for envelope in replayed:
-            cluster.duplicated(envelope)
-            cluster.network.carry(envelope)
+            cluster.network.repeat(envelope)

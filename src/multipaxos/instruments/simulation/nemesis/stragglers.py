@@ -44,14 +44,14 @@ class Stragglers:
 
     def sent(self, envelope: Envelope) -> None:
         """Decide whether *envelope* arrives again later, and whether a lookalike precedes it."""
-        cluster, message = self.cluster, envelope.message
+        network, message = self.cluster.network, envelope.message
         wire = (envelope.sender, envelope.receiver)
-        if cluster.time.now >= self._until or not cluster.network.wires.carry(*wire):
+        if self.cluster.time.now >= self._until or not network.wires.carry(*wire):
             return
         kind, link = type(message).__name__, envelope.instance
         if self._is_copied(kind):
             late = often_short(self._rng.random(), self._delay_seconds_max)
-            self._copy(envelope, cluster.network.weather.delay_seconds_min + late)
+            network.repeat(envelope, delay_seconds=network.weather.delay_seconds_min + late)
         self._repeat_old_votes(envelope)
         if isinstance(message, (FetchPart, SnapshotPart)):
             kind, link = f"{kind} {message.number}", message.at
@@ -59,7 +59,7 @@ class Stragglers:
         older_link, older = self._latest.get(group, (link, envelope))
         self._latest[group] = (link, envelope)
         if older_link != link and self._is_copied(f"lookalike {kind}"):
-            self._copy(older, 0.0)
+            network.repeat(older, delay_seconds=0.0)
 
     def _repeat_old_votes(self, envelope: Envelope) -> None:
         message = envelope.message
@@ -70,13 +70,9 @@ class Stragglers:
             votes = self._votes.pop((envelope.sender, envelope.instance), None)
             if votes and self._is_copied("old votes"):
                 for vote in votes:
-                    self._copy(vote, 0.0)
+                    self.cluster.network.repeat(vote, delay_seconds=0.0)
 
     def _is_copied(self, kind: str) -> bool:
         self._candidates[kind] += 1
         count = self._candidates[kind]
         return self._rng.random() * count < ALWAYS_COPIED
-
-    def _copy(self, envelope: Envelope, delay_seconds: float) -> None:
-        self.cluster.duplicated(envelope)
-        self.cluster.network.carry(envelope, delay_seconds=delay_seconds)
