@@ -265,9 +265,8 @@ class AimingNemesis(Nemesis):
             self.scheduler.send(packet)
 
     def _go_on(self, new_leader: str | None = None) -> None:
-        time = self.scheduler.time
         self._wake.cancelled, self._candidates = True, ()
-        self._wake = time.call_at(time.now + self._plots.send(new_leader), self._go_on)
+        self._wake = self.scheduler.time.call_later(self._plots.send(new_leader), self._go_on)
 
     # -- moves -------------------------------------------------------------------------------------
 

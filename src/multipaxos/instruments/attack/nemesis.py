@@ -87,9 +87,6 @@ class Nemesis:
     def _happens(self, chance: float) -> bool:
         return chance > 0 and self._random.random() < chance
 
-    def _later(self, seconds: float, action: Callable[[], None]) -> None:
-        self.scheduler.time.call_at(self.scheduler.time.now + seconds, action)
-
     def _after_event(self, name: str, outputs: Sequence[Message]) -> None:
         """Send what the node *name* has just printed, and perhaps strike while that matters."""
         tactic = self._tactic
@@ -102,7 +99,7 @@ class Nemesis:
             self._cluster.take(ScheduleStep(Action.CRASH, name))
         if self._cluster.nodes[name].process is None:
             down_seconds = often_short(self._random.random(), tactic.down_seconds)
-            self._later(down_seconds, partial(self._restart, name))
+            self.scheduler.time.call_later(down_seconds, partial(self._restart, name))
 
     # -- messages ----------------------------------------------------------------------------------
 
@@ -131,7 +128,7 @@ class Nemesis:
         held_seconds = often_short(self._random.random(), self._tactic.hold_seconds)
         for packet in broadcast:
             if packet.receiver in chosen:
-                self._later(held_seconds, partial(self.scheduler.send, packet))
+                self.scheduler.time.call_later(held_seconds, partial(self.scheduler.send, packet))
 
     def _send_stragglers(self, name: str) -> None:
         """Repeat an old message to *name*. A timer often begins a new round: then repeat many."""
@@ -155,11 +152,11 @@ class Nemesis:
         for number in range(count):
             at, kind = rng.uniform(0, self._seconds), rng.choice(kinds)
             fault = draw_fault(rng, at=at, kind=kind, outage_seconds_max=longest, number=number)
-            self._later(at, partial(strike, fault))
+            self.scheduler.time.call_later(at, partial(strike, fault))
 
     def _partition(self, fault: Fault) -> None:
         self._set_cut(fault.number, fault.cuts(self._names))
-        self._later(fault.seconds, partial(self._set_cut, fault.number, ()))
+        self.scheduler.time.call_later(fault.seconds, partial(self._set_cut, fault.number, ()))
 
     def _set_cut(self, cause: object, pairs: tuple[Pair, ...]) -> None:
         self._cuts[cause] = pairs
@@ -176,7 +173,7 @@ class Nemesis:
             gate.closed = True
             self._cluster.freeze(name, frozen=True)
             self._note("pause", name)
-            self._later(fault.seconds, partial(self._resume, name))
+            self.scheduler.time.call_later(fault.seconds, partial(self._resume, name))
 
     def _resume(self, name: str) -> None:
         self._cluster.freeze(name, frozen=False)

@@ -53,6 +53,10 @@ class VirtualTime:
         self._next_number += 1
         return planned
 
+    def call_later(self, seconds: float, action: Action) -> Planned:
+        """Plan *action* for so many *seconds* from now."""
+        return self.call_at(self.now + seconds, action)
+
     def step(self, limit: float = math.inf) -> bool:
         """Go to the next planned action and run it; False if there is none up to *limit*."""
         planned = self._planned
@@ -131,7 +135,8 @@ class SimulatedClock:
     """
     One server's clock: it runs at its own *rate*, from its own origin, and never jumps.
 
-    With a rate of 1.01 it shows 101 seconds after 100 true ones. What it calls goes through *gate*.
+    With a rate of 1.01 it shows 101 seconds after 100 true ones; only :meth:`set_rate` may change
+    that. What it calls goes through *gate*.
     """
 
     def __init__(
@@ -139,7 +144,7 @@ class SimulatedClock:
     ) -> None:
         """Begin at *origin_seconds* now."""
         self._time = time
-        self._rate = rate
+        self.rate = rate
         self._gate = gate
         self._true_origin = time.now
         self._own_origin = origin_seconds
@@ -149,27 +154,22 @@ class SimulatedClock:
         self.in_event = False
         """Whether the server reads this clock now; an observer's readings do not count."""
 
-    @property
-    def rate(self) -> float:
-        """Clock seconds per true second."""
-        return self._rate
-
     def set_rate(self, rate: float) -> None:
         """Run at *rate* from now on, and reschedule pending calls to match."""
         self._own_origin = self.peek()
         self._true_origin = self._time.now
-        self._rate = rate
+        self.rate = rate
         for call, (deadline, planned, action) in list(self._calls.items()):
             planned.cancelled = True
             self._plan(call, deadline, action)
 
     def peek(self) -> float:
         """Read the clock without triggering a stall. For observers only."""
-        return self._own_origin + (self._time.now - self._true_origin) * self._rate
+        return self._own_origin + (self._time.now - self._true_origin) * self.rate
 
     def true_time(self, reading: float) -> float:
         """Return the true time at which the clock shows *reading*, by its present rate."""
-        return self._time.now + (reading - self.peek()) / self._rate
+        return self._time.now + (reading - self.peek()) / self.rate
 
     def seconds(self) -> float:
         """Read the clock on behalf of the server."""

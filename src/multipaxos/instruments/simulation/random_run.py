@@ -361,11 +361,10 @@ class RandomRun:
         is_news = not self.plan.machine.is_read(request.command)
         if self.swarm is None or not self.swarm.has_listeners or not is_news:
             return
-        time = self.cluster.time
         read = self._reads.draw(request.number, is_read=True)
         for place, listener in enumerate(self.listeners):
             news = replace(request, command=read, server_draw=place)
-            time.call_at(time.now + NEWS_SECONDS, partial(listener.ask_now, news))
+            self.cluster.time.call_later(NEWS_SECONDS, partial(listener.ask_now, news))
 
     def _end_faults(self) -> None:
         """

@@ -83,14 +83,13 @@ class Nemesis:
 
         A crash in a save that has no delay is armed at once: the event itself may have yet to save.
         """
-        time = self._cluster.time
         for fault in self._faults:
             if fault.aim is aim:
                 aimed = fault.aimed_at(uid, self._cluster.uids)
                 if fault.kind is FaultKind.CRASH_IN_SAVE and not fault.at:
                     self._strike(aimed)
                 else:
-                    time.call_at(time.now + fault.at, partial(self._strike, aimed))
+                    self._cluster.time.call_later(fault.at, partial(self._strike, aimed))
 
     def stop(self, gone: Gone = Gone.NOBODY) -> None:
         """Restart all servers and heal the network, except for a minority that stays *gone*."""
@@ -155,7 +154,7 @@ class Nemesis:
             if self._stops == stops:
                 mend()
 
-        self._cluster.time.call_at(self._cluster.time.now + fault.seconds, act)
+        self._cluster.time.call_later(fault.seconds, act)
 
     # -- processes and disks -----------------------------------------------------------------------
 

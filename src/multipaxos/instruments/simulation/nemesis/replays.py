@@ -33,7 +33,7 @@ class Replays:
     def repeat(self, gone: Callable[[], Iterable[PeerID]]) -> None:
         """From now on, replay any one message, and the last ones of the servers that are *gone*."""
         cluster = self._cluster
-        cluster.time.call_at(cluster.time.now + self._every_seconds, lambda: self.repeat(gone))
+        cluster.time.call_later(self._every_seconds, lambda: self.repeat(gone))
         replayed = [each for uid in gone() for each in self._last.get(uid, {}).values()]
         replayed += self._rng.sample(self._recorded, min(1, len(self._recorded)))
         for envelope in replayed:

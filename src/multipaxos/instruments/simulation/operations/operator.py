@@ -41,8 +41,7 @@ class Operator:
 
     def start(self) -> None:
         """Plan the next change."""
-        time = self._cluster.time
-        time.call_at(time.now + self._rng.expovariate(1 / PAUSE_SECONDS), self._act)
+        self._cluster.time.call_later(self._rng.expovariate(1 / PAUSE_SECONDS), self._act)
 
     def stop(self) -> None:
         """Ask for no further change."""
@@ -106,8 +105,8 @@ class OnCall:
         is_astray = chain_id not in ("", cluster.chains.current.name)
         is_replaced = server.disk.is_old_copy and not server.replica.is_member
         if is_astray or is_replaced:
-            at = cluster.time.now + RESPONSE_SECONDS
-            cluster.time.call_at(at, partial(self._start_without_state, server, chain_id))
+            respond = partial(self._start_without_state, server, chain_id)
+            cluster.time.call_later(RESPONSE_SECONDS, respond)
         elif self._is_strict:
             raise InvariantViolation(PROGRESS, None, f"{server.uid} halts for good: {reason}")
 

@@ -88,7 +88,7 @@ class Runbook:
         """Work until the next wait, and plan to go on after it."""
         seconds = next(self._work, None)
         if seconds is not None:
-            self._cluster.time.call_at(self._cluster.time.now + seconds, self.start)
+            self._cluster.time.call_later(seconds, self.start)
 
     def stop(self) -> None:
         """Begin no further step."""

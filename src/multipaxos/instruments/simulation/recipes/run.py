@@ -129,7 +129,7 @@ class RecipeRun(RandomRun):
         ends = [max(each.paused_until, each.cut_off_until) for each in self.programs]
         cluster.time.run_until(max(cluster.time.now, *ends) + LEASE_MARGIN * max(LEASES) + 1)
         self.checker.calm_from = cluster.time.now
-        cluster.time.call_at(cluster.time.now + self._rng.uniform(0, 3), self._kill)
+        cluster.time.call_later(self._rng.uniform(0, 3), self._kill)
         cluster.run_for(CALM_SECONDS)
         self.world.begins = False
         if self.world.may_be_full:
@@ -168,7 +168,7 @@ class RecipeRun(RandomRun):
 
     def _look(self) -> None:
         self.checker.look()
-        self.cluster.time.call_at(self.cluster.time.now + LOOK_SECONDS, self._look)
+        self.cluster.time.call_later(LOOK_SECONDS, self._look)
 
     def _open_items(self) -> list[str]:
         world, erased_at = self.world, self._feed.erased_at

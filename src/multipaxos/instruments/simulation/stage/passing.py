@@ -30,8 +30,7 @@ class TimeCommands(StageBase):
         duration, _, command = rest.partition(" ")
         if command.partition(" ")[0] not in self.commands:
             raise BadCommandError("write: after 12s COMMAND")
-        time = self.cluster.time
-        time.call_at(time.now + self._seconds(duration), lambda: self._perform_later(command))
+        self.cluster.time.call_later(self._seconds(duration), lambda: self._perform_later(command))
 
     def fire(self, rest: str) -> None:
         """``fire A takeover``: this timer of A ends now."""

@@ -91,8 +91,7 @@ class SimulatedClient:
             since=self._heard_of + 1,
             on_return=partial(self._hear, request),
         )
-        time = self._cluster.time
-        time.call_at(time.now + request.patience_seconds, partial(self._give_up, call))
+        self._cluster.time.call_later(request.patience_seconds, partial(self._give_up, call))
         self._try(call, request)
 
     def _hear(self, request: Request) -> None:
@@ -101,16 +100,14 @@ class SimulatedClient:
             self._on_heard(request)
         echo_seconds = self._echo_of(request)
         if self.call is not None and echo_seconds is not None:
-            time = self._cluster.time
-            time.call_at(time.now + echo_seconds, partial(self._echo, self.call, request))
+            self._cluster.time.call_later(echo_seconds, partial(self._echo, self.call, request))
         self._plan_next()
 
     def _try(self, call: ClientCall, request: Request) -> None:
         if call.answered:
             return
         cluster = self._cluster
-        time = cluster.time
-        time.call_at(time.now + request.retry_seconds, partial(self._try, call, request))
+        cluster.time.call_later(request.retry_seconds, partial(self._try, call, request))
         if not self._is_in_good_hands(call):
             uid = self._next_server(call, request)
             self._taken_by = cluster.servers[uid].driver

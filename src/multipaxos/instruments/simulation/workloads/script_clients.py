@@ -59,7 +59,7 @@ class ScriptClient(SimulatedClient):
                 self._requests.append(request)
                 self._ask()
             case float(seconds):
-                self._cluster.time.call_at(self._cluster.time.now + seconds, self._plan_next)
+                self._cluster.time.call_later(seconds, self._plan_next)
 
     def _make(self, request: Request) -> _Steps:
         cluster = self._cluster
