@@ -1,6 +1,6 @@
 """
 The servers of a simulated cluster.
 
-The cluster's class is built in layers: assembly, processes, fault_injection. The other modules hold
+The cluster's class is built on two layers: assembly and processes. The other modules hold
 its parts.
 """
