@@ -28,13 +28,6 @@ class Detour:
     state: State
 
 
-@dataclass(slots=True)
-class Effort:
-    """A search's budget: *left* is the number of remaining tries."""
-
-    left: int
-
-
 @dataclass(eq=False)
 class Detours:
     """The ways between *definite* operations over *optional* ones; both are in call order."""
@@ -42,7 +35,8 @@ class Detours:
     definite: Sequence[Operation]
     optional: Sequence[Operation]
     machine: StateMachine
-    effort: Effort
+    tries_left: int
+    """The budget of the whole search."""
 
     def __post_init__(self) -> None:
         self._keys = [frozenset(self.machine.keys(o.command)) for o in self.definite]
@@ -72,8 +66,8 @@ class Detours:
             length += 1
             for taken, there, done in ways:
                 for index in self._different(available, done):
-                    self.effort.left -= 1
-                    if self.effort.left <= 0:
+                    self.tries_left -= 1
+                    if self.tries_left <= 0:
                         return
                     after, _ = step(self.machine, there, self.optional[index])
                     then = done | 1 << index

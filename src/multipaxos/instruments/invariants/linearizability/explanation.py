@@ -21,7 +21,6 @@ def check_linearizable(history: History, machine: StateMachine | None = None) ->
     machine = machine or Register()
     impasse = find_impasse(history, machine)
     if impasse is not None:
-        impasse.check_decided()
         culprit, explanation = explain(impasse, machine)
         raise InvariantViolation(LINEARIZABLE, culprit.link, explanation)
 

@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.invariants.linearizability.alike import alike
-from multipaxos.instruments.invariants.linearizability.detours import Detour, Detours, Effort
+from multipaxos.instruments.invariants.linearizability.detours import Detour, Detours
 from multipaxos.instruments.invariants.linearizability.links import links_explain
 from multipaxos.instruments.invariants.linearizability.operation import History, Operation, Status
 from multipaxos.instruments.invariants.linearizability.parts import Part, parts_of
@@ -46,24 +46,13 @@ class Impasse:
     """
     The furthest point that the search reached without finding a complete order.
 
-    None of the *open_calls* could come next in *state*, which *last_steps* led to. *gave_up* means
-    that some orders were not tried.
+    None of the *open_calls* could come next in *state*, which *last_steps* led to.
     """
 
     part: Part
     state: State
     last_steps: tuple[Operation, ...]
     open_calls: tuple[Operation, ...]
-    gave_up: bool = False
-
-    def check_decided(self) -> None:
-        """Raise UndecidedError if not all orders were tried."""
-        if self.gave_up:
-            of_keys = f" of {', '.join(map(repr, self.part.keys))}" if self.part.keys else ""
-            raise UndecidedError(
-                f"cannot tell whether an order of single steps{of_keys} explains what the clients "
-                f"saw: {TRIES_MAX:,} were tried before giving up"
-            )
 
 
 def find_violation(history: History, machine: StateMachine | None = None) -> tuple[Operation, ...]:
@@ -75,26 +64,26 @@ def find_violation(history: History, machine: StateMachine | None = None) -> tup
     if the search gives up.
     """
     impasse = find_impasse(history, machine or Register())
-    if impasse is None:
-        return ()
-    impasse.check_decided()
-    return impasse.open_calls
+    return () if impasse is None else impasse.open_calls
 
 
 def find_impasse(history: History, machine: StateMachine) -> Impasse | None:
     """
     Return None if *history* is linearizable, else where the search in the first wrong part ended.
 
-    If no part is certainly wrong but the search gave up on one, return where it gave up.
+    Raises UndecidedError if no part is certainly wrong, but the search gave up on one.
     """
-    undecided: Impasse | None = None
+    undecided: list[UndecidedError] = []
     for part in parts_of([o for o in history if _tells(o, machine)], machine):
         if not links_explain(part.operations, machine, machine.initial()):
-            impasse = _search(part, machine)
-            if impasse is not None and not impasse.gave_up:
-                return impasse
-            undecided = undecided or impasse
-    return undecided
+            try:
+                if impasse := _Search(part, machine).run():
+                    return impasse
+            except UndecidedError as error:
+                undecided.append(error)
+    if undecided:
+        raise undecided[0]
+    return None
 
 
 def _tells(operation: Operation, machine: StateMachine) -> bool:
@@ -104,16 +93,6 @@ def _tells(operation: Operation, machine: StateMachine) -> bool:
     if operation.status is Status.UNKNOWN:
         return not machine.is_read(operation.command)
     return operation.status is Status.OK
-
-
-def _search(part: Part, machine: StateMachine) -> Impasse | None:
-    search = _Search(part, machine)
-    impasse: Impasse | None = None
-    for length_max in DETOURS:
-        impasse = search.run(length_max)
-        if impasse is None or search.is_complete(length_max) or impasse.gave_up:
-            break
-    return impasse
 
 
 Configuration: TypeAlias = tuple[int, int, int, State]
@@ -137,7 +116,7 @@ class _Search:
 
     *definite* holds the operations that returned, each of which must have a place, and *optional*
     those that may have none. Both are in the order of their calls. A configuration stays small
-    because it omits the definite operations before the first that is not done. State: *effort* is
+    because it omits the definite operations before the first that is not done. The *detours* keep
     the remaining budget.
     """
 
@@ -149,15 +128,24 @@ class _Search:
         self.definite = [o for o in tried if o.known_at < math.inf]
         self.optional = [o for o in tried if o.known_at == math.inf]
         self._original = {id(one): o for one, o in zip(tried, ordered, strict=True)}
-        self.effort = Effort(TRIES_MAX)
-        self.detours = Detours(self.definite, self.optional, machine, self.effort)
+        self.detours = Detours(self.definite, self.optional, machine, tries_left=TRIES_MAX)
         self._free = [changes_nothing(machine, o) for o in self.definite]
 
-    def is_complete(self, length_max: int | None) -> bool:
-        """Tell whether detours of at most *length_max* are all there are."""
-        return length_max is None or length_max >= len(self.optional)
+    def run(self) -> Impasse | None:
+        """Return None if there is an order that explains all. Raises UndecidedError."""
+        for length_max in DETOURS:
+            impasse = self._run(length_max)
+            if impasse is not None and self.detours.tries_left <= 0:
+                of_keys = f" of {', '.join(map(repr, self.part.keys))}" if self.part.keys else ""
+                raise UndecidedError(
+                    f"cannot tell whether an order of single steps{of_keys} explains what the "
+                    f"clients saw: {TRIES_MAX:,} were tried before giving up"
+                )
+            if impasse is None or length_max is None or length_max >= len(self.optional):
+                return impasse
+        raise AssertionError("the last of the DETOURS is no limit")
 
-    def run(self, length_max: int | None) -> Impasse | None:
+    def _run(self, length_max: int | None) -> Impasse | None:
         """Return None if there is an order that explains all, with detours up to *length_max*."""
         start: Configuration = (0, 0, 0, self.machine.initial())
         seen = _Seen()
@@ -165,7 +153,7 @@ class _Search:
         path: list[tuple[Configuration, Way, Iterator[Successor]]]
         path = [(start, None, self._steps(start, length_max))]
         furthest, most = path[0], 0
-        while path and self.effort.left > 0:
+        while path and self.detours.tries_left > 0:
             here, way, steps = path[-1]
             if here[0] == len(self.definite):
                 return None
@@ -196,7 +184,6 @@ class _Search:
             state=state,
             last_steps=tuple(steps[-LAST_STEPS:]),
             open_calls=tuple(self._original[id(self.definite[index])] for index in indices),
-            gave_up=self.effort.left <= 0,
         )
 
     def _open(self, first: int, done: int) -> tuple[list[int], float]:
@@ -221,7 +208,7 @@ class _Search:
         indices, earliest_return = self._open(first, done)
         direct: list[Successor] = []
         for index in sorted(indices, key=lambda index: _promising(self.definite[index])):
-            self.effort.left -= 1
+            self.detours.tries_left -= 1
             operation = self.definite[index]
             after, result = step(self.machine, state, operation)
             if not fits(operation, result):

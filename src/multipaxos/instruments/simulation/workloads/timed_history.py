@@ -70,7 +70,6 @@ def check_timed(units: Iterable[Unit]) -> None:
     ]
     impasse = find_impasse(history, rules)
     if impasse is not None:
-        impasse.check_decided()
         culprit = min(impasse.open_calls, key=lambda operation: operation.returned_at)
         _, why = rules.apply(impasse.state, culprit.command)
         text = f"{culprit.name} [{culprit.called_at:.6f}, {culprit.returned_at:.6f}] fits nowhere"
