@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from multipaxos.instruments.invariants.cluster import ChosenLink
-from multipaxos.instruments.invariants.conformance.source import Line, Source
+from multipaxos.instruments.invariants.conformance.source import Line, Source, lines_of
 from multipaxos.trace import TraceEvent
 
 
@@ -20,7 +20,7 @@ class Combined:
         self, sources: Sequence[Source], clocks: Sequence[str], servers: Sequence[str]
     ) -> None:
         """Begin with a header that stands for all of them."""
-        lines = [line for source in sources for line in source.lines]
+        lines = lines_of(sources)
         self._has_one_clock = len(clocks) == 1
         self._adds_choices = all(line.event.kind != "chosen" for line in lines)
         fields = {

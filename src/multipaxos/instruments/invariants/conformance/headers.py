@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from multipaxos.instruments.invariants.conformance.source import BadTracesError, Source
+from multipaxos.instruments.invariants.conformance.source import BadTracesError, Source, lines_of
 from multipaxos.machines import MACHINES
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
@@ -33,16 +33,12 @@ def machine_of(sources: Sequence[Source], given: StateMachine | None) -> StateMa
 def _kinds(sources: Sequence[Source]) -> Iterator[str]:
     """Yield the kinds that headers name, then those that a chain's first link does."""
     for source in sources:
-        about = source.lines[0].event.fields["about"]
-        if isinstance(about.get("state"), str):
-            yield about["state"]
-    for source in sources:
-        for line in source.lines:
-            if line.event.kind == "saved":
-                decided = line.event.fields["decided"]
-                for one in decided:
-                    if one["link"]["type"] == "Founding":
-                        yield one["link"]["machine_kind"]
+        if isinstance(source.about.get("state"), str):
+            yield source.about["state"]
+    for line in lines_of(sources, "saved"):
+        for one in line.event.fields["decided"]:
+            if one["link"]["type"] == "Founding":
+                yield one["link"]["machine_kind"]
 
 
 def check_stack(
@@ -50,8 +46,7 @@ def check_stack(
 ) -> None:
     """Raise BadTracesError unless all had the *extra* strategies, and none of the others."""
     for source in sources:
-        about = source.lines[0].event.fields["about"]
-        had = about.get("strategies")
+        had = source.about.get("strategies")
         if not isinstance(had, list) and (extra or without):
             raise BadTracesError(f"{source.path} does not say which strategies its servers had.")
         for name in extra:

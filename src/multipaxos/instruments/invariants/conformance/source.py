@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.text_file import TextFileError, read_lines, with_name
@@ -56,6 +57,16 @@ class Source:
         """The servers whose events are in this file."""
         told = {line.event.server: None for line in self.lines if line.event.server}
         return tuple(told)
+
+    @property
+    def about(self) -> Any:
+        """What its first header says about the run."""
+        return self.lines[0].event.fields["about"]
+
+
+def lines_of(sources: Iterable[Source], kind: str | None = None) -> list[Line]:
+    """Return the lines of *sources*, file by file: all of them, or those of one *kind*."""
+    return [line for each in sources for line in each.lines if kind in (None, line.event.kind)]
 
 
 def read_sources(paths: Sequence[Path]) -> Sequence[Source]:
@@ -155,7 +166,7 @@ def _check_one_cluster(sources: Sequence[Source]) -> None:
 
 
 def _chains(source: Source) -> list[str]:
-    saves = [line.event.fields for line in source.lines if line.event.kind == "saved"]
+    saves = [line.event.fields for line in lines_of([source], "saved")]
     return list(dict.fromkeys(str(fields["chain"]) for fields in saves if fields["chain"]))
 
 

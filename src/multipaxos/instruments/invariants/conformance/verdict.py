@@ -11,7 +11,12 @@ from multipaxos.instruments.invariants.conformance.feed import Feed
 from multipaxos.instruments.invariants.conformance.gaps import find_gaps
 from multipaxos.instruments.invariants.conformance.headers import check_stack, machine_of
 from multipaxos.instruments.invariants.conformance.merge import Merge
-from multipaxos.instruments.invariants.conformance.source import Line, Source, read_sources
+from multipaxos.instruments.invariants.conformance.source import (
+    Line,
+    Source,
+    lines_of,
+    read_sources,
+)
 from multipaxos.instruments.invariants.linearizability import (
     History,
     UndecidedError,
@@ -186,12 +191,10 @@ class _Checker:
         quorums = self.feed.invariants.quorums
         for source in self.sources:
             self.feed.use_quorums(source.lines[0])
-        for source in self.sources:
-            for line in source.lines:
-                if line.event.kind == "trace":
-                    self.feed.line = line
-                    self.feed.use_quorums(line)
-                    quorums.check()
+        for line in lines_of(self.sources, "trace"):
+            self.feed.line = line
+            self.feed.use_quorums(line)
+            quorums.check()
         self.feed.line = None
 
     def _check_history(self) -> None:
@@ -250,8 +253,7 @@ class _Checker:
         if gaps.missing or gaps.without_saves or not self.is_whole:
             steps.lost = "it needs the traces of all servers, from the founding on"
         steps.is_timed = len(self.merge.clocks) == 1
-        events = (line.event for source in self.sources for line in source.lines)
-        errors = (abs(event.fields["rate"] - 1) for event in events if event.kind == "clock rate")
+        errors = (abs(one.event.fields["rate"] - 1) for one in lines_of(self.sources, "clock rate"))
         steps.rate_error = max(errors, default=0.0)
 
     def _limit_to_saves(self) -> None:
@@ -336,7 +338,6 @@ class _Checker:
 
 def _sessions_max(sources: Sequence[Source]) -> int:
     for source in sources:
-        about = source.lines[0].event.fields["about"]
-        if isinstance(about, dict) and isinstance(about.get("sessions_max"), int):
-            return int(about["sessions_max"])
+        if isinstance(source.about.get("sessions_max"), int):
+            return int(source.about["sessions_max"])
     return Settings().sessions_max
