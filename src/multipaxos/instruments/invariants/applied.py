@@ -1,6 +1,6 @@
 """I7 and I9: a server resolves only chosen links, and its state is the result of applying them."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import DecidedLink, Nothing, Session, Snapshot
@@ -89,48 +89,32 @@ class Applied:
         *in_full* compares all sessions; otherwise those that the last link changed, and the number
         of all.
         """
-        model = self.model
-        if instance > model.length:
-            self.position(uid, model.length + 1)
-        prefix = model.prefix(instance)
+        if instance > self.model.length:
+            self.position(uid, self.model.length + 1)
+        for difference in self._differences(instance, snapshot, in_full=in_full):
+            raise InvariantViolation(APPLIED_ONCE, instance - 1, f"{uid} {difference}")
+
+    def _differences(self, instance: int, snapshot: Snapshot, *, in_full: bool) -> Iterator[str]:
+        prefix = self.model.prefix(instance)
         if snapshot.charter != prefix.charter:
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                instance - 1,
-                f"{uid} goes by {snapshot.charter}; the chosen links give {prefix.charter}",
-            )
+            yield f"goes by {snapshot.charter}; the chosen links give {prefix.charter}"
         if snapshot.time != prefix.time:
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                instance - 1,
-                f"{uid} has the time {snapshot.time}; the chosen links give {prefix.time}",
-            )
+            yield f"has the time {snapshot.time}; the chosen links give {prefix.time}"
         if snapshot.digest != self._digests.setdefault(instance, snapshot.digest):
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                instance - 1,
-                f"{uid} has the digest {snapshot.digest}, and another server "
-                f"{self._digests[instance]}: equal links must give equal states",
+            yield (
+                f"has the digest {snapshot.digest}, and another server "
+                f"{self._digests[instance]}: equal links must give equal states"
             )
         if snapshot.value != prefix.value or snapshot.master != prefix.master:
             has, given = states_apart(snapshot.value, prefix.value)
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                instance - 1,
-                f"{uid} has {_where(has, snapshot.master)}; the chosen links give "
-                f"{_where(given, prefix.master)}",
-            )
+            has, given = _where(has, snapshot.master), _where(given, prefix.master)
+            yield f"has {has}; the chosen links give {given}"
         held, right = snapshot.sessions, prefix.sessions
         clients = {*held, *right} if in_full or len(held) != len(right) else prefix.changed
         if wrong := [each for each in clients if not _agree(held.get(each), right.get(each))]:
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                instance - 1,
-                f"{uid} has sessions that differ from the chosen links: "
-                + "; ".join(
-                    f"of {each} {_request(held.get(each))}, and not {_request(right.get(each))}"
-                    for each in sorted({*wrong})
-                ),
+            yield "has sessions that differ from the chosen links: " + "; ".join(
+                f"of {each} {_request(held.get(each))}, and not {_request(right.get(each))}"
+                for each in sorted({*wrong})
             )
 
     def position(self, uid: PeerID, instance: int) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from composable_paxos import LOWEST, Accepted, AcceptorState, PeerID, Promise
 from multipaxos.chain.effects import Answer, Outbox, Save
 from multipaxos.chain.events import Event, EventKind
-from multipaxos.chain.links import Chosen, DecidedLink, DurableState
+from multipaxos.chain.links import Chosen, DecidedLink, DurableState, Outcome
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.invariants.cluster import (
@@ -195,17 +195,13 @@ class TracedServer:
         for fields in caught_up:
             self.invariants.applied.value(self.uid, fields["instance"], freeze(fields["value"]))
 
-    def answered(self, line: Line, earlier: object, called_at: float) -> None:
+    def answered(self, line: Line, earlier: Outcome | None, called_at: float) -> None:
         """Check what a client was told, who first asked at that time."""
         outcome = outcome_of(line)
         command = command_of(line)
         request_id = parse_request(line.event.fields["request"])
-        self.invariants.answers.check(
-            self.uid,
-            command,
-            Answer(request_id=request_id, outcome=outcome),
-            earlier=earlier if isinstance(earlier, Chosen) else None,
-        )
+        answer = Answer(request_id=request_id, outcome=outcome)
+        self.invariants.check_return(self.uid, command, answer, earlier=earlier)
         if isinstance(outcome, Chosen):
             self.steps.take(self.steps.answered, self.uid, outcome.link, command, called_at)
 
