@@ -105,8 +105,8 @@ def test_chance_strikes_in_a_script_as_in_a_run_and_ends() -> None:
 
     stage, again, other = play(*script), play(*script), play("seed 4", *script[1:])
 
-    assert stage.cluster.trace.digest() == again.cluster.trace.digest()
-    assert stage.cluster.trace.digest() != other.cluster.trace.digest()
+    assert stage.events == again.events
+    assert stage.events != other.events
     assert {e.kind for e in stage.events} >= {"crashed", "dropped", "chosen", "returned"}
     assert len(stage.cluster.live()) == len(stage.setup.servers)
 

@@ -166,7 +166,7 @@ def test_counting_does_not_change_a_run() -> None:
     counted.play()
     alone.play()
 
-    assert counted.cluster.trace.digest() == alone.cluster.trace.digest()
+    assert counted.cluster.trace.events == alone.cluster.trace.events
 
 
 def test_a_link_taken_as_given_is_not_counted() -> None:

@@ -202,7 +202,7 @@ def test_a_run_with_an_operator_is_the_same_each_time_and_needs_no_real_parts() 
     for run in runs:
         run.play()
 
-    assert runs[0].cluster.trace.digest() == runs[1].cluster.trace.digest()
+    assert runs[0].cluster.trace.events == runs[1].cluster.trace.events
 
 
 def test_steps_are_selected_like_faults() -> None:

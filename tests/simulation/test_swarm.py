@@ -1,6 +1,7 @@
 """Varied runs: tight limits, servers that differ, faults that wait for their moment."""
 
 from dataclasses import fields, replace
+from hashlib import sha256
 from random import Random
 
 import pytest
@@ -31,6 +32,7 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.situations import Situation
 from multipaxos.instruments.simulation.workloads.schedule import RETRY_SECONDS
+from multipaxos.trace.file import format_line
 
 STACK = strategy_names(master=True)
 VARIED = RunPlan(seed=3, variety=5, master=True, seconds=10, rate=4.0)
@@ -40,7 +42,7 @@ def digest(plan: RunPlan) -> str:
     """Return the digest of the whole trace of *plan*."""
     run = RandomRun(replace(plan, traced=True))
     run.play()
-    return run.cluster.trace.digest()
+    return sha256("\n".join(map(format_line, run.cluster.trace.events)).encode()).hexdigest()
 
 
 def test_a_variety_gives_the_same_run_again_and_another_variety_another_run() -> None:

@@ -12,19 +12,17 @@ class SimulatedWorker:
     A :class:`~multipaxos.runtime.ports.Worker` whose saves take the *disk*'s time on a *clock*.
 
     The write happens at the end of that time, so a process that dies earlier loses it. State: the
-    save that was begun, and how many *saves* there were.
+    save that was begun.
     """
 
     def __init__(self, disk: Disk, clock: SimulatedClock) -> None:
         """Begin without a save."""
-        self.saves = 0
         self._disk = disk
         self._clock = clock
         self._save: Callable[[], float] | None = None
 
     def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
         """Call *on_done* when the disk has had time for *save*."""
-        self.saves += 1
         self._save = save
         self._clock.call_later(self._disk.save_seconds, on_done)
 

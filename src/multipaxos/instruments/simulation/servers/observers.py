@@ -1,7 +1,6 @@
 """The observers of a simulated server's driver: its tags and its trace."""
 
 from collections.abc import Callable
-from hashlib import sha256
 from itertools import count
 from typing import Any
 
@@ -13,7 +12,6 @@ from multipaxos.chain.links import Link, tag_of
 from multipaxos.chain.messages import Envelope
 from multipaxos.speed.pipelining import AcceptEarly
 from multipaxos.trace import TraceEvent, TraceObserver
-from multipaxos.trace.file import format_line
 
 
 class TagWatch:
@@ -90,10 +88,3 @@ class TraceList:
 
     def close(self) -> None:
         """Do nothing: memory needs no closing."""
-
-    def digest(self) -> str:
-        """Return a hash of the whole trace: equal for equal runs."""
-        whole = sha256()
-        for event in self.events:
-            whole.update(format_line(event).encode() + b"\n")
-        return whole.hexdigest()
