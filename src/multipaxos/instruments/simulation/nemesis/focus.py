@@ -58,6 +58,14 @@ class Focus:
     plan: Mapping[str, Any]
 
 
+_SHORT_LEASES = {
+    "lease_seconds": 0.2,
+    "renewal_head_start_seconds": 0.1,
+    "retransmit_seconds": 0.05,
+    "election_seconds_max": 0.01,
+    "rejoin_seconds": 0.02,
+}
+
 FOCUSES: Final[Mapping[str, Focus]] = {
     "transfers": Focus(
         settings={"retransmit_seconds": 0.02, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
@@ -156,13 +164,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 30.0},
     ),
     "rest": Focus(
-        settings={
-            "lease_seconds": 0.2,
-            "renewal_head_start_seconds": 0.1,
-            "retransmit_seconds": 0.05,
-            "election_seconds_max": 0.01,
-            "rejoin_seconds": 0.02,
-        },
+        settings=_SHORT_LEASES,
         strategies=("heartbeats",),
         weight=2,
         messages=(RenewLease, LeaseRenewed, Prepare, Accept),
@@ -174,13 +176,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         plan={"seconds": 3.0, "rate": 2.0},
     ),
     "reads": Focus(
-        settings={
-            "lease_seconds": 0.2,
-            "renewal_head_start_seconds": 0.1,
-            "retransmit_seconds": 0.05,
-            "election_seconds_max": 0.01,
-            "rejoin_seconds": 0.02,
-        },
+        settings=_SHORT_LEASES,
         strategies=("reads",),
         is_complete=True,
         hits=1.0,

@@ -100,10 +100,8 @@ class TriggerWatcher:
         """Wait for the moments of *aims*."""
         self._cluster = cluster
         self._on_trigger = on_trigger
-        self._aims: dict[Trigger, list[Aim]] = {}
-        for aim in aims:
-            self._aims.setdefault(aim.trigger, []).append(aim)
-        self._counts = dict.fromkeys(self._aims, 0)
+        self._aims = tuple(aims)
+        self._counts = {aim.trigger: 0 for aim in self._aims}
         self._newest: object = None
 
     def sent(self, envelope: Envelope) -> None:
@@ -126,6 +124,6 @@ class TriggerWatcher:
 
     def _count(self, trigger: Trigger, uid: PeerID) -> None:
         self._counts[trigger] += 1
-        for aim in self._aims[trigger]:
-            if aim.is_met(self._counts[trigger]):
+        for aim in self._aims:
+            if aim.trigger is trigger and aim.is_met(self._counts[trigger]):
                 self._on_trigger(uid, aim)
