@@ -173,7 +173,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         "The script cache: <runtime.redis.commands.script_sources.CACHED_BYTES_MAX> bytes.",
         (
-            "The delay of a write whose key scripts compete for: "
+            "The delay of a plain write whose key scripts compete for: "
             "<runtime.redis.scripting.turns.HOLD_SECONDS_MAX> s."
         ),
     ],

@@ -43,6 +43,8 @@ HOP_SECONDS = 0.001
 """How long a message takes between two servers, and a batch in a worker."""
 SLOW = b"-- slow"
 """A script that contains this counts as too slow for the quick lane."""
+LONG, LONG_SECONDS = b"-- slow, for long", 0.6
+"""One that contains this takes so long in the slow lane."""
 
 
 class LocalWorker:
@@ -68,7 +70,9 @@ class LocalWorker:
         """Take a batch or an answer, as it would arrive."""
         encoded = msgpack.encode(message)
         if isinstance(message, Batch):
-            self._reactor.callLater(HOP_SECONDS, self._run, msgpack.decode(encoded, type=Batch))
+            is_long = not self._is_quick and any(LONG in one for one in message.sources.values())
+            seconds = LONG_SECONDS if is_long else HOP_SECONDS
+            self._reactor.callLater(seconds, self._run, msgpack.decode(encoded, type=Batch))
         else:
             self._answer = msgpack.decode(encoded)
 

@@ -332,13 +332,42 @@ def test_a_server_that_vanishes_in_its_turn_delays_the_others_once(cluster: Clus
 
 
 def test_a_slow_script_on_a_hot_key_is_refused(cluster: Cluster) -> None:
-    """It may not hold back other clients' writes for as long as it runs."""
+    """It may not hold back other clients' plain writes for as long as it runs."""
     for uid in UIDS:
         cluster.connect(uid).repeat("INCR", "hot")
 
-    reply = cluster.connect(cluster.follower).eval(f"{ADD} -- slow", "hot")
+    reply = cluster.connect(cluster.follower).eval(f"{ADD} -- slow, for long", "hot")
 
     assert reply.startswith("-REFUSED other clients kept changing the script's keys")
+
+
+@pytest.mark.parametrize("looks", ["", "redis.call('KEYS', 'h*')"])
+def test_a_slow_script_gets_its_turn_among_quick_ones(cluster: Cluster, looks: str) -> None:
+    """Dramatiq's maintenance is one, while each poll of its workers writes a heartbeat."""
+    clients = [cluster.connect(uid) for uid in UIDS]
+    for client in clients:
+        client.repeat("EVAL", ADD, 1, "hot")
+
+    count = cluster.connect(cluster.follower).eval(f"{looks} {ADD} -- slow, for long", "hot")
+    cluster.run(0.05)
+
+    counts = sorted([count, *stop_all(cluster, clients)], key=int)
+    assert counts == list(range(1, len(counts) + 1))
+    assert all(max(client.replies) > count for client in clients)
+
+
+def test_a_slow_script_without_a_conflict_delays_nobody(cluster: Cluster) -> None:
+    """It might never end."""
+    clients = [cluster.connect(uid) for uid in UIDS]
+    for client in clients:
+        client.repeat("EVAL", ADD, 1, "hot")
+    cluster.connect().send(["EVAL", f"{ADD} -- slow, for long", 1, "hot"])
+    cluster.run(0.1)
+    before = [len(client.replies) for client in clients]
+
+    cluster.run(0.1)
+
+    assert all(len(client.replies) > count for client, count in zip(clients, before, strict=True))
 
 
 def test_a_script_whose_client_has_left_does_not_run(cluster: Cluster) -> None:

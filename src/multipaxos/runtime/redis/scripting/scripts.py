@@ -35,27 +35,24 @@ def announcement(source: bytes) -> Command:
     return note(TOPIC, text_of(source))
 
 
-class QuickLane(Lane):
+class FairLane(Lane):
     """
-    The lane in which all jobs begin. It takes turns with other servers.
+    A lane that takes turns with the others, at all servers, once it has met a conflict.
 
     State, beside that of a lane: the keys that are *contested*, after a conflict.
     """
 
-    conflicts_max = 32
+    is_slow = True
 
-    def __init__(
-        self, server: Node, cache: SourceCache, start_worker: StartWorker, slow: Lane
-    ) -> None:
-        """Leave the jobs that take too long to the lane *slow*."""
+    def __init__(self, server: Node, cache: SourceCache, start_worker: StartWorker) -> None:
+        """Begin outside the line."""
         super().__init__(server, cache, start_worker)
-        self.turns = Turns(server, exempt=self._submitter.client, on_change=self.advance)
-        self._slow = slow
+        self.turns = Turns(server, is_long=self.is_slow, on_change=self.advance)
+        self.turns.exempt.add(self._submitter.client)
         self._contested = Keys()
 
     def _wanted(self) -> Keys:
-        jobs = islice(self._waiting, JOBS_TOGETHER)
-        return self._contested | keys_of({key for job in jobs for key in job.keys})
+        return self._contested
 
     @override
     def _may_begin(self) -> bool:
@@ -78,6 +75,25 @@ class QuickLane(Lane):
         self._contested = keys_of(attempt.touched)
         super()._on_conflict(attempt)
 
+
+class QuickLane(FairLane):
+    """The lane in which all jobs begin. It also lines up when others have tickets for its keys."""
+
+    conflicts_max, is_slow = 32, False
+
+    def __init__(
+        self, server: Node, cache: SourceCache, start_worker: StartWorker, slow: FairLane
+    ) -> None:
+        """Leave the jobs that take too long to the lane *slow*."""
+        super().__init__(server, cache, start_worker)
+        self.turns.exempt |= slow.turns.exempt
+        self._slow = slow
+
+    @override
+    def _wanted(self) -> Keys:
+        jobs = islice(self._waiting, JOBS_TOGETHER)
+        return self._contested | keys_of({key for job in jobs for key in job.keys})
+
     @override
     def _on_stop(self, job: Job, reason: Stop) -> None:
         if reason is Stop.SLOW and job.may_be_slow and job.on_outcome is not None:
@@ -93,7 +109,7 @@ class Scripts:
         """Begin with an empty *cache*; *worker* takes the arguments of :class:`WorkerProcess`."""
         self.cache = SourceCache()
         start = partial(worker, server.reactor, server.value_bytes_max)
-        self._slow = Lane(server, self.cache, partial(start, 0))
+        self._slow = FairLane(server, self.cache, partial(start, 0))
         self._quick = QuickLane(server, self.cache, partial(start, QUICK_SECONDS), self._slow)
 
     def run(self, job: Job, on_outcome: Callable[[Outcome], None]) -> None:
@@ -113,12 +129,13 @@ class Scripts:
     def learn(self, transaction: Update) -> None:
         """Take the ticket or the script from a *transaction* in the chain, if it has one."""
         self._quick.turns.learn(transaction)
+        self._slow.turns.learn(transaction)
         text = text_of_note(TOPIC, transaction.command)
         if text is not None:
             self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
 
     def close(self) -> None:
         """End the workers."""
-        self._quick.turns.close()
-        self._quick.close()
-        self._slow.close()
+        for lane in (self._quick, self._slow):
+            lane.turns.close()
+            lane.close()

@@ -6,6 +6,8 @@ whose script met a conflict puts a *ticket* for its keys into the chain. All ser
 in the same order. While a ticket is in line, they hold back their own writes to its keys, and line
 up too. In its turn, a server proposes all that it has, and gives up its ticket in the same link.
 
+A slow script's turn is *long*. Other scripts wait for all of it, but plain writes only briefly.
+
 Turns only save work. If a server ignores them, or misses a link, the scripts' conditions still hold
 or fail as they should.
 """
@@ -19,6 +21,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.long_reads import Submitter
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX
 from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 
 TOPIC = "multipaxos:turn"
@@ -36,6 +39,8 @@ Keys: TypeAlias = frozenset[str]
 """Some keys, by their checksums. With the member ``*``, all keys."""
 
 ALL = Keys("*")
+LONG = Keys(["long"])
+"""A ticket with this member lasts longer, by the time that a script may take."""
 
 
 def keys_of(keys: Iterable[str] | None) -> Keys:
@@ -49,18 +54,20 @@ def _overlap(some: Keys, others: Keys) -> bool:
 
 class Turns:
     """
-    One server's view of the line, and its place in it.
+    One lane's view of the line, and its place in it. The quick lane also stands for plain writes.
 
-    State: the *line* of tickets by their owners, oldest first; whether this server's own note is in
-    flight; the writes that it has held back, with their keys, and those just released.
+    State: the *line* of tickets by their owners, oldest first; whether this lane's own note is in
+    flight; the writes that it has held back, with their keys, and those just released; and the
+    clients that are *exempt* from that.
     """
 
-    def __init__(self, server: Node, *, exempt: str, on_change: Callable[[], None]) -> None:
-        """Never hold back the client *exempt*; call *on_change* when :meth:`may_go` may differ."""
+    def __init__(self, server: Node, *, is_long: bool, on_change: Callable[[], None]) -> None:
+        """Call *on_change* when :meth:`may_go` may differ."""
         self._server = server
+        self._is_long = is_long
         self._submitter = Submitter("script", server, server.replica, server.reactor)
         self._own = self._submitter.client
-        self._exempt = (self._own, exempt)
+        self.exempt = {self._own}
         self._on_change = on_change
         self._line: dict[str, Keys] = {}
         self._is_under_way = False
@@ -112,7 +119,8 @@ class Turns:
 
     def _announce(self, keys: Keys) -> None:
         self._is_under_way = True
-        self._submitter.submit(note(TOPIC, " ".join(sorted(keys))), self._announced)
+        ticket = keys | LONG if keys and self._is_long else keys
+        self._submitter.submit(note(TOPIC, " ".join(sorted(ticket))), self._announced)
 
     def _announced(self, outcome: Outcome | None = None) -> None:
         if outcome is None or isinstance(outcome, Chosen):
@@ -128,8 +136,10 @@ class Turns:
         if keys:
             self._line[owner] = keys
         if owner == first:
-            self._turn_end.set(reactor, TURN_SECONDS, self._drop_first)
-        self._server.requests.is_held = self._is_held if self._line else None
+            extra = SECONDS_MAX if LONG & next(iter(self._line.values()), keys) else 0
+            self._turn_end.set(reactor, TURN_SECONDS + extra, self._drop_first)
+        if not self._is_long:
+            self._server.requests.is_held = self._is_held if self._line else None
         reactor.callLater(0, self._on_change)
 
     def _drop_first(self) -> None:
@@ -142,7 +152,7 @@ class Turns:
         machine, reactor = self._server.machine, self._server.reactor
         if (
             request_id in self._released
-            or request_id.client in self._exempt
+            or request_id.client in self.exempt
             or machine.is_read(command)
         ):
             return False
