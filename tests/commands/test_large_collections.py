@@ -18,6 +18,7 @@ from tests.scripting.servers import Cluster
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import Snapshot
+from multipaxos.cli.backup import in_words, plain
 from multipaxos.embedding.local_watch import _current
 from multipaxos.machines import find_machine, keyspace
 from multipaxos.machines.collections import Hash, List, Set, SortedSet
@@ -34,7 +35,7 @@ from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.operations.restore import beginning_of
 from multipaxos.runtime.redis.port.backups import parts_of
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, blocks
-from multipaxos.runtime.storage.backup_file import BackupReader, end_line
+from multipaxos.runtime.storage.backup_file import BackupReader, end_line, read_header
 from multipaxos.runtime.storage.link_rows import Checkpoint
 from multipaxos.speed.transfer import OutgoingSnapshot
 
@@ -362,6 +363,16 @@ def test_a_backup_holds_a_collection_in_small_parts() -> None:
     assert max(map(len, parts)) < 100_000
     assert restored.snapshot.value == filled(MANY)
     assert ROLL in restored.snapshot.value
+
+
+def test_a_backup_reports_a_collection_as_one_entry() -> None:
+    """That is what `backup`, `inspect` and `restore` print, in words and as JSON."""
+    header = read_header(next(parts_of(with_state(filled(300)).servers["A"].replica)))
+
+    assert header.entries == len(filled(300)) > 4
+    assert in_words(header).endswith("with 4 entries")
+    assert plain(header)["entries"] == 4
+    assert "pages" not in plain(header)["rules"]
 
 
 @pytest.mark.parametrize("version", [3, 4, 5])

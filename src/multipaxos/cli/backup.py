@@ -18,7 +18,13 @@ from multipaxos.cli.targets import ClientCommand, Server, Targets, client_option
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
 from multipaxos.machines.syntax import SYNTAX
-from multipaxos.runtime.storage.backup_file import POSSIBLY_BEHIND, Header, end_line, read_header
+from multipaxos.runtime.storage.backup_file import (
+    NOTES,
+    POSSIBLY_BEHIND,
+    Header,
+    end_line,
+    read_header,
+)
 
 PIPE = Path("-")
 """Stands for standard output, or input."""
@@ -63,7 +69,7 @@ def backup(targets: Targets, path: Path, force: bool, quiet: bool, stale: bool) 
 
 def in_words(header: Header) -> str:
     """Summarize the backup with this *header*."""
-    count = f"{header.entries:,} {'entry' if header.entries == 1 else 'entries'}"
+    count = f"{header.key_count:,} {'entry' if header.key_count == 1 else 'entries'}"
     link = f"link {header.link}{' (possibly behind)' * header.is_possibly_behind}"
     return f"{link} of cluster {header.cluster}, the {header.machine} with {count}"
 
@@ -72,8 +78,9 @@ def plain(header: Header) -> Mapping[str, Any]:
     """Return *header* as JSON-compatible data."""
     facts = {name: getattr(header, name) for name in header.__struct_fields__}
     del facts["multipaxos_backup"]
-    rules = {name: value for name, value in header.rules.items() if name != POSSIBLY_BEHIND}
-    return {**facts, "rules": rules, POSSIBLY_BEHIND: header.is_possibly_behind}
+    rules = {name: value for name, value in header.rules.items() if name not in NOTES}
+    facts |= {"entries": header.key_count, "rules": rules}
+    return {**facts, POSSIBLY_BEHIND: header.is_possibly_behind}
 
 
 class _Copy:

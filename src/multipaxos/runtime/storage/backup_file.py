@@ -29,8 +29,12 @@ from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1
 """The version of the file's format. A newer one is refused, never guessed at."""
-POSSIBLY_BEHIND = "possibly_behind"
-"""Marks a stale backup. It stands among the rules, where earlier releases accept any name."""
+POSSIBLY_BEHIND, PAGES = NOTES = "possibly_behind", "pages"
+"""
+The mark of a stale backup, and how many entries are pages of collections.
+
+They stand among the rules, where earlier releases accept any name.
+"""
 HEADER_BYTES_MAX = 4096
 GZIP = b"\x1f\x8b"
 BLOCK_BYTES = 2**20
@@ -77,6 +81,11 @@ class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     def is_possibly_behind(self) -> bool:
         """Whether one server made it without a majority: it may lack acknowledged writes."""
         return POSSIBLY_BEHIND in self.rules
+
+    @property
+    def key_count(self) -> int:
+        """The number of entries as users count them: a collection is one."""
+        return self.entries - self.rules.get(PAGES, 0)
 
 
 class _Format(msgspec.Struct):

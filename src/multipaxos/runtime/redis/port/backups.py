@@ -9,6 +9,7 @@ from immutables import Map
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Rules
+from multipaxos.machines.pages import key_count
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.redis.commands import resp
@@ -16,6 +17,7 @@ from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.storage.backup_file import (
     FORMAT,
+    PAGES,
     POSSIBLY_BEHIND,
     Header,
     entry_lines,
@@ -119,6 +121,8 @@ def parts_of(
     entries = iter(state.items()) if isinstance(state, Map) else iter([(None, state)])
     taken_at = datetime.fromtimestamp(wall_milliseconds() // 1000, UTC)
     rules = Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
+    pages = len(state) - key_count(state) if isinstance(state, Map) else 0
+    notes = {POSSIBLY_BEHIND: int(is_stale), PAGES: pages}
     yield header_line(
         Header(
             multipaxos_backup=FORMAT,
@@ -128,7 +132,7 @@ def parts_of(
             link=replica.instance - 1,
             machine=replica.machine.kind,
             version=replica.machine.version,
-            rules=asdict(rules) | ({POSSIBLY_BEHIND: 1} if is_stale else {}),
+            rules=asdict(rules) | {name: value for name, value in notes.items() if value},
             time=replica.time_to_read_at(),
             entries=len(state) if isinstance(state, Map) else 1,
         )
