@@ -2,15 +2,16 @@
 A collection of a million elements beside one of ten: ``python -m benchmarks.elements``.
 
 Three real servers hold a list, a hash, a set or a sorted set, and a client adds and removes single
-elements. The bytes sent are those of the loopback interface, so nothing else should use that.
+elements. The bytes sent are those of the loopback interface, so nothing else should use that. Then
+a follower loses its disk and catches up, while a client keeps asking for its status.
 
-With ``--steps`` or ``--disk`` there are no servers. This process takes each step that concerns the
-whole collection, and prints the processor time of the longest; or it saves enough changes for
-several checkpoints, and prints the bytes for each change.
+The rest needs no servers. This process saves enough changes for several checkpoints, and counts the
+bytes. It also takes each step that concerns the whole collection, and times the longest.
 """
 
 import argparse
 import gc
+import json
 import random
 import sys
 import tempfile
@@ -20,11 +21,13 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
+from itertools import pairwise
 from pathlib import Path
+from select import select
 from statistics import median
 from typing import NamedTuple, TypeVar
 
-from benchmarks.million import CONSOLE, UIDS, Connected, Million
+from benchmarks.million import CONSOLE, PAUSE_SECONDS, UIDS, Connected, Million
 from immutables import Map
 
 from multipaxos.chain.effects import Save
@@ -36,7 +39,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.codec import decode_snapshot, encode_snapshot
 from multipaxos.runtime.loop.garbage_collection import THRESHOLDS
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage import LogStorage, SqliteStorage
 from multipaxos.runtime.storage.backup_file import (
     FORMAT,
     Header,
@@ -50,11 +53,17 @@ from multipaxos.speed.transfer import OutgoingSnapshot
 T = TypeVar("T")
 
 MACHINE = Dictionary()
-STORAGES = (LogStorage, SqliteStorage, JsonStorage)
+STORAGES = (LogStorage, SqliteStorage)
 KEY = "collection"
 FEW = 10
 ROUNDS = 5
-COMPARED = ("time", "processor", "disk", "wire")
+SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - it gets a directory with a random name
+COMPARED = ("the client's wait, µs", "the servers' processor time, µs", "bytes on the wire")
+
+States = list[Map[str, State]]
+"""A state with few elements, and one with many."""
+Column = dict[str, str]
+"""The figures of one kind of collection, by the titles of their rows."""
 
 
 class Kind(NamedTuple):
@@ -123,12 +132,11 @@ class Elements(Million):
             self._wait_for(uid, self.status(self.master())["link"])
 
     def counters(self) -> list[float]:
-        """Return the seconds, the servers' processor seconds, and the bytes written and sent."""
+        """Return the microseconds, those of the servers' processor time, and the bytes sent."""
         folders = [Path(f"/proc/{process.pid}") for process in self.processes.values()]
-        tasks = [task for folder in folders for task in folder.glob("task/*/schedstat")]
-        busy = sum(int(task.read_text().split()[0]) for task in tasks) / 10**9
-        written = sum(_number_after("wchar:", folder / "io") for folder in folders)
-        return [time.perf_counter(), busy, written, _number_after("lo:", Path("/proc/net/dev"))]
+        busy = sum(_seconds_of(task) for folder in folders for task in folder.glob("task/*"))
+        sent = _number_after("lo:", Path("/proc/net/dev"))
+        return [10**6 * time.perf_counter(), 10**6 * busy, sent]
 
     def cost(self, kind: Kind, changes: int) -> list[float]:
         """Add and remove elements one by one; return the counters for each change."""
@@ -139,37 +147,65 @@ class Elements(Million):
             connected.ask(*kind.remove(name))
         return [(now - then) / changes for now, then in zip(self.counters(), before, strict=True)]
 
+    def catch_up(self) -> Column:
+        """Let a follower fetch and save everything; return its longest pause between replies."""
+        master = self.master()
+        uid = next(uid for uid in UIDS if uid != master)
+        self.processes[uid].kill()
+        for file in (self.directory / "state").glob(f"{uid}.*"):
+            file.unlink()
+        self.start(uid)
+        self._wait_for(uid, 0)
+        asking, writing = Connected(self.endpoints[uid]), Connected(self.endpoints[uid])
+        loop = Path("/proc/{0}/task/{0}".format(self.processes[uid].pid))
+        link, moments = self.status(master)["link"], []
+        while not select([writing], [], [], PAUSE_SECONDS)[0]:
+            moments.append((time.perf_counter(), _seconds_of(loop)))
+            if link and json.loads(asking.ask("MULTIPAXOS", "STATUS"))["link"] >= link:
+                writing.send("SET", "saved", "yes")  # Its reply comes after the save.
+                link = 0
+            asking.ask("PING")
+        moments.append((time.perf_counter(), _seconds_of(loop)))
+        writing.reply()
+        longest = (max(b - a for a, b in pairwise(each)) for each in zip(*moments, strict=True))
+        title = f"catch-up of a server ({self.storage}): longest wait; its loop's share, ms"
+        return {title: "; ".join(f"{1000 * seconds:.0f}" for seconds in longest)}
+
+
+def _seconds_of(thread: Path) -> float:
+    return int((thread / "schedstat").read_text(encoding="ascii").split()[0]) / 10**9
+
 
 def _number_after(word: str, path: Path) -> int:
     words = path.read_text(encoding="ascii").split()
     return int(words[words.index(word) + 1])
 
 
-def compare(small: Elements, large: Elements, kind: Kind, changes: int) -> None:
-    """Let both clusters take turns. Times are medians; bytes are means, to include checkpoints."""
+def _ratio(low: float, high: float) -> str:
+    return f"{low:,.0f}; {high:,.0f}: {high / low:.2f}"
+
+
+def compare(small: Elements, large: Elements, kind: Kind, changes: int) -> Column:
+    """Let both clusters take turns, and compare the medians."""
     rounds = [each.cost(kind, changes // ROUNDS) for _ in range(ROUNDS) for each in (small, large)]
-    for place, name in enumerate(COMPARED):
-        few, many = ([one[place] for one in rounds[side::2]] for side in (0, 1))
-        is_time = name in COMPARED[:2]
-        low, high = (10**6 * median(one) if is_time else sum(one) / ROUNDS for one in (few, many))
-        unit = "µs" if is_time else "bytes"
-        CONSOLE.print(f"    {name}: {low:,.0f} and {high:,.0f} {unit}, ratio {high / low:.2f}")
+    return {
+        title: _ratio(*(median(one[place] for one in rounds[side::2]) for side in (0, 1)))
+        for place, title in enumerate(COMPARED)
+    }
 
 
 class Steps:
     """One server's *state*, with a collection, and the *longest* step of each sort so far."""
 
-    def __init__(self, name: str, count: int, directory: Path) -> None:
-        self.name, self.kind, self.directory = name, KINDS[name], directory
+    def __init__(self, kind: Kind, entries: Map[str, State], directory: Path) -> None:
+        self.kind, self.directory = kind, directory
         self.longest: dict[str, float] = {}
         charter = Charter(
             members=(Member(uid="A", birth="b"),),
             rules=Rules(sessions_max=9, machine_version=MACHINE.version),
             since=0,
         )
-        self.state = DurableState(
-            birth="b", snapshot=Snapshot(value=filled(self.kind, count), charter=charter)
-        )
+        self.state = DurableState(birth="b", snapshot=Snapshot(value=entries, charter=charter))
         self.storages: list[FileStorage] = []
 
     def step(self, title: str, action: Callable[[], T]) -> T:
@@ -199,19 +235,17 @@ class Steps:
         for storage in self.storages:
             self.step(f"save ({storage.kind})", partial(storage.save, save))
 
-    def take(self) -> None:
-        """Take all steps, and print the longest."""
+    def take(self) -> Column:
+        """Take all steps, and return the longest."""
         snapshot = self.state.snapshot
         self.step("measure for the quota", snapshot.tally)
         self.send(snapshot)
         for kind in STORAGES:
             with closing(self.storage(kind)) as storage:
-                self.step(f"save all ({kind.kind})", partial(storage.save, Save(state=self.state)))
-            with closing(self.storage(kind)) as storage:
-                self.step(f"load ({kind.kind})", storage.load)
-        self.storages = [self.storage(kind) for kind in (LogStorage, SqliteStorage)]
-        for storage in self.storages:
-            self.state = storage.load() or self.state
+                save_all = partial(storage.save, Save(state=self.state))
+                self.step(f"save all, in a thread ({kind.kind})", save_all)
+            self.storages.append(storage := self.storage(kind))
+            self.state = self.step(f"load, at a start ({kind.kind})", storage.load) or self.state
         self.step("measure for the quota", self.state.snapshot.tally)
         for ending in (("DEL", "copy"), ("EXPIRED", "copy")):
             self.apply("COPY", "COPY", KEY, "copy")
@@ -223,21 +257,26 @@ class Steps:
         self.apply("FLUSHDB", "FLUSHDB")
         for storage in self.storages:
             storage.close()
-        CONSOLE.print(f"{self.name}: {snapshot.tally().bytes / 10**6:.0f} MB; longest steps in ms")
-        CONSOLE.print(
-            ", ".join(f"{title} {1000 * took:.0f}" for title, took in self.longest.items())
-        )
+        column = {f"{title}, ms": f"{1000 * took:.0f}" for title, took in self.longest.items()}
+        return {"size, MB": f"{snapshot.tally().bytes / 10**6:.0f}", **column}
 
     def bytes_per_change(self, kind: type[FileStorage], changes: int) -> float:
-        """Add and remove elements one by one; return what a storage of that *kind* writes."""
+        """
+        Add and remove elements one by one; return what a storage of that *kind* writes.
+
+        A log's checkpoints are rare and large, so it goes on until it has just finished one.
+        """
         with closing(self.storage(kind)) as storage:
             storage.save(Save(state=self.state))
             self.storages, before = [storage], _number_after("wchar:", Path("/proc/self/io"))
-            for _ in range(changes // 2):
-                name = new_name()
+            done, may_end = 0, False
+            while done < changes or not may_end:
+                name, file = new_name(), storage.path.stat().st_ino
                 self.apply("add", self.kind.adds, KEY, *self.kind.words(name))
                 self.apply("remove", *self.kind.remove(name))
-            return (_number_after("wchar:", Path("/proc/self/io")) - before) / changes
+                done += 2
+                may_end = kind is SqliteStorage or storage.path.stat().st_ino != file
+            return (_number_after("wchar:", Path("/proc/self/io")) - before) / done
 
     def send(self, snapshot: Snapshot) -> None:
         """Send *snapshot* in parts, and back it up."""
@@ -251,41 +290,66 @@ class Steps:
                 number += 1
 
 
-def compare_disk(name: str, options: argparse.Namespace, directory: Path) -> None:
-    """Print what a change writes at both sizes."""
-    kind = next(one for one in STORAGES if one.kind == options.storage)
-    low, high = (
-        Steps(name, count, directory / str(count)).bytes_per_change(kind, options.changes)
-        for count in (FEW, options.elements)
-    )
-    CONSOLE.print(f"{name}, {kind.kind}: {low:,.0f} and {high:,.0f} bytes, ratio {high / low:.2f}")
+def at_servers(kind: Kind, states: States, options: argparse.Namespace) -> Column:
+    """Compare a change in both *states*, and let a server catch up with the larger."""
+    with cluster(options, options.port) as small, cluster(options, options.port + 9) as large:
+        small.begin_with(states[0])
+        large.begin_with(states[1])
+        column = compare(small, large, kind, options.changes)
+        for storage in STORAGES:
+            large.storage = storage.kind
+            column |= large.catch_up()
+        return column
+
+
+def on_disk(kind: Kind, states: States, options: argparse.Namespace) -> Column:
+    """Compare what a change writes in both *states*."""
+
+    def written(storage: type[FileStorage], entries: Map[str, State]) -> float:
+        # Only the bytes count, so there is no need to wait for a disk.
+        memory = SHARED_MEMORY if SHARED_MEMORY.is_dir() else None
+        with tempfile.TemporaryDirectory(prefix="elements-", dir=memory) as directory:
+            return Steps(kind, entries, Path(directory)).bytes_per_change(storage, options.saves)
+
+    return {
+        f"bytes written ({storage.kind})": _ratio(*(written(storage, one) for one in states))
+        for storage in STORAGES
+    }
+
+
+def in_steps(kind: Kind, states: States, _: argparse.Namespace) -> Column:
+    """Time the steps that concern all of the larger state."""
+    with tempfile.TemporaryDirectory(prefix="elements-") as directory:
+        return Steps(kind, states[1], Path(directory)).take()
+
+
+PARTS = {"servers": at_servers, "disk": on_disk, "steps": in_steps}
 
 
 def main() -> None:
-    """Measure, and print as it goes."""
+    """Measure, and print a table in Markdown."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--elements", type=int, default=10**6, help="in the large collection")
-    parser.add_argument("--changes", type=int, default=5000, help="measured at each size")
+    parser.add_argument("--changes", type=int, default=3000, help="at servers, at each size")
+    parser.add_argument("--saves", type=int, default=30_000, help="on disk, at least")
     parser.add_argument("--storage", default="log", help="the servers' storage format")
     parser.add_argument("--port", type=int, default=26_000, help="the first of eighteen ports")
     parser.add_argument("kinds", nargs="*", choices=[*KINDS, []], help="default: all")
-    parser.add_argument("--steps", action="store_true", help="time single steps instead")
-    parser.add_argument("--disk", action="store_true", help="count the bytes of a long run instead")
+    for part in PARTS:
+        parser.add_argument(f"--{part}", action="store_true", help="measure only such parts")
     options = parser.parse_args()
+    parts = [PARTS[part] for part in PARTS if getattr(options, part)] or [*PARTS.values()]
     gc.set_threshold(*THRESHOLDS)  # As a server does.
-    for name in options.kinds or KINDS:
-        with tempfile.TemporaryDirectory(prefix="elements-") as directory:
-            if options.steps:
-                Steps(name, options.elements, Path(directory)).take()
-                continue
-            if options.disk:
-                compare_disk(name, options, Path(directory))
-                continue
-        with cluster(options, options.port) as small, cluster(options, options.port + 9) as large:
-            small.begin_with(filled(KINDS[name], FEW))
-            large.begin_with(filled(KINDS[name], options.elements))
-            CONSOLE.print(f"{name}: a change among {FEW} and among {options.elements:,}")
-            compare(small, large, KINDS[name], options.changes)
+    columns: dict[str, Column] = {name: {} for name in options.kinds or KINDS}
+    for name, column in columns.items():
+        states = [filled(KINDS[name], count) for count in (FEW, options.elements)]
+        for measure in parts:
+            column.update(measure(KINDS[name], states, options))
+            CONSOLE.print(f"{name}: measured {measure.__name__.replace('_', ' ')}")
+    CONSOLE.print(f"\n| among {FEW}; among {options.elements:,}: ratio | {' | '.join(columns)} |")
+    CONSOLE.print("|---" * (1 + len(columns)) + "|")
+    for title in next(iter(columns.values())):
+        CONSOLE.print(f"| {title} | {' | '.join(one[title] for one in columns.values())} |")
 
 
 @contextmanager
