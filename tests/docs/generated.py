@@ -377,7 +377,7 @@ def metrics() -> str:
     }
     own: dict[str, dict[str, str]] = defaultdict(dict)
     standard = []
-    for family in server.monitor.metrics.registry.collect():
+    for family in server.metrics.registry.collect():
         labels = {label for sample in family.samples for label in sample.labels} - {"le"}
         name = family.name + suffixes.get(family.type, "")
         name += f"{{{','.join(sorted(labels))}}}" if labels else ""

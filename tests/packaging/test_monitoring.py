@@ -61,7 +61,7 @@ def shown() -> dict[str, set[str]]:
     server.hear_clock("B")
     server.certificate = SimpleNamespace(ends=datetime.now(UTC))
     found: dict[str, set[str]] = {name: set(labels) for name, labels in FROM_PROMETHEUS.items()}
-    for family in server.monitor.metrics.registry.collect():
+    for family in server.metrics.registry.collect():
         for sample in family.samples:
             found.setdefault(sample.name, set()).update(sample.labels)
     return found

@@ -10,7 +10,7 @@ from tests.runtime.http import Answer, Asker, nothing_critical_logged
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent
 
-from multipaxos.runtime.monitoring.http_port import IDLE_SECONDS_MAX, HttpPort
+from multipaxos.runtime.monitoring.http_port import CONNECTIONS_MAX, IDLE_SECONDS_MAX, HttpPort
 
 
 class Subject:
@@ -44,13 +44,11 @@ class Subject:
 class Stage(Asker):
     """A port of which a test opens connections."""
 
-    def __init__(self, *, connections_max: int = 50) -> None:
+    def __init__(self) -> None:
         """Begin without connections."""
         self.subject = Subject()
         self.clock = Clock()
-        super().__init__(
-            HttpPort(self.subject, reactor=self.clock, connections_max=connections_max)
-        )
+        super().__init__(HttpPort(self.subject, reactor=self.clock))
 
     def ask(self, path: str, *, method: str = "GET", headers: str = "") -> Answer:
         """Return the reply for *path*."""
@@ -227,9 +225,8 @@ def test_an_idle_connection_ends() -> None:
 
 def test_connections_are_limited() -> None:
     """One more is closed at once; there is room again when another has gone."""
-    stage = Stage(connections_max=2)
-    connection, _ = stage.connect()
-    stage.connect()
+    stage = Stage()
+    connection, *_ = [stage.connect()[0] for _ in range(CONNECTIONS_MAX)]
 
     assert stage.port.buildProtocol(None) is None
     connection.connectionLost(None)

@@ -4,16 +4,18 @@ import subprocess
 import sys
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from prometheus_client import REGISTRY
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
-from tests.runtime.watched import HTTP, Watched, samples
+from tests.runtime.watched import Watched, samples
 from twisted.internet.testing import MemoryReactorClock
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.settings import Settings
+from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
@@ -23,7 +25,7 @@ from multipaxos.machines.register import Register
 from multipaxos.runtime.building import build_server
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.trace import TraceEvent, TraceObserver
+from multipaxos.trace import Sink, TraceEvent
 
 INFINITE = float("inf")
 
@@ -121,10 +123,10 @@ def test_a_request_is_counted_by_its_outcome_and_measured_if_it_was_chosen(
 ) -> None:
     """A refusal is quick: it would make a server that refuses everything look fast."""
     server = Watched()
-    server.monitor.metrics.called(RequestID("ann", 1), ("SET", "x"))
+    server.metrics.called(RequestID("ann", 1), ("SET", "x"))
     server.reactor.advance(0.25)
 
-    server.monitor.metrics.returned(RequestID("ann", 1), ("SET", "x"), outcome)
+    server.metrics.returned(RequestID("ann", 1), ("SET", "x"), outcome)
 
     shown = server.samples()
     is_chosen = label == "chosen"
@@ -138,9 +140,9 @@ def test_reads_are_measured_apart_from_writes() -> None:
     """A master answers them without a round."""
     server = Watched()
     for name, seconds in (("GET", 0.001), ("CAS", 0.5)):
-        server.monitor.metrics.called(RequestID("ann", 1), (name,))
+        server.metrics.called(RequestID("ann", 1), (name,))
         server.reactor.advance(seconds)
-        server.monitor.metrics.returned(RequestID("ann", 1), (name,), Chosen(link=4, result=None))
+        server.metrics.returned(RequestID("ann", 1), (name,), Chosen(link=4, result=None))
 
     shown = server.samples()
 
@@ -152,13 +154,13 @@ def test_a_request_repeated_while_pending_is_measured_each_time() -> None:
     """A client that has lost its connection asks the same on another one."""
     server = Watched()
     asked = RequestID("ann", 1), ("GET",)
-    server.monitor.metrics.called(*asked)
+    server.metrics.called(*asked)
     server.reactor.advance(1)
-    server.monitor.metrics.called(*asked)
+    server.metrics.called(*asked)
     server.reactor.advance(1)
 
-    server.monitor.metrics.returned(*asked, Unknown(reason="the connection closed"))
-    server.monitor.metrics.returned(*asked, Chosen(link=4, result="x"))
+    server.metrics.returned(*asked, Unknown(reason="the connection closed"))
+    server.metrics.returned(*asked, Chosen(link=4, result="x"))
 
     shown = server.samples()
     assert shown["requests_total{GET,unknown}"] == shown["requests_total{GET,chosen}"] == 1
@@ -176,9 +178,9 @@ def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once()
         (reads, Refused(reason="busy")),
     ]
     for number, (command, outcome) in enumerate(ended):
-        server.monitor.metrics.called(RequestID("ann", number), command)
+        server.metrics.called(RequestID("ann", number), command)
         server.reactor.advance(0.25)
-        server.monitor.metrics.returned(RequestID("ann", number), command, outcome)
+        server.metrics.returned(RequestID("ann", number), command, outcome)
 
     shown = server.samples()
 
@@ -194,10 +196,8 @@ def test_unknown_commands_share_one_label() -> None:
     """Every label takes memory, here and in the monitoring system."""
     server = Watched()
     for number in range(3):
-        server.monitor.metrics.called(RequestID("ann", number), (f"X{number}",))
-        server.monitor.metrics.returned(
-            RequestID("ann", number), (f"X{number}",), Refused(reason="none")
-        )
+        server.metrics.called(RequestID("ann", number), (f"X{number}",))
+        server.metrics.returned(RequestID("ann", number), (f"X{number}",), Refused(reason="none"))
 
     shown = server.samples()
 
@@ -289,16 +289,16 @@ def test_a_server_is_healthy_until_its_driver_halts() -> None:
     """Then it says why, and is not ready either."""
     server = Watched()
     server.driver.start()
-    well = server.monitor.why_not_healthy()
+    well = server.readings.why_not_healthy()
     server.disk.full = True
 
     server.driver.submit(RequestID("ann", 1), ("SET", "x"))
 
     assert well is None
-    assert server.monitor.why_not_healthy() == (
+    assert server.readings.why_not_healthy() == (
         "the disk is full: make room and start the server again"
     )
-    assert server.monitor.why_not_ready() == server.monitor.why_not_healthy()
+    assert server.readings.why_not_ready() == server.readings.why_not_healthy()
     assert server.samples()["ready"] == 0
     assert server.samples()["save_seconds_count"] == server.disk.saves
 
@@ -310,7 +310,7 @@ def test_a_server_that_was_stopped_says_so() -> None:
 
     server.driver.stop()
 
-    assert server.monitor.why_not_healthy() == "it was stopped"
+    assert server.readings.why_not_healthy() == "it was stopped"
 
 
 # ---------------------------------------------------------------------------------------- rendering
@@ -321,7 +321,7 @@ def test_openmetrics_is_served_on_request() -> None:
     server = Watched()
     server.driver.start()
 
-    text, content_type = server.monitor.render("application/openmetrics-text;version=1.0.0,*/*")
+    text, content_type = server.readings.render("application/openmetrics-text;version=1.0.0,*/*")
 
     assert content_type.startswith("application/openmetrics-text; version=1.0.0")
     families: Any = parse_openmetrics(text.decode())  # type: ignore[no-untyped-call]
@@ -332,7 +332,7 @@ def test_openmetrics_is_served_on_request() -> None:
 @pytest.mark.parametrize("accept", ["", "*/*", "text/html", "text/plain; version=new", "\xff;;=,;"])
 def test_plain_text_is_the_default_format(accept: str) -> None:
     """It is also served for an invalid Accept header."""
-    text, content_type = Watched().monitor.render(accept)
+    text, content_type = Watched().readings.render(accept)
 
     assert content_type.startswith("text/plain; version=")
     assert text.startswith(b"# HELP multipaxos_")
@@ -340,7 +340,7 @@ def test_plain_text_is_the_default_format(accept: str) -> None:
 
 def test_an_invalid_openmetrics_version_is_tolerated() -> None:
     """The library chooses the format."""
-    text, _ = Watched().monitor.render("application/openmetrics-text; version=new")
+    text, _ = Watched().readings.render("application/openmetrics-text; version=new")
 
     assert text.startswith(b"# HELP multipaxos_")
 
@@ -356,27 +356,47 @@ def test_every_server_of_a_process_has_its_own_metrics() -> None:
 
 
 # -------------------------------------------------------------------------------------- on and off
+HTTP = Address(host="127.0.0.1", port=9101)
 
 
-def test_the_monitor_listens_at_its_address_until_it_is_closed() -> None:
-    """It opens no other port."""
-    server = Watched()
-    assert list(server.listening) == [HTTP]
+def measured(tmp_path: Path, *sinks: Sink) -> Any:
+    """Return a real server with metrics at HTTP, on a reactor without sockets."""
+    options = ServerOptions(
+        config=built_in_config(1), uid="A", directory=tmp_path / "state", metrics=HTTP
+    )
+    reactor = MemoryReactorClock()  # type: ignore[no-untyped-call]
+    return build_server(options, reactor=reactor, sinks=sinks, on_halt=print)
 
-    server.monitor.close()
 
-    assert server.listening == {}
+def test_metrics_are_served_at_their_address_until_the_server_stops(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Besides its clients' port, it opens only this one."""
+    server, listening = measured(tmp_path), set[int]()
+
+    def listen(port: int, *_: object, **__: object) -> object:
+        listening.add(port)
+        return SimpleNamespace(stopListening=lambda: listening.remove(port))
+
+    monkeypatch.setattr(server.reactor, "listenTCP", listen)
+    monkeypatch.setattr(server.messenger, "listen", lambda *_: None)
+
+    server.listen()
+    assert listening == {7001, HTTP.port}
+    server.stop()
+
+    assert listening == set()
 
 
-def test_trace_and_metrics_both_observe_every_event() -> None:
-    """The trace first."""
-    server = Watched()
-    trace = TraceObserver("A", lambda: 0.0, [TraceList()])
+def test_trace_and_metrics_both_observe_every_event(tmp_path: Path) -> None:
+    """An event that only the trace wants goes straight there."""
+    server = measured(tmp_path, TraceList())
+    server.stop()
 
-    watching = server.monitor.watching(trace)
+    watching, trace = server.driver.observer, server.observer
 
     assert watching.timer_set == trace.timer_set
-    assert watching.happened not in (trace.happened, server.monitor.metrics.happened)
+    assert watching.happened not in (trace.happened, server.metrics.happened)
 
 
 def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:
@@ -387,7 +407,7 @@ def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:
     server = build_server(options, reactor=reactor, sinks=(), on_halt=print)
     server.stop()
 
-    assert server.monitor is None
+    assert server.metrics is None
     assert not server.replica.is_watched
 
 

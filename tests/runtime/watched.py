@@ -1,4 +1,4 @@
-"""A server with its monitor, for tests: on a simulated disk, without a socket."""
+"""A server with its metrics, for tests: on a simulated disk, without a socket."""
 
 from collections import Counter
 from pathlib import Path
@@ -11,7 +11,6 @@ from twisted.internet.task import Clock
 
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
-from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines.register import Register
@@ -19,7 +18,8 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.monitoring.metrics import Metrics
-from multipaxos.runtime.monitoring.monitor import Monitor
+from multipaxos.runtime.monitoring.observers import Observers
+from multipaxos.runtime.monitoring.readings import Readings
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.logins import Logins
@@ -31,9 +31,6 @@ from multipaxos.runtime.peers.readiness import why_not_ready
 from multipaxos.runtime.ports import Host
 from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.system.memory import Headroom
-from multipaxos.trace import Silence
-
-HTTP = Address(host="127.0.0.1", port=9101)
 
 
 def samples(metrics: Metrics) -> dict[str, float]:
@@ -50,9 +47,9 @@ def samples(metrics: Metrics) -> dict[str, float]:
 
 class Watched:
     """
-    The server A of *servers*, with its monitor, on a simulated disk and a clock of the test's.
+    The server A of *servers*, with its metrics, on a simulated disk and a clock of the test's.
 
-    Its messages go nowhere. State: of whom it has heard is up to the test, and what listens.
+    Its messages go nowhere. State: of whom it has heard is up to the test.
     """
 
     cluster = "main"
@@ -72,7 +69,6 @@ class Watched:
         self.requests = SimpleNamespace(headroom=Headroom(2**34))
         self.disk = SimulatedDisk()
         self.silence: dict[str, float | None] = {}
-        self.listening: dict[Address, Any] = {}
         self.replica = compose(strategy_names(master=master))(
             membership=config.membership("A"),
             settings=config.settings,
@@ -82,8 +78,8 @@ class Watched:
         )
         self.clock = clock = BootTimeClock(self.reactor, seconds=self.reactor.seconds)
         self.options = ServerOptions(config=config, uid="A", directory=directory)
-        self.monitor = Monitor(HTTP, seconds=clock.seconds, machine=self.replica.machine)
-        self.watching = self.monitor.watching(Silence())
+        self.metrics = Metrics(seconds=clock.seconds, machine=self.replica.machine)
+        self.watching = Observers(self.metrics)
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
         self.log = OperatorLog(self.replica, clock.seconds)
         self._saves: Counter[bool] = Counter()
@@ -97,7 +93,7 @@ class Watched:
             clock=self.reactor,
             slices=Slices(self.reactor),
             scripts=None,
-            observer=self.monitor.metrics,
+            observer=self.metrics,
         )
         self.driver = Driver(
             self.replica,
@@ -112,12 +108,12 @@ class Watched:
             clock=clock,
             observer=self.watching,
         )
-        self.monitor.listen(server, self._serve, self.port)
+        self.readings = Readings(server, self.port, self.metrics)
 
     def note_save(self, seconds: float) -> None:
         """Count a save, as a server does."""
         Node.note_save(cast("Node", self), seconds)
-        self.monitor.metrics.save_seconds.observe(seconds)
+        self.metrics.save_seconds.observe(seconds)
 
     def silence_seconds(self) -> dict[str, float | None]:
         """Return what the test wants."""
@@ -131,18 +127,9 @@ class Watched:
         """Return what the test wants."""
         return self.problems
 
-    def _serve(self, address: Address, factory: Any, _without_tls: bytes) -> "Watched":
-        """Keep *factory*, and listen in its name."""
-        self.listening[address] = factory
-        return self
-
-    def stopListening(self) -> None:  # noqa: N802 - Twisted's name
-        """Listen no more."""
-        self.listening.clear()
-
     def samples(self) -> dict[str, float]:
         """Return what it shows."""
-        return samples(self.monitor.metrics)
+        return samples(self.metrics)
 
     def hear_clock(
         self, uid: str, *, rate: float = 1.0, since: float = 0.0, minutes: int = 20

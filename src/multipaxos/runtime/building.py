@@ -24,7 +24,7 @@ from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 from multipaxos.trace import FileSink, Sink, TraceObserver
 
 if TYPE_CHECKING:
-    from multipaxos.runtime.monitoring.monitor import Monitor
+    from multipaxos.runtime.monitoring.metrics import Metrics
     from multipaxos.runtime.tls.certificate import ServerCertificate
 
 STORAGES: dict[str, Callable[..., Storage]] = {
@@ -66,7 +66,7 @@ def build_server(
                 options,
                 replica=replica,
                 storage=storage,
-                monitor=_make_monitor(options, clock, replica.machine),
+                metrics=_make_metrics(options, clock, replica.machine),
                 certificate=certificate,
                 observer=TraceObserver(options.uid, clock.seconds, sinks),
                 clock=clock,
@@ -148,14 +148,14 @@ def _open_storage(
     )
 
 
-def _make_monitor(
+def _make_metrics(
     options: ServerOptions, clock: BootTimeClock, machine: StateMachine
-) -> "Monitor | None":
+) -> "Metrics | None":
     if options.metrics_address is None:
         return None
-    from multipaxos.runtime.monitoring.monitor import Monitor  # noqa: PLC0415 - slow import
+    from multipaxos.runtime.monitoring.metrics import Metrics  # noqa: PLC0415 - slow import
 
-    return Monitor(options.metrics_address, seconds=clock.seconds, machine=machine)
+    return Metrics(seconds=clock.seconds, machine=machine)
 
 
 def _make_replica(

@@ -2,6 +2,7 @@
 
 import select
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -10,16 +11,13 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Update
 from multipaxos.configuration.config import Address
-from multipaxos.runtime.monitoring.observers import together
+from multipaxos.runtime.monitoring.observers import Observers, together
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.operations.configuration_drift import differences
 from multipaxos.runtime.operations.reachability import why_unreachable
 from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
-from multipaxos.runtime.peers.messenger import (
-    ListenError,
-    why_not_listening,
-)
+from multipaxos.runtime.peers.messenger import ListenError, why_not_listening
 from multipaxos.runtime.peers.resolver import look_up_own
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.io_worker import IoWorker
@@ -29,7 +27,7 @@ from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.trace import TraceObserver
 
 if TYPE_CHECKING:
-    from multipaxos.runtime.monitoring.monitor import Monitor
+    from multipaxos.runtime.monitoring.metrics import Metrics
 
 BACKLOG = 4096
 """The listen backlog: thousands of clients may connect at once."""
@@ -44,32 +42,34 @@ FINISHING_LOOKS = 100
 
 
 class Server(Node):
-    """A node that serves clients at its *port*, and reports to its *monitor*, if any."""
+    """A node that serves clients at its *port*, and its *metrics*, if it has any."""
 
     def __init__(
         self,
         options: ServerOptions,
         *,
-        monitor: "Monitor | None",
+        metrics: "Metrics | None",
         observer: TraceObserver,
         **parts: Any,
     ) -> None:
         """Take the *parts* of a :class:`Node`; nothing happens before :meth:`listen`."""
-        watching = monitor.watching(observer) if monitor else None
+        traces = [observer] if observer.sinks else []
+        watching = Observers(*traces, metrics) if metrics else None
         super().__init__(options, observer=observer, watching=watching, **parts)
-        self.monitor = monitor
-        if monitor:
-            on_saved = together([self.note_save, monitor.metrics.save_seconds.observe])
+        self.metrics = metrics
+        if metrics:
+            on_saved = together([self.note_save, metrics.save_seconds.observe])
             self.driver.host = replace(self.driver.host, on_saved=on_saved)
         self.port = ClientPort(
             self,
             clock=self.reactor,
             slices=self.slices,
             scripts=Scripts(self),
-            observer=monitor.metrics if monitor else None,
+            observer=metrics,
             connections_max=make_room_for(CONNECTIONS_MAX),
         )
         self._tcp: Any = None
+        self._http = ExitStack()
 
     def listen(self) -> None:
         """Open the sockets; NotStartedError if an address cannot be listened on."""
@@ -81,11 +81,11 @@ class Server(Node):
         if self.certificate is not None:
             port = self._encrypted(port, resp.error("ERR this server takes clients with TLS only"))
         self._tcp = self._listen_tcp(self.options.client_address, port)
-        if self.monitor:
-            self.monitor.listen(self, self._serve_http, self.port)
+        if self.metrics:
+            self._serve_metrics(self.metrics)
         is_open_to_epoll = hasattr(select, "epoll") and self.certificate is None
         if is_open_to_epoll and self.options.owns_process and not self.is_plain:
-            served = self.monitor.metrics.served if self.monitor else None
+            served = self.metrics.served if self.metrics else None
             self.port.io_worker = IoWorker(self.port, on_served=served)
 
     def cautions(self) -> Iterator[str]:
@@ -146,16 +146,20 @@ class Server(Node):
             self._tcp.stopListening()
         self.port.close()
         self.port.scripts.close()
-        if self.monitor:
-            self.monitor.close()
+        self._http.close()
 
     # -- internals ---------------------------------------------------------------------------------
 
-    def _serve_http(self, address: Address, port: Any, without_tls: bytes) -> Any:
+    def _serve_metrics(self, metrics: "Metrics") -> None:
+        from multipaxos.runtime.monitoring import http_port, readings  # noqa: PLC0415 - slow import
+
+        port = http_port.HttpPort(readings.Readings(self, self.port, metrics), reactor=self.reactor)
+        self._http.callback(port.close)
         if self.options.is_https:
             # Health checkers can rarely present a certificate.
-            port = self._encrypted(port, without_tls, is_for_anybody=True)
-        return self._listen_tcp(address, port)
+            port = self._encrypted(port, http_port.WITHOUT_TLS, is_for_anybody=True)
+        assert self.options.metrics_address is not None, "otherwise nothing is measured"
+        self._http.callback(self._listen_tcp(self.options.metrics_address, port).stopListening)
 
     def _encrypted(self, port: Any, to_others: bytes, *, is_for_anybody: bool = False) -> Any:
         """Wrap *port* in TLS; *to_others* is the reply to a client without TLS."""

@@ -1,6 +1,8 @@
 """An HTTP server with limits on connections, idle time and request size."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import Any
 
 from twisted.internet.interfaces import IAddress
@@ -8,6 +10,13 @@ from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 from typing_extensions import override
+
+HEADERS = {
+    "Server": "multipaxos",
+    "Cache-Control": "no-store",
+    "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'",
+    "X-Content-Type-Options": "nosniff",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +61,14 @@ class BoundedConnections(WrappingFactory):
         """Close all connections."""
         for connection in tuple(self.protocols):
             connection.abortConnection()
+
+
+def respond(request: Request, status: HTTPStatus, body: bytes, headers: Mapping[str, str]) -> bytes:
+    """Give the response to *request* its *status* and *headers*; return what to send of *body*."""
+    request.setResponseCode(status, status.phrase.encode())
+    for name, value in {**HEADERS, **headers, "Content-Length": str(len(body))}.items():
+        request.responseHeaders.setRawHeaders(name, [value])
+    return b"" if request.method == b"HEAD" else body
 
 
 class _BodyTooLargeError(Exception):

@@ -1,7 +1,6 @@
 """The HTTP port: metrics, health and readiness, for programs that watch the server; read only."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Any
 from typing import Protocol as Interface
@@ -10,25 +9,19 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request
 from typing_extensions import override
 
-from multipaxos.runtime.monitoring.bounded_http import BoundedConnections, Bounds
+from multipaxos.runtime.monitoring.bounded_http import BoundedConnections, Bounds, respond
 
 CONNECTIONS_MAX = 50
 IDLE_SECONDS_MAX = 120
 """When an idle connection is closed. Prometheus scrapes about once a minute."""
 
 TEXT = "text/plain; charset=utf-8"
-HEADERS = {
-    "Server": "multipaxos",
-    "Cache-Control": "no-store",
-    "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'",
-    "X-Content-Type-Options": "nosniff",
-}
 INDEX = """\
 multipaxos {title}
 
-/metrics metrics for Prometheus /healthz 200 while the server works; otherwise 503 and the reason
-/readyz 200 if it can decide links; otherwise 503 and what it waits for
-"""
+/metrics  metrics for Prometheus
+/healthz  200 while the server works; otherwise 503 and the reason
+/readyz   200 if it can decide links; otherwise 503 and what it waits for"""
 BOUNDS = Bounds(
     connections=CONNECTIONS_MAX,
     idle_seconds=IDLE_SECONDS_MAX,
@@ -61,25 +54,12 @@ class Subject(Interface):
         """Return a reason; None if it can decide with the others."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Page:
-    """A reply: its *body*, content type, *status* and extra *headers*."""
-
-    body: bytes
-    content_type: str = TEXT
-    status: HTTPStatus = HTTPStatus.OK
-    headers: dict[str, str] = field(default_factory=dict)
-
-
 class HttpPort(BoundedConnections):
-    """Serves GET and HEAD, at most *connections_max* connections at a time."""
+    """Serves GET and HEAD."""
 
-    def __init__(
-        self, subject: Subject, *, reactor: Any, connections_max: int = CONNECTIONS_MAX
-    ) -> None:
+    def __init__(self, subject: Subject, *, reactor: Any) -> None:
         """Report on *subject*."""
-        bounds = replace(BOUNDS, connections=connections_max)
-        super().__init__(_Pages(subject), reactor=reactor, bounds=bounds)
+        super().__init__(_Pages(subject), reactor=reactor, bounds=BOUNDS)
 
 
 class _Pages(Resource):
@@ -89,55 +69,40 @@ class _Pages(Resource):
         super().__init__()  # type: ignore[no-untyped-call]
         self.isLeaf = True  # This resource handles every path.
         self._subject = subject
-        self._pages: Mapping[bytes, Callable[[Request], Page]] = {
-            b"/": self._index,
+        self._pages: Mapping[bytes, Callable[[Request], bytes]] = {
+            b"/": lambda asked: _say(asked, HTTPStatus.OK, INDEX.format(title=subject.title)),
             b"/metrics": self._metrics,
-            b"/healthz": lambda _: _verdict(subject.why_not_healthy()),
-            b"/readyz": lambda _: _verdict(subject.why_not_ready()),
+            b"/healthz": lambda asked: _verdict(asked, subject.why_not_healthy()),
+            b"/readyz": lambda asked: _verdict(asked, subject.why_not_ready()),
         }
 
     @override
     def render(self, request: Request) -> bytes:
         """Return the body of the reply; called by Twisted once a request is complete."""
+        if request.method not in (b"GET", b"HEAD"):
+            only = "Only GET and HEAD are served here."
+            return _say(request, HTTPStatus.METHOD_NOT_ALLOWED, only, Allow="GET, HEAD")
         try:
-            page = self._page(request)
+            return self._pages.get(request.path, self._missing)(request)
         except Exception as error:  # noqa: BLE001 - the server goes on, whatever a page met
             fault = f"This is a bug in the program, please report it: {error!r}"
-            page = _sentence(HTTPStatus.INTERNAL_SERVER_ERROR, fault)
-        request.setResponseCode(page.status, page.status.phrase.encode())
-        own = {"Content-Type": page.content_type, "Content-Length": str(len(page.body))}
-        for name, value in (HEADERS | page.headers | own).items():
-            request.responseHeaders.setRawHeaders(name, [value])
-        return b"" if request.method == b"HEAD" else page.body
+            return _say(request, HTTPStatus.INTERNAL_SERVER_ERROR, fault)
 
-    def _page(self, request: Request) -> Page:
-        if request.method not in (b"GET", b"HEAD"):
-            return Page(
-                body=b"Only GET and HEAD are served here.\n",
-                status=HTTPStatus.METHOD_NOT_ALLOWED,
-                headers={"Allow": "GET, HEAD"},
-            )
-        find = self._pages.get(request.path)
-        if find is None:
-            known = ", ".join(path.decode() for path in self._pages)
-            return _sentence(HTTPStatus.NOT_FOUND, f"There is no such page. The pages are {known}.")
-        return find(request)
+    def _missing(self, request: Request) -> bytes:
+        known = ", ".join(path.decode() for path in self._pages)
+        return _say(request, HTTPStatus.NOT_FOUND, f"There is no such page. The pages are {known}.")
 
-    def _index(self, request: Request) -> Page:  # noqa: ARG002 - a page
-        return Page(body=INDEX.format(title=self._subject.title).encode())
-
-    def _metrics(self, request: Request) -> Page:
+    def _metrics(self, request: Request) -> bytes:
         # A header may be repeated; its values are then joined by commas.
         accept = b",".join(request.requestHeaders.getRawHeaders(b"Accept", []))
         body, content_type = self._subject.render(accept.decode("latin-1"))
-        return Page(body=body, content_type=content_type)
+        return respond(request, HTTPStatus.OK, body, {"Content-Type": content_type})
 
 
-def _verdict(why_not: str | None) -> Page:
-    if why_not is None:
-        return Page(body=b"ok\n")
-    return _sentence(HTTPStatus.SERVICE_UNAVAILABLE, why_not)
+def _verdict(request: Request, why_not: str | None) -> bytes:
+    status = HTTPStatus.OK if why_not is None else HTTPStatus.SERVICE_UNAVAILABLE
+    return _say(request, status, why_not or "ok")
 
 
-def _sentence(status: HTTPStatus, text: str) -> Page:
-    return Page(body=f"{text}\n".encode(), status=status)
+def _say(request: Request, status: HTTPStatus, text: str, **headers: str) -> bytes:
+    return respond(request, status, f"{text}\n".encode(), {"Content-Type": TEXT, **headers})

@@ -83,7 +83,8 @@ class Metrics(Collector):
     """
     Counts what a driver and a client port do, as an observer of both.
 
-    State: the counts, which *registry* collects; and when each pending request arrived.
+    State: the counts, which *registry* collects; when each pending request arrived; and why the
+    server has stopped, once it has.
     """
 
     def __init__(self, *, seconds: Callable[[], float], machine: StateMachine) -> None:
@@ -102,6 +103,7 @@ class Metrics(Collector):
         self._read_seconds = Histogram(REQUEST_BUCKETS)
         self._write_seconds = Histogram(REQUEST_BUCKETS)
         self.save_seconds = Histogram(SAVE_BUCKETS)
+        self.stopped_because = "it was stopped"
         self.registry = CollectorRegistry()
         self.registry.register(self)
 
@@ -143,6 +145,10 @@ class Metrics(Collector):
         self._happened[event.kind] += 1
         if event.kind is EventKind.REFUSED:
             self._refused[event.details["reason"]] += 1
+
+    def halted(self, reason: str) -> None:
+        """Keep the *reason*."""
+        self.stopped_because = reason
 
     # -- clients -----------------------------------------------------------------------------------
 

@@ -1,9 +1,10 @@
-"""Gauges, which are read from the server at each scrape."""
+"""What is read from the server at each scrape: its gauges and its health."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from importlib.metadata import version
 from math import inf
 
+from prometheus_client import ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
@@ -13,6 +14,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.quota import MIB
+from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.node.health import room_for
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.peers.arrivals import Refusal
@@ -24,13 +26,25 @@ SILENCE_SECONDS_MAX = 15.0
 
 
 class Readings(Collector):
-    """The gauges of one *server*."""
+    """The gauges and the health of one *server*."""
 
-    def __init__(self, server: Node, port: ClientPort, *, is_ready: Callable[[], bool]) -> None:
-        """Query *server*, its client *port* and *is_ready* at each scrape."""
+    def __init__(self, server: Node, port: ClientPort, metrics: Metrics) -> None:
+        """Add the gauges of *server*, its client *port* and its process to the *metrics*."""
+        self.title = f"server {server.uid} of cluster {server.cluster}"
+        self.render = metrics.render
         self._server = server
-        self._is_ready = is_ready
         self._port = port
+        self._metrics = metrics
+        metrics.registry.register(self)
+        ProcessCollector(registry=metrics.registry)
+
+    def why_not_healthy(self) -> str | None:
+        """Return why the server has stopped serving; None if it still serves."""
+        return self._metrics.stopped_because if self._server.driver.halted else None
+
+    def why_not_ready(self) -> str | None:
+        """Return in words what the server waits for; None if it can decide with the others."""
+        return self.why_not_healthy() or self._server.why_not_ready()
 
     @override
     def collect(self) -> Iterator[Metric]:
@@ -38,7 +52,9 @@ class Readings(Collector):
         server, replica, port = self._server, self._server.replica, self._port
         held_seconds = 0.0 if replica.lease is None else self._seconds_left(replica.lease)
         yield self._identity()
-        yield _gauge("ready", "Whether the server can decide links: 1 or 0.", self._is_ready())
+        yield _gauge(
+            "ready", "Whether the server can decide links: 1 or 0.", not self.why_not_ready()
+        )
         yield _gauge("link_in_progress", "The link in progress.", replica.instance)
         yield _gauge("queue_length", "Updates waiting at this server.", len(replica.queue))
         yield _gauge("connections_open", "Connections of clients.", len(port.connections))

@@ -13,17 +13,11 @@ from multipaxos.instruments.lab.export import served
 from multipaxos.instruments.lab.json_api import Reply, answer_to, refusal
 from multipaxos.instruments.lab.service import Service
 from multipaxos.instruments.lab.web.guard import Guard
+from multipaxos.runtime.monitoring.bounded_http import respond
 
 BODY_BYTES_MAX = 5_000_000
 HTML = "text/html; charset=utf-8"
-HEADERS = {
-    "Server": "multipaxos",
-    "Cache-Control": "no-store",
-    "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'",
-    "Cross-Origin-Resource-Policy": "same-origin",
-    "Referrer-Policy": "no-referrer",
-    "X-Content-Type-Options": "nosniff",
-}
+HEADERS = {"Cross-Origin-Resource-Policy": "same-origin", "Referrer-Policy": "no-referrer"}
 OF_A_PAGE = {"Content-Security-Policy": "frame-ancestors 'none'"}
 """A page has the rest of its policy in it, with the hashes of its script and its styles."""
 NOT_BY_THE_LINK = (
@@ -102,9 +96,6 @@ def _header(request: Request, name: bytes) -> str | None:
 
 
 def _send(request: Request, reply: Reply) -> bytes:
-    request.setResponseCode(reply.status, reply.status.phrase.encode())
-    own = {"Content-Type": reply.content_type, "Content-Length": str(len(reply.body))}
     policy = OF_A_PAGE if reply.content_type == HTML else {}
-    for name, value in (HEADERS | own | policy).items():
-        request.responseHeaders.setRawHeaders(name, [value])
-    return b"" if request.method == b"HEAD" else reply.body
+    headers = {"Content-Type": reply.content_type, **HEADERS, **policy}
+    return respond(request, reply.status, reply.body, headers)
