@@ -7,7 +7,7 @@ from tests.chain.support import CHARTER
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.machines.charter import Charter, Member
-from multipaxos.runtime.operations.configuration_drift import differences
+from multipaxos.runtime.operations.cautions import differences
 
 
 def said(config: Config, charter: Charter | None) -> list[str]:

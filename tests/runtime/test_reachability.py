@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from multipaxos.configuration.config import Address, Config, ServerConfig
-from multipaxos.runtime.operations.reachability import why_unreachable
+from multipaxos.runtime.operations.cautions import why_unreachable
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 

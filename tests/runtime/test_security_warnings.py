@@ -7,7 +7,7 @@ import pytest
 
 from multipaxos.configuration.config import Address, Config, ServerConfig
 from multipaxos.configuration.tls_files import TlsFiles
-from multipaxos.runtime.operations.security_warnings import why_exposed
+from multipaxos.runtime.operations.cautions import why_exposed
 from multipaxos.runtime.options import ServerOptions
 
 TLS = TlsFiles(certificate_file=Path("server.crt"))

@@ -37,7 +37,7 @@ from multipaxos.machines.units import command_from
 from multipaxos.runtime.building import STORAGES, build_server
 from multipaxos.runtime.codec import value_bytes
 from multipaxos.runtime.node.long_reads import LOOK
-from multipaxos.runtime.operations.reachability import why_unreachable
+from multipaxos.runtime.operations.cautions import why_unreachable
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands.own_commands import completed, fault_of

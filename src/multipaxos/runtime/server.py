@@ -13,9 +13,7 @@ from multipaxos.chain.links import Update
 from multipaxos.configuration.config import Address
 from multipaxos.runtime.monitoring.observers import Observers, together
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.operations.configuration_drift import differences
-from multipaxos.runtime.operations.reachability import why_unreachable
-from multipaxos.runtime.operations.security_warnings import why_exposed
+from multipaxos.runtime.operations.cautions import differences, why_exposed, why_unreachable
 from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
 from multipaxos.runtime.peers.messenger import ListenError, why_not_listening
 from multipaxos.runtime.peers.resolver import look_up_own

@@ -1,0 +1,103 @@
+"""Warnings about settings that may be unintended, for whoever starts a server."""
+
+from collections.abc import Callable, Iterator
+from ipaddress import ip_address
+
+from multipaxos.configuration.address import Address, address_or_none
+from multipaxos.configuration.config import Config
+from multipaxos.machines.charter import Charter
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
+
+
+def why_unreachable(
+    config: Config,
+    uid: str,
+    *,
+    look_up: Callable[[Address], tuple[int, SocketAddress]] = look_up_own,
+) -> str | None:
+    """
+    Say why servers on other machines cannot reach *uid*; None if they can, or if there are none.
+
+    On Debian and its derivatives, /etc/hosts maps the machine's own name to 127.0.1.1. A server
+    that listens there starts normally, but no peer can reach it and no cluster forms.
+    """
+    own = config.server(uid).peer
+    others = [other.peer.host for other in config.servers.values() if other.peer.host != own.host]
+    if all(_is_loopback(host) for host in others):
+        return None
+    _, (numeric, _) = look_up(own)
+    if not _is_loopback(numeric):
+        return None
+    if numeric == own.host:
+        return (
+            f"only this machine can reach {numeric}: if other servers run elsewhere, set "
+            f"servers.{uid}.peer in the configuration to an address that they can reach"
+        )
+    return (
+        f"{own.host} is {numeric} here, which only this machine can reach: if other servers run "
+        f"elsewhere, change the address of {own.host} in /etc/hosts, or set servers.{uid}.peer in "
+        "the configuration to an address that they can reach"
+    )
+
+
+def why_exposed(options: ServerOptions) -> str | None:
+    """Describe what an attacker could do to a server with these *options*, or return None."""
+    config, remedies = options.config, {}
+    has_peers = len(config.servers) > 1
+    if config.cluster_key_file is None and has_peers and _is_reachable(options.peer_address):
+        remedies["pose as another server"] = "cluster_key_file"
+    if _is_reachable(options.client_address):
+        asks_for_certificates = config.tls is not None and config.tls.client_ca_file is not None
+        asks_for_passwords = config.client_password is not None or config.users_file is not None
+        if not (asks_for_passwords or asks_for_certificates):
+            remedies["read and change everything"] = "client_password_file"
+        if asks_for_passwords and config.tls is None:
+            remedies["read the password on its way"] = "[tls]"
+    if not remedies:
+        return None
+    attacks, settings = " and ".join(remedies), " and ".join(remedies.values())
+    return f"anybody in its network can {attacks}: set {settings} in the configuration"
+
+
+def differences(config: Config, charter: Charter | None) -> Iterator[str]:
+    """Describe each difference in members or rules between *config* and *charter*, which wins."""
+    if charter is None:
+        return
+    members = [member.uid for member in charter.members]
+    if sorted(members) != sorted(config.servers):
+        yield (
+            f"the configuration lists {', '.join(config.servers)}; the chain's members are "
+            f"{', '.join(members)}, and the chain's list counts ('multipaxos members' changes it)"
+        )
+    lost = [m.uid for m in charter.members if not m.peer and m.uid not in config.servers]
+    if lost:
+        yield f"the addresses of {', '.join(lost)} are unknown: list them in the configuration, too"
+    for member in charter.members:
+        listed = config.servers.get(member.uid)
+        told = (address_or_none(member.peer), address_or_none(member.client))
+        if member.peer and listed is not None and told != (listed.peer, listed.client):
+            yield (
+                f"the configuration has {member.uid} at {listed.peer} and {listed.client}; the "
+                f"chain has it at {member.peer} and {member.client}, which counts unless it "
+                "answers only at the configured peer address"
+            )
+    configured, kept = config.settings.sessions_max, charter.rules.sessions_max
+    if configured != kept:
+        yield (
+            f"settings.sessions_max is {configured}; the chain remembers {kept} clients, and the "
+            "chain's number counts ('multipaxos rules' changes it)"
+        )
+
+
+def _is_reachable(address: Address) -> bool:
+    """Return whether other machines can reach *address*."""
+    _, (numeric, _) = look_up_own(address)
+    return not _is_loopback(numeric)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
