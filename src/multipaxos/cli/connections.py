@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import cache
 
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import bad_config_refused, given_user
+from multipaxos.cli.parameters import given_user
 from multipaxos.client import BadArgumentError
 from multipaxos.client.addresses import Addresses, read_addresses
 from multipaxos.client.blocking import Connect
@@ -17,8 +17,7 @@ def opener(config: Config) -> Connect:
     """Return the function that opens connections to the servers of *config*."""
     if config.tls is None:
         return socket.create_connection
-    with bad_config_refused():
-        return _opener(config.tls)
+    return _opener(config.tls)
 
 
 @cache

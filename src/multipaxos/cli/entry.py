@@ -12,6 +12,7 @@ from typing import Any
 import click
 from typing_extensions import override
 
+from multipaxos.configuration.address import ConfigError
 from multipaxos.system.platforms import why_no_servers
 from multipaxos.trace.words.values import capitalized
 
@@ -71,6 +72,15 @@ def refusing(*kinds: type[Exception]) -> Iterator[None]:
         yield
     except kinds as error:
         raise BadInputError(sentence(error)) from error
+
+
+@contextmanager
+def bad_config_refused() -> Iterator[None]:
+    """Turn a ConfigError into a BadInputError, as is done around every command."""
+    try:
+        yield
+    except ConfigError as error:
+        raise BadInputError(capitalized(str(error))) from error
 
 
 @contextmanager
@@ -166,7 +176,7 @@ class Commands(click.Group):
     @override
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command; report a closed pipe before click exits."""
-        with _reporting_closed_pipe():
+        with _reporting_closed_pipe(), bad_config_refused():
             return super().invoke(ctx)
 
 

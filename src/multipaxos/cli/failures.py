@@ -13,6 +13,7 @@ from multipaxos.cli.entry import (
     EXIT_USAGE,
     FailedError,
     OutputLostError,
+    bad_config_refused,
     sentence,
 )
 from multipaxos.cli.parameters import given_user
@@ -46,7 +47,8 @@ class NoResultError(FailedError):
 def errors_told(*, as_json: bool) -> Iterator[None]:
     """Complete the advice in errors; report them as JSON, one object per line, if *as_json*."""
     try:
-        yield
+        with bad_config_refused():
+            yield
     except OutputLostError:
         raise
     except click.ClickException as error:

@@ -8,7 +8,6 @@ import click
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import (
     FILE,
-    bad_config_refused,
     config_option,
     password_option,
     read_config,
@@ -76,8 +75,7 @@ def keygen(
         write_secret(path, written(keys), replaces=False)
         click.echo(f"{path} holds key {names_of(keys)[-1]}. {COPY}.{_what_follows(keys)}")
         return
-    with bad_config_refused():
-        before = read_keys(path, "FILE")
+    before = read_keys(path, "FILE")
     if not force:
         _check_servers(path, before, read_config(config_path, password_path), timeout_seconds)
     after = before[-1:] if len(before) > 1 else (*before, make_key())

@@ -3,8 +3,8 @@
 import importlib
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
@@ -21,7 +21,6 @@ from multipaxos.cli.tls import files_of_client, tls_options
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.config import (
     Config,
-    ConfigError,
     ServerConfig,
     built_in_config,
     load_config,
@@ -35,7 +34,6 @@ from multipaxos.machines.texts import text_from
 from multipaxos.runtime.codec import value_bytes
 from multipaxos.text_file import TextFileError, read_text, user_path
 from multipaxos.trace import printable
-from multipaxos.trace.words.values import capitalized
 
 CONFIG_VARIABLE = "MULTIPAXOS_CONFIG"
 SECONDS_MAX = 86_400.0
@@ -103,8 +101,7 @@ def whole_number(minimum: int, maximum: int) -> Parsed[int]:
 @Parsed
 def host_and_port(text: str, name: str) -> Address:
     """Parse an address, by the same rules as in the configuration."""
-    with bad_config_refused():
-        return parse_address(text, name)
+    return parse_address(text, name)
 
 
 @Parsed
@@ -296,8 +293,7 @@ def password_option(command: F) -> F:
     """Add ``--user``, which only :func:`given_user` sees, ``--password-file``, and TLS options."""
 
     def keep(context: click.Context, _: click.Parameter, name: str | None) -> None:
-        with bad_config_refused():
-            context.meta[USER] = None if name is None else check_name(name, "--user")
+        context.meta[USER] = None if name is None else check_name(name, "--user")
 
     user = option(
         "--user",
@@ -318,15 +314,6 @@ def given_user() -> str | None:
     return None if context is None else context.meta.get(USER)
 
 
-@contextmanager
-def bad_config_refused() -> Iterator[None]:
-    """Turn a ConfigError into a BadInputError."""
-    try:
-        yield
-    except ConfigError as error:
-        raise BadInputError(capitalized(str(error))) from error
-
-
 def state_directory(config: Config, named: Path | None) -> Path:
     """Return the directory for the state of *config*'s servers: the *named* one, if any."""
     if named is not None:
@@ -337,8 +324,7 @@ def state_directory(config: Config, named: Path | None) -> Path:
         return config.options.state_dir
     from multipaxos.configuration.state_directory import default_directory
 
-    with bad_config_refused():
-        return default_directory(config.cluster)
+    return default_directory(config.cluster)
 
 
 def read_config(
@@ -346,15 +332,12 @@ def read_config(
 ) -> Config:
     """Return the configuration in the file *path*, or the built-in one; *password_path* wins."""
     load = load_servers_or_hosts if takes_hosts else load_config
-    with bad_config_refused():
-        config = (
-            built_in_config() if path is None else load(path, reads_password=password_path is None)
-        )
-        config = replace(config, tls=files_of_client(config.tls, config.patroni))
-        config = replace(config, client_user=given_user() or config.client_user)
-        if password_path is None:
-            return config
-        return replace(config, client_password=read_password(password_path, "--password-file"))
+    config = built_in_config() if path is None else load(path, reads_password=password_path is None)
+    config = replace(config, tls=files_of_client(config.tls, config.patroni))
+    config = replace(config, client_user=given_user() or config.client_user)
+    if password_path is None:
+        return config
+    return replace(config, client_password=read_password(password_path, "--password-file"))
 
 
 def server_of(config: Config, uid: str) -> ServerConfig:

@@ -16,7 +16,6 @@ from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.cli.parameters import (
     CONFIG_VARIABLE,
     FilePath,
-    bad_config_refused,
     file_option,
     must_be,
     number_option,
@@ -71,8 +70,7 @@ def setup(folder: Path, typed: tuple[str, ...], wheel: Path | None, **options: A
         listed, known = {}, {}
     servers = _with_hosts(known, hosts, options)
     text += plan.tables_of(server for uid, server in servers.items() if uid not in listed)
-    with bad_config_refused():
-        cluster = read_config(tomllib.loads(text), path, reads_password=False).cluster
+    cluster = read_config(tomllib.loads(text), path, reads_password=False).cluster
     hosts = {uid: hosts[uid] for uid in hosts if uid not in known or not (folder / uid).exists()}
     if not hosts:
         raise BadInputError(f"{folder} has these hosts already, so nothing was written.")
@@ -110,8 +108,7 @@ def _host(name: str, uid: str) -> str:
     if name.count(":") == 1 or "]:" in name:
         raise must_be(f"The host of {uid}", "without a port; see --client-port", name)
     bare = name.removeprefix("[").removesuffix("]")
-    with bad_config_refused():
-        return parse_address(str(Address(host=bare or "?", port=1)), f"the host of {uid}").host
+    return parse_address(str(Address(host=bare or "?", port=1)), f"the host of {uid}").host
 
 
 def _is_numeric(host: str) -> bool:
@@ -122,14 +119,13 @@ def _is_numeric(host: str) -> bool:
 
 def _servers_so_far(path: Path) -> tuple[Servers, Servers]:
     """Return the servers that *path* lists, and these together with those that were added since."""
-    with bad_config_refused():
-        listed = load_config(path, reads_password=False).servers
-        known = dict(listed)
-        for other in sorted(path.parent.glob(f"*/{path.name}")):
-            uid = other.parent.name
-            if uid not in listed and uid != plan.CLIENTS:
-                servers = load_config(other, reads_password=False).servers
-                known |= {uid: servers[uid]} if uid in servers else {}
+    listed = load_config(path, reads_password=False).servers
+    known = dict(listed)
+    for other in sorted(path.parent.glob(f"*/{path.name}")):
+        uid = other.parent.name
+        if uid not in listed and uid != plan.CLIENTS:
+            servers = load_config(other, reads_password=False).servers
+            known |= {uid: servers[uid]} if uid in servers else {}
     return listed, known
 
 

@@ -17,7 +17,6 @@ from multipaxos.cli.connections import as_addresses_say, opener, read_via
 from multipaxos.cli.failures import errors_told, failure_of
 from multipaxos.cli.parameters import (
     F,
-    bad_config_refused,
     config_option,
     json_option,
     password_option,
@@ -137,8 +136,7 @@ class Targets:
 def _find_server(config: Config, name: str) -> Server:
     if ":" in name:
         # An address may belong to a cluster whose configuration is not on this machine.
-        with bad_config_refused():
-            return Server(parse_address(name, "an address in --via").endpoint, None)
+        return Server(parse_address(name, "an address in --via").endpoint, None)
     return Server(server_of(config, name).client.endpoint, Identity(config.cluster, name))
 
 

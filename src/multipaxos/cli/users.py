@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.entry import BadInputError, writing
-from multipaxos.cli.parameters import FILE, bad_config_refused, file_option, refuse_options
+from multipaxos.cli.parameters import FILE, file_option, refuse_options
 from multipaxos.cli.results import table_lines
 from multipaxos.cli.whole_file import write_secret
 from multipaxos.configuration import users as users_file
@@ -78,22 +78,21 @@ def users(
     refuse_options(unfit, f"{{option}} does not go with {action}.")
     if (name is None) != (action == "list"):
         raise BadInputError("Use 'users FILE', or 'users FILE ACTION NAME'.")
-    with bad_config_refused():
-        if name is None:
-            click.echo("\n".join(_lines_of(users_file.read_users(path, "FILE"))))
-            return
-        given = User(
-            certificates=tuple(map(_text, certificates)),
-            read=tuple(users_file.prefix_of(_text(each), "--read") for each in read),
-            write=tuple(users_file.prefix_of(_text(each), "--write") for each in write),
-            admin=admin,
-        )
-        if action in ("grant", "revoke") and given == User():
-            raise BadInputError(f"Say what to {action}: --read, --write, --admin or --certificate.")
-        if password_path is not None and password_path.resolve() == path.resolve():
-            raise BadInputError(f"--password-file names {path}, the users' file: name another.")
-        with _taking_turns(path.resolve()):
-            _edit(path, action, users_file.check_name(name, "NAME"), given, password_path)
+    if name is None:
+        click.echo("\n".join(_lines_of(users_file.read_users(path, "FILE"))))
+        return
+    given = User(
+        certificates=tuple(map(_text, certificates)),
+        read=tuple(users_file.prefix_of(_text(each), "--read") for each in read),
+        write=tuple(users_file.prefix_of(_text(each), "--write") for each in write),
+        admin=admin,
+    )
+    if action in ("grant", "revoke") and given == User():
+        raise BadInputError(f"Say what to {action}: --read, --write, --admin or --certificate.")
+    if password_path is not None and password_path.resolve() == path.resolve():
+        raise BadInputError(f"--password-file names {path}, the users' file: name another.")
+    with _taking_turns(path.resolve()):
+        _edit(path, action, users_file.check_name(name, "NAME"), given, password_path)
 
 
 def _text(typed: str) -> str:

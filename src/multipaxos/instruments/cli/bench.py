@@ -9,7 +9,6 @@ import click
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import (
-    bad_config_refused,
     directory_option,
     given_user,
     machine_option,
@@ -173,8 +172,7 @@ def _access(via: Addresses | None, password_path: Path | None) -> "Access":
         )
     user, password = (None, None) if via is None else (given_user() or via.user, via.password)
     if password_path is not None:
-        with bad_config_refused():
-            password = read_password(password_path, "--password-file")
+        password = read_password(password_path, "--password-file")
     if files is None:
         return Access(uses_tls=via is not None and bool(via.uses_tls), user=user, password=password)
     named = (files.ca_file, files.certificate_file, files.key_file)

@@ -12,7 +12,6 @@ from rich.progress import BarColumn, MofNCompleteColumn
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
 from multipaxos.cli.output import open_console
-from multipaxos.cli.parameters import bad_config_refused
 from multipaxos.instruments.bench.access import Access
 from multipaxos.instruments.bench.admin_client import AdminClient, AdminError, find_master
 from multipaxos.instruments.bench.child_process import LoadFailedError
@@ -140,14 +139,13 @@ class Bench:
         return directory
 
     def _cluster(self, directory: Path, servers: int) -> BenchCluster:
-        with bad_config_refused():
-            return BenchCluster(
-                directory,
-                servers,
-                state=self.options.content.state,
-                options=self.options.server_options,
-                settings=self.options.settings,
-            )
+        return BenchCluster(
+            directory,
+            servers,
+            state=self.options.content.state,
+            options=self.options.server_options,
+            settings=self.options.settings,
+        )
 
     def _fail_over(self, cluster: BenchCluster) -> None:
         content = replace(self.options.content, counting=True)

@@ -12,7 +12,6 @@ import click
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.parameters import (
     CONFIG_VARIABLE,
-    bad_config_refused,
     config_option,
     data_option,
     elect_master_option,
@@ -32,11 +31,7 @@ from multipaxos.composition import compose, describe
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option
-from multipaxos.instruments.cli.processes import (
-    POLL_SECONDS,
-    interrupt_at_end,
-    write_config,
-)
+from multipaxos.instruments.cli.processes import POLL_SECONDS, interrupt_at_end, write_config
 from multipaxos.runtime.operations.log_output import free_output
 from multipaxos.trace.console import more_with_verbose, stack_lines
 
@@ -134,13 +129,12 @@ def _prepare(
         return config, ["--state-dir", str(state_directory(config, directory))]
     # Another number of servers is another cluster, and must not load the state of three servers.
     assert servers is not None
-    with bad_config_refused():
-        config = built_in_config(
-            servers,
-            cluster=f"main-of-{servers}",
-            peer_port=PEER_PORTS + 10 * servers + 1,
-            client_port=CLIENT_PORTS + 10 * servers + 1,
-        )
+    config = built_in_config(
+        servers,
+        cluster=f"main-of-{servers}",
+        peer_port=PEER_PORTS + 10 * servers + 1,
+        client_port=CLIENT_PORTS + 10 * servers + 1,
+    )
     directory = state_directory(config, directory)
     path = directory / "cluster.toml"
     try:

@@ -14,7 +14,7 @@ from typing_extensions import override
 
 from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError
-from multipaxos.configuration.config import Config
+from multipaxos.configuration.config import Config, ConfigError
 from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.lab_page import open_lab
 from multipaxos.instruments.cli.processes import take_ends
@@ -121,7 +121,7 @@ class _Controlled(Children):
         try:
             with targets.value() as replicated:
                 replicated.set(*words)
-        except (ClientError, TypeError, click.ClickException) as error:
+        except (ClientError, ConfigError, TypeError, click.ClickException) as error:
             return str(error)
         milliseconds = (time.monotonic() - began) * 1000
         return f"{uid} has set {printable(value, length_max=60)} after {milliseconds:.1f} ms."
