@@ -7,8 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from multipaxos.cli import main
-from multipaxos.cli.connections import as_addresses_say, read_via
-from multipaxos.cli.parameters import password_option, read_config
+from multipaxos.cli.connections import as_addresses_say, client_config, login_options, read_via
 from multipaxos.configuration.config import built_in_config
 from multipaxos.configuration.tls_files import TlsFiles
 
@@ -23,9 +22,9 @@ def used(directory: Path, tls: str, *options: str) -> TlsFiles | None:
     found: list[TlsFiles | None] = []
 
     @click.command()
-    @password_option
-    def command(password_path: Path | None) -> None:
-        found.append(read_config(path, password_path).tls)
+    @login_options
+    def command() -> None:
+        found.append(client_config(path).tls)
 
     CliRunner().invoke(command, options, catch_exceptions=False)
     return found[0]

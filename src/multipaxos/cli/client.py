@@ -4,16 +4,10 @@ from pathlib import Path
 
 import click
 
+from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told, interruption_told
-from multipaxos.cli.parameters import (
-    check_value,
-    config_option,
-    password_option,
-    read_config,
-    server_of,
-    timeout_option,
-)
+from multipaxos.cli.parameters import check_value, config_option, server_of, timeout_option
 from multipaxos.cli.requests import tell
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.waiting import wait_explained
@@ -26,7 +20,7 @@ from multipaxos.trace import printable
 @click.argument("value")
 @click.option("--no-wait", is_flag=True, help="Send the value without waiting for the outcome.")
 @timeout_option(default=5.0)
-@password_option
+@login_options
 @config_option
 @errors_told(as_json=False)
 def client(
@@ -34,7 +28,6 @@ def client(
     value: str,
     no_wait: bool,
     timeout_seconds: float,
-    password_path: Path | None,
     config_path: Path | None,
 ) -> None:
     """
@@ -43,7 +36,7 @@ def client(
     Exit code 0: the value is chosen. Exit code 1: the server could not be reached, refused the
     value, or did not answer in time; in the last case the value may or may not be chosen.
     """
-    config = read_config(config_path, password_path)
+    config = client_config(config_path)
     server_of(config, uid)
     targets = Targets.of(config, timeout_seconds, uid)
     check_value(value, config)

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 import click
 
 from multipaxos.chain.links import Code
+from multipaxos.cli.connections import given_login, option_of
 from multipaxos.cli.entry import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
@@ -16,8 +17,6 @@ from multipaxos.cli.entry import (
     bad_config_refused,
     sentence,
 )
-from multipaxos.cli.parameters import given_user
-from multipaxos.cli.tls import GIVEN, option_of
 from multipaxos.client import (
     AuthenticationError,
     ClientError,
@@ -60,16 +59,11 @@ def errors_told(*, as_json: bool) -> Iterator[None]:
 
 def completed(advice: str) -> str:
     """Give the commands in *advice* the options with which this command has found its cluster."""
-    context = click.get_current_context()
-    via = context.params.get("via")
-    options = {
-        "--config": context.params.get("config_path"),
-        "--via": via and ("ADDRESSES" if "@" in via else via),  # Never show a password.
-        "--user": given_user(),
-        "--password-file": context.params.get("password_path"),
-    }
-    files = context.meta.get(GIVEN, {})
-    return with_options(advice, options | {option_of(name): path for name, path in files.items()})
+    typed = click.get_current_context().params
+    via = typed.get("via")
+    shown = via and ("ADDRESSES" if "@" in via else via)  # Never show a password.
+    options = {"config": typed.get("config_path"), "via": shown, **given_login()}
+    return with_options(advice, {option_of(name): value for name, value in options.items()})
 
 
 @contextmanager

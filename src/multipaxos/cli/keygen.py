@@ -5,14 +5,9 @@ from pathlib import Path
 
 import click
 
+from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.parameters import (
-    FILE,
-    config_option,
-    password_option,
-    read_config,
-    timeout_option,
-)
+from multipaxos.cli.parameters import FILE, config_option, timeout_option
 from multipaxos.cli.whole_file import write_secret
 from multipaxos.configuration.cluster_key import Keys, make_key, names_of, read_keys, written
 from multipaxos.configuration.config import Config
@@ -41,7 +36,7 @@ COPY = "Copy the file to each server's host, in any order"
     help="With --next, do not ask the servers first whether all of them have FILE's newest key.",
 )
 @timeout_option(default=5.0)
-@password_option
+@login_options
 @config_option
 def keygen(
     path: Path,
@@ -49,7 +44,6 @@ def keygen(
     is_next: bool,
     force: bool,
     timeout_seconds: float,
-    password_path: Path | None,
     config_path: Path | None,
 ) -> None:
     """
@@ -77,7 +71,7 @@ def keygen(
         return
     before = read_keys(path, "FILE")
     if not force:
-        _check_servers(path, before, read_config(config_path, password_path), timeout_seconds)
+        _check_servers(path, before, client_config(config_path), timeout_seconds)
     after = before[-1:] if len(before) > 1 else (*before, make_key())
     write_secret(path.resolve(), written(after), replaces=True)
     did = "is no longer" if len(before) > 1 else "is now also"

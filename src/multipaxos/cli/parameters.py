@@ -5,7 +5,6 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -17,18 +16,9 @@ from click.core import ParameterSource
 from typing_extensions import override
 
 from multipaxos.cli.entry import BadInputError, sentence
-from multipaxos.cli.tls import files_of_client, tls_options
 from multipaxos.configuration.address import Address, parse_address
-from multipaxos.configuration.config import (
-    Config,
-    ServerConfig,
-    built_in_config,
-    load_config,
-    load_servers_or_hosts,
-)
-from multipaxos.configuration.password import read_password
+from multipaxos.configuration.config import Config, ServerConfig, built_in_config, load_config
 from multipaxos.configuration.server_defaults import TRANSPORTS
-from multipaxos.configuration.users import check_name
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.machines.texts import text_from
 from multipaxos.runtime.codec import value_bytes
@@ -38,8 +28,6 @@ from multipaxos.trace import printable
 CONFIG_VARIABLE = "MULTIPAXOS_CONFIG"
 SECONDS_MAX = 86_400.0
 SHOWN_LENGTH_MAX = 40
-USER = f"{__name__}.user"
-"""The key under which click's context stores ``--user``."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -289,31 +277,6 @@ verbose_option = option(
 )
 
 
-def password_option(command: F) -> F:
-    """Add ``--user``, which only :func:`given_user` sees, ``--password-file``, and TLS options."""
-
-    def keep(context: click.Context, _: click.Parameter, name: str | None) -> None:
-        context.meta[USER] = None if name is None else check_name(name, "--user")
-
-    user = option(
-        "--user",
-        metavar="NAME",
-        callback=keep,
-        expose_value=False,
-        help="The user to log in as. Default: the configuration's client_user.",
-    )
-    text = "A file with the clients' password. Default: the file that the configuration names."
-    file = FilePath(what="file")
-    add = file_option("--password-file", "password_path", type=file, help=text)
-    return user(add(tls_options(file)(command)))
-
-
-def given_user() -> str | None:
-    """Return the value of ``--user``, if this command has that option."""
-    context = click.get_current_context(silent=True)
-    return None if context is None else context.meta.get(USER)
-
-
 def state_directory(config: Config, named: Path | None) -> Path:
     """Return the directory for the state of *config*'s servers: the *named* one, if any."""
     if named is not None:
@@ -327,17 +290,9 @@ def state_directory(config: Config, named: Path | None) -> Path:
     return default_directory(config.cluster)
 
 
-def read_config(
-    path: Path | None, password_path: Path | None = None, *, takes_hosts: bool = False
-) -> Config:
-    """Return the configuration in the file *path*, or the built-in one; *password_path* wins."""
-    load = load_servers_or_hosts if takes_hosts else load_config
-    config = built_in_config() if path is None else load(path, reads_password=password_path is None)
-    config = replace(config, tls=files_of_client(config.tls, config.patroni))
-    config = replace(config, client_user=given_user() or config.client_user)
-    if password_path is None:
-        return config
-    return replace(config, client_password=read_password(password_path, "--password-file"))
+def read_config(path: Path | None) -> Config:
+    """Return the configuration in the file *path*, or the built-in one."""
+    return built_in_config() if path is None else load_config(path)
 
 
 def server_of(config: Config, uid: str) -> ServerConfig:

@@ -9,6 +9,7 @@ from typing import IO
 import click
 
 from multipaxos.cli.backup import PIPE, in_words
+from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, refusing
 from multipaxos.cli.inspect import reading
 from multipaxos.cli.parameters import (
@@ -16,8 +17,6 @@ from multipaxos.cli.parameters import (
     config_option,
     data_option,
     machine_option,
-    password_option,
-    read_config,
     server_of,
     state_directory,
 )
@@ -44,7 +43,7 @@ ASKING_SECONDS = 2.0
     "is always checked."
 )
 @data_option
-@password_option
+@login_options
 @config_option
 def restore(
     path: Path,
@@ -52,7 +51,6 @@ def restore(
     quiet: bool,
     state: str | None,
     directory: Path | None,
-    password_path: Path | None,
     config_path: Path | None,
 ) -> None:
     """
@@ -66,7 +64,7 @@ def restore(
     Exit code 0: start the servers now. Exit code 1: the backup is damaged, or this release cannot
     run it. Exit code 2: the servers already have a state, or the command is invalid.
     """
-    config = read_config(config_path, password_path)
+    config = client_config(config_path)
     server_of(config, uid)
     directory = state_directory(config, directory)
     _refuse_if_there_is_data(config, directory, uid)

@@ -13,17 +13,15 @@ from typing import Any, NamedTuple, Self, cast
 import click
 from typing_extensions import override
 
-from multipaxos.cli.connections import as_addresses_say, opener, read_via
-from multipaxos.cli.failures import errors_told, failure_of
-from multipaxos.cli.parameters import (
-    F,
-    config_option,
-    json_option,
-    password_option,
-    read_config,
-    server_of,
-    timeout_option,
+from multipaxos.cli.connections import (
+    as_addresses_say,
+    client_config,
+    login_options,
+    opener,
+    read_via,
 )
+from multipaxos.cli.failures import errors_told, failure_of
+from multipaxos.cli.parameters import F, config_option, json_option, server_of, timeout_option
 from multipaxos.client import Client, ClientError, Endpoint, Identity, Value, connect
 from multipaxos.client.servers import shown
 from multipaxos.configuration.address import parse_address
@@ -168,20 +166,18 @@ def cluster_options(*, timeout: Callable[[F], F], has_json: bool = True) -> Call
             via: str | None,
             timeout_seconds: float,
             as_json: bool = False,
-            password_path: Path | None,
             config_path: Path | None,
             **own: Any,
         ) -> Any:
             with errors_told(as_json=as_json):
-                config = read_config(config_path, password_path, takes_hosts=True)
+                config = client_config(config_path, takes_hosts=True)
                 if via is None and config.patroni is not None:
                     via = config.patroni.hosts
                 if via is not None:
-                    addresses = read_via(via)
-                    config = as_addresses_say(config, addresses, keeps_password=bool(password_path))
+                    config = as_addresses_say(config, read_via(via))
                 return command(Targets.of(config, timeout_seconds, via, as_json=as_json), **own)
 
-        added = password_option(config_option(with_targets))
+        added = login_options(config_option(with_targets))
         return via_option(timeout(cast("F", json_option(added) if has_json else added)))
 
     return decorate

@@ -21,26 +21,32 @@ GREETING_SECONDS = 10.0
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
     """
-    The TLS settings and the *user* and *password*, if any.
+    The *user* and *password*, if any, and for TLS the files of the CA, a certificate and its key.
 
-    The files are those of ``TlsFiles``, as strings, because they are passed to a load process as
-    JSON.
+    The files are strings, because they are passed to a load process as JSON.
     """
 
-    uses_tls: bool = False
-    ca_file: str | None = None
-    certificate_file: str | None = None
-    key_file: str | None = None
+    tls_files: tuple[str | None, ...] = ()
     user: str | None = None
     password: str | None = None
 
+    @classmethod
+    def of(cls, tls: TlsFiles | None, user: str | None, password: str | None) -> "Access":
+        """Return the access with the files *tls*, if any."""
+        files = () if tls is None else (tls.ca_file, tls.certificate_file, tls.key_file)
+        return cls(
+            tls_files=tuple(None if file is None else str(file) for file in files),
+            user=user,
+            password=password,
+        )
+
     def enter(self, opened: socket.socket, host: str) -> socket.socket:
         """Start TLS and authenticate on *opened* as needed; return the socket. Raises OSError."""
-        if not self.uses_tls and self.password is None:
+        if not self.tls_files and self.password is None:
             return opened
         opened.settimeout(GREETING_SECONDS)
         try:
-            if self.uses_tls:
+            if self.tls_files:
                 opened = _context(self).wrap_socket(opened, server_hostname=host)
             if self.password is not None:
                 _authenticate(opened, *filter(None, [self.user]), self.password)
@@ -63,8 +69,7 @@ def _authenticate(opened: socket.socket, *login: str) -> None:
 
 @cache
 def _context(access: Access) -> SSLContext:
-    files = (access.ca_file, access.certificate_file, access.key_file)
-    ca, certificate, key = [None if file is None else Path(file) for file in files]
+    ca, certificate, key = [None if file is None else Path(file) for file in access.tls_files]
     context = context_of(TlsFiles(ca_file=ca, certificate_file=certificate, key_file=key))
     context.sslsocket_class = _NonBlockingSocket
     return context

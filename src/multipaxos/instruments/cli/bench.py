@@ -2,33 +2,28 @@
 
 import sys
 from itertools import product
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
+from multipaxos.cli.connections import client_config, given_login, login_options
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import (
     directory_option,
-    given_user,
     machine_option,
     number_option,
     option,
-    password_option,
     refuse_options,
     seconds_option,
     state_directory_option,
     whole_number,
 )
-from multipaxos.cli.tls import files_of_client
 from multipaxos.client.addresses import Addresses
 from multipaxos.configuration.config import SERVERS_MAX
-from multipaxos.configuration.password import read_password
-from multipaxos.instruments.bench.plan import STATES
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
+from multipaxos.instruments.bench.plan import STATES, Content, Load
 from multipaxos.instruments.cli.bench_parameters import addresses, list_of, setting, share, words
-
-if TYPE_CHECKING:
-    from multipaxos.instruments.bench.access import Access
 
 CLIENTS_MAX = 10_000
 PIPELINE_MAX = 10_000
@@ -102,7 +97,7 @@ FAILOVER_SERVERS_MIN = 3
     "multipaxos-bench: and deletes them at the end; with --state-machine register, it overwrites "
     "the value.",
 )
-@password_option
+@login_options
 @click.option(
     "--setting",
     "settings",
@@ -135,7 +130,6 @@ def bench(via: Addresses | None, **given: Any) -> None:
     directory, and puts load on them from other processes. It measures every combination of the
     listed values once.
     """
-    from multipaxos.instruments.bench.plan import Content, Load
     from multipaxos.instruments.cli.bench_run import Bench, BenchOptions
 
     if via is not None:
@@ -153,7 +147,7 @@ def bench(via: Addresses | None, **given: Any) -> None:
         content=Content(**{name: given.pop(name) for name in ("state", "keys", "value_bytes")}),
         sizes=sizes,
         via=() if via is None else via.endpoints(),
-        access=_access(via, given.pop("password_path")),
+        access=_access(via),
         settings=dict(given.pop("settings")),
         server_options=given.pop("server_options") or (),
         **given,
@@ -161,30 +155,17 @@ def bench(via: Addresses | None, **given: Any) -> None:
     sys.exit(Bench(options).run())
 
 
-def _access(via: Addresses | None, password_path: Path | None) -> "Access":
+def _access(via: Addresses | None) -> Access:
     """Return the credentials for the servers in --via."""
-    from multipaxos.instruments.bench.access import Access
-
-    files = files_of_client(None)
-    if via is None and (files or password_path or given_user()):
-        raise BadInputError(
-            "--user, --password-file and --tls-... are for the servers that --via names."
-        )
-    user, password = (None, None) if via is None else (given_user() or via.user, via.password)
-    if password_path is not None:
-        password = read_password(password_path, "--password-file")
-    if files is None:
-        return Access(uses_tls=via is not None and bool(via.uses_tls), user=user, password=password)
-    named = (files.ca_file, files.certificate_file, files.key_file)
-    ca, certificate, key = [None if file is None else str(file) for file in named]
-    return Access(
-        uses_tls=True,
-        ca_file=ca,
-        certificate_file=certificate,
-        key_file=key,
-        user=user,
-        password=password,
-    )
+    if via is None:
+        if given_login():
+            raise BadInputError(
+                "--user, --password-file and --tls-... are for the servers that --via names."
+            )
+        return NO_CREDENTIALS
+    own = client_config(None)
+    files = own.tls or (TlsFiles() if via.uses_tls else None)
+    return Access.of(files, own.client_user or via.user, own.client_password or via.password)
 
 
 def _check_failover(sizes: tuple[int, ...], via: Addresses | None, state: str) -> None:
