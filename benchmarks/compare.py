@@ -17,6 +17,8 @@ import click
 import msgspec
 from rich.console import Console
 
+from multipaxos.instruments.bench.plan import BenchError
+
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
@@ -32,11 +34,8 @@ from benchmarks.rivals.ours import Ours
 from benchmarks.rivals.pysyncobj_nodes import PySyncObjNodes, UnbatchedPySyncObjNodes
 from benchmarks.rivals.system import RivalError, System
 
-from multipaxos.instruments.bench.admin_client import AdminError
-from multipaxos.instruments.bench.child_process import LoadFailedError
 from multipaxos.instruments.bench.machine import Machine, is_in_memory, this_machine
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.metrics import CountsError
 from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
 from multipaxos.instruments.bench.runner import Kill, measure
 from multipaxos.instruments.cli.processes import interrupt_once
@@ -53,7 +52,7 @@ SYSTEMS: tuple[type[System], ...] = (
     PySyncObjNodes,
     UnbatchedPySyncObjNodes,
 )
-FAILURES = (RivalError, AdminError, CountsError, LoadFailedError, click.ClickException)
+FAILURES = (RivalError, BenchError, click.ClickException)
 ROOT = Path(__file__).parents[1]
 SIZES = (3, 5, 7)
 KILL_AFTER_SECONDS = 2.0
@@ -297,7 +296,11 @@ def _method(
     others = "".join(f", {name} {version}" for name, version in versions.items() if name != OURS)
     turns = "once" if options.repeat == 1 else f"{options.repeat} times, and medians count"
     sentences = [
-        f"Measured on {machine.title}{others}.",
+        (
+            f"Measured on {machine.processors} x {machine.processor}, "
+            f"{machine.memory_bytes / 1e9:.0f} GB, {machine.file_system or 'an unknown file system'}, "
+            f"{machine.system}, Python {machine.python}, multipaxos {machine.multipaxos}{others}."
+        ),
         f"Each load ran for {options.seconds:g} s, {turns}.",
         f"The machine's load average was {load_before:.1f} before the run.",
         _set_up(options),

@@ -12,7 +12,6 @@ from tests.bench.examples import histogram_of, measurement, observation, result_
 
 from multipaxos.instruments.bench.figures import over_time_figure, throughput_figure, write_plots
 from multipaxos.instruments.bench.files import (
-    NotReplaceableError,
     check_directory,
     loads_csv,
     over_time_csv,
@@ -20,7 +19,7 @@ from multipaxos.instruments.bench.files import (
 )
 from multipaxos.instruments.bench.machine import this_machine
 from multipaxos.instruments.bench.measurement import measurement_of
-from multipaxos.instruments.bench.plan import Load
+from multipaxos.instruments.bench.plan import BenchError, Load
 from multipaxos.instruments.bench.table import client_rows, cost_rows, server_rows
 from multipaxos.instruments.cli.bench_output import check_output, write_output
 
@@ -105,7 +104,7 @@ def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
     for text in ('{"kind": "holiday"}', '{"accuracy": 0.9}', "[]", "no JSON"):
         path.write_text(text, encoding="utf-8")
 
-        with pytest.raises(NotReplaceableError, match="is left as it is"):
+        with pytest.raises(BenchError, match="is left as it is"):
             check_directory(tmp_path)
 
         assert path.read_text(encoding="utf-8") == text

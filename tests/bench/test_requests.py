@@ -1,6 +1,7 @@
 """What clients send: encoded before, with the replies that they must get."""
 
 import random
+from itertools import starmap
 from typing import Any
 
 import hiredis
@@ -36,7 +37,7 @@ def answers_of(entry: Entry, texts: dict[bytes, bytes]) -> list[bytes | None]:
 def filled(content: Content) -> dict[bytes, bytes]:
     """Return the texts of a dictionary in which all keys of *content* were written once."""
     texts: dict[bytes, bytes] = {}
-    for request in filling(content):
+    for request in starmap(pack, filling(content)):
         [[name, *pairs]] = parsed(request)
         assert name == b"MSET"
         texts.update(zip(pairs[::2], pairs[1::2], strict=True))
@@ -85,14 +86,14 @@ def test_a_register_has_one_value() -> None:
 
     commands = {tuple(command) for entry in entries for command in parsed(entry.request)}
     assert commands == {(b"SET", content.value(0)), (b"GET",)}
-    assert [parsed(request) for request in filling(content)] == [[[b"SET", content.value(0)]]]
+    assert [*filling(content)] == [(b"SET", content.value(0))]
 
 
 def test_large_values_are_written_some_at_a_time() -> None:
     """No command is larger than a server takes, as long as a single value is not."""
     content = Content(keys=10, value_bytes=200_000)
 
-    requests = list(filling(content))
+    requests = list(starmap(pack, filling(content)))
 
     assert all(len(request) < 1_000_000 for request in requests)
     assert len(filled(content)) == 10

@@ -17,9 +17,9 @@ from tests.live.scripted import serving
 
 from multipaxos.cli import main
 from multipaxos.instruments.bench import figures
-from multipaxos.instruments.bench.child_process import LoadFailedError, LoadProcess
+from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.plan import Content, Endpoint, Load, LoadPlan
+from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint, Load, LoadPlan
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli import bench_run
 from multipaxos.instruments.cli.processes import free_ports, wait_until
@@ -145,7 +145,7 @@ def test_unreachable_servers_are_reported() -> None:
     )
     with (
         LoadProcess(plan) as process,
-        pytest.raises(LoadFailedError, match=r"cannot find host\.invalid"),
+        pytest.raises(BenchError, match=r"cannot find host\.invalid"),
     ):
         process.wait_until_ready(WAIT_SECONDS_MAX)
 

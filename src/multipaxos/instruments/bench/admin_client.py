@@ -1,7 +1,6 @@
 """One-off commands to a Redis-compatible server, outside the measured load."""
 
 import json
-import socket
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, suppress
 from typing import Any
@@ -9,62 +8,54 @@ from typing import Any
 import hiredis
 from typing_extensions import override
 
+from multipaxos.client import ClientError
+from multipaxos.client.blocking import BlockingShell
+from multipaxos.client.lookup import open_in_time
+from multipaxos.client.shell import finish
 from multipaxos.client.wire import pack
 from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
-from multipaxos.instruments.bench.plan import Content, Endpoint
+from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint
 from multipaxos.instruments.bench.requests import filling
+from multipaxos.system.clock import boot_seconds
 
 ANSWER_SECONDS_MAX = 60.0
 DELETED_TOGETHER = 1000
-
-
-class AdminError(Exception):
-    """A server refused or did not answer; the message has no final full stop."""
 
 
 class AdminClient(AbstractContextManager["AdminClient"]):
     """A blocking connection that sends one command at a time."""
 
     def __init__(self, endpoint: Endpoint, access: Access = NO_CREDENTIALS) -> None:
-        """Connect to *endpoint*, or raise AdminError."""
+        """Connect to *endpoint*, or raise BenchError."""
         self.name = f"the server at {endpoint[0]}:{endpoint[1]}"
-        self._reader = hiredis.Reader()
+        self._shell = BlockingShell(
+            lambda at, seconds: access.enter(open_in_time(at, seconds), at[0])
+        )
         try:
-            opened = socket.create_connection(endpoint, timeout=ANSWER_SECONDS_MAX)
-            self._socket = access.enter(opened, endpoint[0])
-            self._socket.settimeout(ANSWER_SECONDS_MAX)
-        except OSError as error:
-            raise AdminError(f"cannot reach {self.name}: {error.strerror or error}") from error
+            finish(self._shell.open(endpoint, boot_seconds() + ANSWER_SECONDS_MAX))
+        except ClientError as error:
+            raise BenchError(f"cannot reach {self.name}: {error}") from error
 
     @override
     def __exit__(self, *_: object) -> None:
-        self._socket.close()
+        self._shell.close()
 
     def ask(self, *arguments: bytes) -> Any:
-        """Return the reply to a command; raise AdminError on an error reply or a timeout."""
-        return self.send(pack(*arguments))
-
-    def send(self, request: bytes) -> Any:
-        """Return the reply to an already encoded command."""
+        """Return the reply to a command; raise BenchError on an error reply or a timeout."""
+        deadline = boot_seconds() + ANSWER_SECONDS_MAX
         try:
-            self._socket.sendall(request)
-            while (reply := self._reader.gets()) is False:
-                data = self._socket.recv(1 << 16)
-                if not data:
-                    raise AdminError(f"{self.name} closed the connection")
-                self._reader.feed(data)
-        except OSError as error:
-            raise AdminError(f"{self.name} did not answer: {error.strerror or error}") from error
-        except hiredis.ProtocolError as error:
-            raise AdminError(f"{self.name} does not speak the protocol of Redis") from error
+            finish(self._shell.send(pack(*arguments), deadline))
+            reply = finish(self._shell.receive(deadline))
+        except ClientError as error:
+            raise BenchError(f"{self.name} did not answer: {error}") from error
         if isinstance(reply, hiredis.ReplyError):
-            raise AdminError(f"{self.name} answered: {reply}")
+            raise BenchError(f"{self.name} answered: {reply}")
         return reply
 
     def fill(self, content: Content) -> None:
         """Write every key that the load will read."""
-        for request in filling(content):
-            self.send(request)
+        for command in filling(content):
+            self.ask(*command)
 
     def clear(self, content: Content) -> None:
         """Delete the keys of *content*."""
@@ -99,7 +90,7 @@ def _first(
     endpoints: Iterable[Endpoint], is_it: Callable[[AdminClient], bool], access: Access
 ) -> Endpoint | None:
     for endpoint in endpoints:
-        with suppress(AdminError), AdminClient(endpoint, access) as admin:
+        with suppress(BenchError), AdminClient(endpoint, access) as admin:
             if is_it(admin):
                 return endpoint
     return None

@@ -11,16 +11,12 @@ from typing import Any
 import msgspec
 from typing_extensions import override
 
-from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.plan import BenchError, LoadPlan
 from multipaxos.instruments.bench.tally import LoadResult
 
 END_SECONDS_MAX = 5.0
 
 PROGRAM = (sys.executable, "-m", "multipaxos.instruments.bench.load_process")
-
-
-class LoadFailedError(Exception):
-    """A load process produced no result; the message has no final full stop."""
 
 
 class LoadProcess(AbstractContextManager["LoadProcess"]):
@@ -63,11 +59,11 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         self._reader.join()
 
     def wait_until_ready(self, seconds: float) -> None:
-        """Wait until all clients are connected, or raise LoadFailedError."""
+        """Wait until all clients are connected, or raise BenchError."""
         if not self._ready.wait(seconds):
-            raise LoadFailedError(f"the clients were not connected within {seconds:.0f} seconds")
+            raise BenchError(f"the clients were not connected within {seconds:.0f} seconds")
         if self._failure is not None:
-            raise LoadFailedError(self._failure)
+            raise BenchError(self._failure)
 
     def begin(self) -> None:
         """Start the load."""
@@ -79,7 +75,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         if self._reader.is_alive():
             return False
         if self._failure is not None or self.result is None:
-            raise LoadFailedError(self._failure or "a load process ended without a result")
+            raise BenchError(self._failure or "a load process ended without a result")
         return True
 
     def _say(self, line: bytes) -> None:

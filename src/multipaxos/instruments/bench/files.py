@@ -10,6 +10,7 @@ import msgspec
 
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.measurement import Measurement, Slice
+from multipaxos.instruments.bench.plan import BenchError
 
 KIND = "multipaxos bench"
 VERSION = 1
@@ -20,23 +21,19 @@ OVER_TIME = "over-time.csv"
 LATENCY_FIELDS = ("p50_seconds", "p99_seconds", "p999_seconds", "max_seconds")
 
 
-class NotReplaceableError(Exception):
-    """The directory holds a file that must not be overwritten."""
-
-
 def check_directory(directory: Path) -> None:
     """
     Create *directory* if necessary, and check that the results can be written there.
 
-    Raises NotReplaceableError if they would overwrite an unrelated file, and OSError if they cannot
+    Raises BenchError if they would overwrite an unrelated file, and OSError if they cannot
     be written.
     """
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / RESULTS
     if path.exists() and not _is_ours(path):
-        raise NotReplaceableError(
+        raise BenchError(
             f"{path} exists and is not the result of a benchmark: it is left as it is. Name "
-            "another directory."
+            "another directory"
         )
     for name in (RESULTS, LOADS, OVER_TIME):
         (directory / name).open("ab").close()

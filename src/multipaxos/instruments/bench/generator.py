@@ -14,7 +14,7 @@ from multipaxos.instruments.bench.connection import (
     address_of,
     make_poller,
 )
-from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.plan import BenchError, LoadPlan
 from multipaxos.instruments.bench.requests import counting_entry, tape
 from multipaxos.instruments.bench.tally import LoadResult, Tally
 
@@ -24,10 +24,6 @@ REPORT_SECONDS = 0.2
 TURN_SECONDS_MAX = 0.02
 RESTING_TURN_SECONDS = 0.001
 CONNECT_SECONDS_MAX = 10.0
-
-
-class NotConnectedError(Exception):
-    """The clients could not connect to the servers before the load started."""
 
 
 class LoadGenerator:
@@ -76,7 +72,7 @@ class LoadGenerator:
         ]
 
     def connect(self) -> None:
-        """Connect all clients; NotConnectedError if that fails for too long."""
+        """Connect all clients; BenchError if that fails for too long."""
         for client in self._clients:
             self._open(client)
         deadline = monotonic_ns() + round(CONNECT_SECONDS_MAX * 1e9)
@@ -84,7 +80,7 @@ class LoadGenerator:
             self._turn()
             if monotonic_ns() > deadline:
                 missing = sum(not client.is_open for client in self._clients)
-                raise NotConnectedError(
+                raise BenchError(
                     f"{missing} of {len(self._clients)} clients could not connect{self._why}"
                 )
 

@@ -11,8 +11,8 @@ import sys
 
 import msgspec
 
-from multipaxos.instruments.bench.generator import LoadGenerator, NotConnectedError
-from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.generator import LoadGenerator
+from multipaxos.instruments.bench.plan import BenchError, LoadPlan
 from multipaxos.runtime.redis.port.file_limit import make_room_for
 
 
@@ -23,7 +23,7 @@ def main() -> None:
         _make_room(plan.load.clients)
         loader = LoadGenerator(plan, report=_report, is_orphan=_is_orphan)
         loader.connect()
-    except (OSError, NotConnectedError) as error:
+    except (OSError, BenchError) as error:
         _tell({"failed": str(error)})
         return
     _tell({"ready": True})
@@ -35,7 +35,7 @@ def main() -> None:
 def _make_room(clients: int) -> None:
     granted = make_room_for(clients)
     if granted < clients:
-        raise NotConnectedError(
+        raise BenchError(
             f"the system lets a process have {granted} connections, not {clients}: see ulimit -n, "
             "or use more processes"
         )

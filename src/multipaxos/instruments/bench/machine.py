@@ -52,15 +52,6 @@ class Machine:
     multipaxos: str
     file_system: str
 
-    @property
-    def title(self) -> str:
-        """A one-line description."""
-        return (
-            f"{self.processors} x {self.processor}, {self.memory_bytes / 1e9:.0f} GB, "
-            f"{self.file_system or 'an unknown file system'}, {self.system}, "
-            f"Python {self.python}, multipaxos {self.multipaxos}"
-        )
-
 
 def this_machine(directory: Path) -> Machine:
     """Describe this machine, including the file system of the state *directory*."""

@@ -144,7 +144,7 @@ def measurement_of(
         requests_per_second=rate,
         latency=Latency.of(whole),
         seen=seen,
-        counted=None if counts is None else counts.answers,
+        counted=None if counts is None else counts["answers"],
         errors=dict(sum((Counter(result.errors) for result in results), Counter[str]())),
         unknown=unknown,
         uses=uses,
@@ -174,8 +174,8 @@ def _work(
     if counts is None or not writes:
         return None, None, None
     # Every server counts every link.
-    per_link = writes * servers / counts.links if counts.links else None
-    return counts.saves / writes, counts.messages / writes, per_link
+    per_link = writes * servers / counts["links"] if counts["links"] else None
+    return counts["saves"] / writes, counts["messages"] / writes, per_link
 
 
 def _uses(observed: Observation) -> list[ServerUse]:
@@ -207,6 +207,6 @@ def _failover(results: Sequence[LoadResult], observed: Observation) -> Failover 
 
 def _faults(seen: int, unknown: int, counts: Counts | None) -> list[str]:
     """Check the servers' count against the clients'; it may be higher by up to *unknown*."""
-    if counts is None or seen <= counts.answers <= seen + unknown:
+    if counts is None or seen <= counts["answers"] <= seen + unknown:
         return []
-    return [f"The clients saw {seen:,} answers, but the servers counted {counts.answers:,}."]
+    return [f"The clients saw {seen:,} answers, but the servers counted {counts['answers']:,}."]

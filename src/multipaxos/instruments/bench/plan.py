@@ -11,6 +11,10 @@ STATES = ("dictionary", "register")
 KEY_PREFIX = "multipaxos-bench:"
 
 
+class BenchError(Exception):
+    """A server or a load process has failed; the message has no final full stop."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
     """

@@ -45,16 +45,16 @@ def counting_entry(pipeline: int, key: bytes) -> Entry:
     return Entry(pack(b"INCR", key) * pipeline, None, None, 0, pipeline)
 
 
-def filling(content: Content, bytes_max: int = 1 << 19) -> Iterator[bytes]:
+def filling(content: Content, bytes_max: int = 1 << 19) -> Iterator[tuple[bytes, ...]]:
     """Yield the commands that write every key once, in batches."""
     if content.state == "register":
-        yield pack(b"SET", content.value(0))
+        yield (b"SET", content.value(0))
         return
     together = max(1, bytes_max // (content.value_bytes + 64))
     for first in range(0, content.keys, together):
         numbers = range(first, min(first + together, content.keys))
         pairs = [(content.key(number), content.value(number)) for number in numbers]
-        yield pack(b"MSET", *(part for pair in pairs for part in pair))
+        yield (b"MSET", *(part for pair in pairs for part in pair))
 
 
 def _entry(load: Load, content: Content, rng: random.Random) -> Entry:

@@ -5,12 +5,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 
-from multipaxos.instruments.bench.child_process import LoadFailedError, LoadProcess
+from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.generator import CONNECT_SECONDS_MAX, DRAIN_SECONDS_MAX
 from multipaxos.instruments.bench.machine import Usage, usage_of
 from multipaxos.instruments.bench.measurement import Measurement, Observation, measurement_of
 from multipaxos.instruments.bench.metrics import Counts, counts_at
-from multipaxos.instruments.bench.plan import Endpoint, LoadPlan
+from multipaxos.instruments.bench.plan import BenchError, Endpoint, LoadPlan
 from multipaxos.instruments.bench.tally import LoadResult
 
 POLL_SECONDS = 0.1
@@ -68,8 +68,7 @@ def measure(
     """
     Run *plan* against *target* from a number of *processes*, and return the results.
 
-    *on_progress* receives the answers per second and the errors so far. Raises LoadFailedError or
-    CountsError.
+    *on_progress* receives the answers per second and the errors so far. Raises BenchError.
     """
     # A killed server's counters are lost.
     counts = None if kill is not None else target.counts()
@@ -163,5 +162,5 @@ class _Run:
                 pass
         results = [load.result for load in self.loads if load.result is not None]
         if len(results) < len(self.loads):
-            raise LoadFailedError("a load process did not finish in time")
+            raise BenchError("a load process did not finish in time")
         return results

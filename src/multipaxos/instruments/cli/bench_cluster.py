@@ -12,8 +12,8 @@ from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config, ConfigError, ServerConfig, load_config
 from multipaxos.instruments.bench.access import NO_CREDENTIALS
 from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
-from multipaxos.instruments.bench.metrics import CountsError, counts_at
-from multipaxos.instruments.bench.plan import Content, Endpoint
+from multipaxos.instruments.bench.metrics import counts_at
+from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.processes import (
@@ -149,7 +149,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
             return False
         try:
             counts_at(_metrics_of(self.config.servers[uid]))
-        except CountsError:
+        except BenchError:
             return False
         return True
 

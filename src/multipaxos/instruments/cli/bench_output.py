@@ -9,10 +9,11 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from multipaxos.cli.entry import BadInputError, writing
-from multipaxos.instruments.bench.files import NotReplaceableError, check_directory, write_files
+from multipaxos.cli.entry import BadInputError, refusing, writing
+from multipaxos.instruments.bench.files import check_directory, write_files
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.measurement import Measurement
+from multipaxos.instruments.bench.plan import BenchError
 from multipaxos.instruments.bench.table import Row, client_rows, cost_rows, server_rows
 from multipaxos.trace.colours import AMBER, GREEN, RED
 
@@ -82,12 +83,8 @@ def _tell_consistency(console: Console, measurements: Sequence[Measurement]) -> 
 
 def check_output(directory: Path) -> None:
     """Refuse a *directory* that cannot be written; warn before the run if plots are impossible."""
-    try:
+    with writing(directory, BadInputError), refusing(BenchError):
         check_directory(directory)
-    except NotReplaceableError as error:
-        raise BadInputError(str(error)) from error
-    except OSError as error:
-        raise BadInputError(f"{directory} cannot be written: {error.strerror}.") from error
     if find_spec("matplotlib") is None:
         click.echo(
             "There are no plots without matplotlib: pip install 'multipaxos[bench]'.", err=True

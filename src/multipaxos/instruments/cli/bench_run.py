@@ -13,12 +13,10 @@ from rich.progress import BarColumn, MofNCompleteColumn
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
 from multipaxos.cli.output import open_console
 from multipaxos.instruments.bench.access import Access
-from multipaxos.instruments.bench.admin_client import AdminClient, AdminError, find_master
-from multipaxos.instruments.bench.child_process import LoadFailedError
+from multipaxos.instruments.bench.admin_client import AdminClient, find_master
 from multipaxos.instruments.bench.machine import Machine, is_in_memory, this_machine
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.metrics import CountsError
-from multipaxos.instruments.bench.plan import Content, Endpoint, Load, LoadPlan
+from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint, Load, LoadPlan
 from multipaxos.instruments.bench.runner import Kill, Target, measure
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
 from multipaxos.instruments.cli.bench_output import check_output, tell, write_output
@@ -80,7 +78,7 @@ class Bench:
                     self._measure_own()
         except KeyboardInterrupt:
             interrupted = True
-        except (AdminError, CountsError, LoadFailedError) as error:
+        except BenchError as error:
             raise FailedError(sentence(error)) from error
         tell(self.console, self.measurements)
         if self.options.output is not None and self.measurements:
@@ -177,7 +175,7 @@ class Bench:
                 self._measure(Target(), self._plan(load, (master,)))
         finally:
             if self.options.content.state == "dictionary":
-                with suppress(AdminError), AdminClient(master, self.options.access) as admin:
+                with suppress(BenchError), AdminClient(master, self.options.access) as admin:
                     admin.clear(self.options.content)
 
     # -- either ------------------------------------------------------------------------------------
