@@ -298,7 +298,8 @@ def _method(
     sentences = [
         (
             f"Measured on {machine.processors} x {machine.processor}, "
-            f"{machine.memory_bytes / 1e9:.0f} GB, {machine.file_system or 'an unknown file system'}, "
+            f"{machine.memory_bytes / 1e9:.0f} GB, "
+            f"{machine.file_system or 'an unknown file system'}, "
             f"{machine.system}, Python {machine.python}, multipaxos {machine.multipaxos}{others}."
         ),
         f"Each load ran for {options.seconds:g} s, {turns}.",

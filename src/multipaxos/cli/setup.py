@@ -25,7 +25,7 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.configuration.address import PORT_MAX, Address, parse_address
 from multipaxos.configuration.advice import quoted
-from multipaxos.configuration.config import ServerConfig, load_config, read_config
+from multipaxos.configuration.config import ServerConfig, load_config, read_config, tables_of
 from multipaxos.configuration.limits import is_cluster_name, is_uid
 from multipaxos.trace.words.values import phrase
 
@@ -69,7 +69,7 @@ def setup(folder: Path, typed: tuple[str, ...], wheel: Path | None, **options: A
         text = plan.new_config(options["cluster"], has_host_names=has_host_names)
         listed, known = {}, {}
     servers = _with_hosts(known, hosts, options)
-    text += plan.tables_of(server for uid, server in servers.items() if uid not in listed)
+    text += tables_of(server for uid, server in servers.items() if uid not in listed)
     cluster = read_config(tomllib.loads(text), path, reads_password=False).cluster
     hosts = {uid: hosts[uid] for uid in hosts if uid not in known or not (folder / uid).exists()}
     if not hosts:

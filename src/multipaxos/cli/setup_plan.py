@@ -9,7 +9,7 @@ from typing import TypeAlias
 from multipaxos.cli.certificates import Pair, issue, make_ca
 from multipaxos.cli.parameters import CONFIG_VARIABLE
 from multipaxos.configuration import cluster_key, users
-from multipaxos.configuration.config import ServerConfig
+from multipaxos.configuration.config import ServerConfig, tables_of
 from multipaxos.configuration.password_hash import hash_password, make_password
 
 Files: TypeAlias = dict[str, bytes]
@@ -29,16 +29,6 @@ def mode_of(name: str) -> int:
     if name.endswith((".key", ".password", "users.toml")):
         return 0o600
     return 0o755 if name.endswith(".sh") else 0o644
-
-
-def tables_of(servers: Iterable[ServerConfig]) -> str:
-    """Return the tables that list *servers* in a configuration."""
-    lines = []
-    for server in servers:
-        addresses = {"peer": server.peer, "client": server.client, "metrics": server.metrics}
-        lines.append(f"\n[servers.{server.uid}]\n")
-        lines += [f'{key} = "{address}"\n' for key, address in addresses.items() if address]
-    return "".join(lines)
 
 
 def new_config(cluster: str, *, has_host_names: bool) -> str:

@@ -30,7 +30,7 @@ A cluster's servers, addresses and settings: built in, or read from a TOML file.
 """
 
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, fields, replace
 from functools import partial
@@ -78,6 +78,12 @@ class ServerConfig:
     peer: Address
     client: Address
     metrics: Address | None = None
+
+    @property
+    def addresses(self) -> dict[str, Address]:
+        """The addresses that it has, by their keys."""
+        named = {"peer": self.peer, "client": self.client, "metrics": self.metrics}
+        return {key: address for key, address in named.items() if address is not None}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -248,6 +254,15 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
     )
 
 
+def tables_of(servers: Iterable[ServerConfig]) -> str:
+    """Return the tables that list *servers* in a configuration."""
+    lines = []
+    for server in servers:
+        lines.append(f"\n[servers.{server.uid}]\n")
+        lines += [f'{key} = "{address}"\n' for key, address in server.addresses.items()]
+    return "".join(lines)
+
+
 def _read_password(document: Mapping[str, object], directory: Path, *, reads: bool) -> str | None:
     key = "client_password_file"
     path = read_path(document, key, directory, "password")
@@ -318,10 +333,9 @@ def _refuse_shared(servers: Mapping[str, ServerConfig]) -> None:
     # A peer address also accepts TCP, so it cannot double as a client address.
     key_of: dict[Address, str] = {}
     for uid, server in servers.items():
-        addresses = {"peer": server.peer, "client": server.client, "metrics": server.metrics}
-        for key, address in addresses.items():
+        for key, address in server.addresses.items():
             ours = f"servers.{uid}.{key}"
-            if address is not None and key_of.setdefault(address, ours) != ours:
+            if key_of.setdefault(address, ours) != ours:
                 raise ConfigError(
                     f"{key_of[address]} and {ours} are both {address}: every address may be used "
                     "only once"

@@ -8,12 +8,10 @@ from pathlib import Path
 from typing_extensions import override
 
 from multipaxos.cli.entry import FailedError
-from multipaxos.configuration.address import Address
-from multipaxos.configuration.config import Config, ConfigError, ServerConfig, load_config
+from multipaxos.configuration.config import Config, ConfigError, load_config
 from multipaxos.instruments.bench.access import NO_CREDENTIALS
 from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
-from multipaxos.instruments.bench.metrics import counts_at
-from multipaxos.instruments.bench.plan import BenchError, Content, Endpoint
+from multipaxos.instruments.bench.plan import Content, Endpoint
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.processes import (
@@ -54,11 +52,10 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
 
         *options* are passed to each server of *program*. They reach each other at *peer_host*.
         """
-        self.config = Config(
-            cluster="bench",
-            servers=_servers_with_metrics(UIDS[:servers], peer_host),
-            cluster_key_file=key_file,
-        )
+        listed = loopback_servers(UIDS[:servers], has_metrics=True)
+        for uid, own in listed.items():
+            listed[uid] = replace(own, peer=replace(own.peer, host=peer_host))
+        self.config = Config(cluster="bench", servers=listed, cluster_key_file=key_file)
         self.processes: dict[str, ServerProcess] = {}
         self.master = ""
         self.access = NO_CREDENTIALS
@@ -77,33 +74,35 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
 
     @override
     def __exit__(self, *_: object) -> None:
-        end_all(list(self.processes.values()))
+        end_all(self.processes.values())
 
     def start(self) -> None:
         """Start all servers, and wait until they serve and have a master."""
         for uid in self.config.servers:
             self.processes[uid] = ServerProcess(uid, self._options, program=self._program)
-        wait_until(lambda: all(map(self._is_ready, self.processes)), seconds=START_SECONDS_MAX)
-        for uid in self.processes:
-            self._check(uid)
+        started = self.processes.values()
+        wait_until(
+            lambda: all(each.is_ready or each.exit_code is not None for each in started),
+            seconds=START_SECONDS_MAX,
+        )
+        for process in started:
+            if process.exit_code is not None or not process.is_ready:
+                said = " ".join(process.lines[-3:]) or "it printed nothing"
+                raise FailedError(f"Server {process.uid} did not start: {said}")
         self.find_master()
 
     def find_master(self) -> None:
         """Look up the current master; FailedError if there is none in time."""
-
-        def is_found() -> bool:
-            found = find_holder(self.endpoints.values(), self.access)
-            self.master = next((uid for uid, own in self.endpoints.items() if own == found), "")
-            return bool(self.master)
-
-        if not wait_until(is_found, seconds=START_SECONDS_MAX):
+        uids = {endpoint: uid for uid, endpoint in self.endpoints.items()}
+        found = wait_until(lambda: find_holder(uids, self.access), seconds=START_SECONDS_MAX)
+        if found is None:
             raise FailedError("No server became the master.")
+        self.master = uids[found]
 
     @property
     def endpoints(self) -> dict[str, Endpoint]:
         """The client address of each server, by uid."""
-        servers = self.config.servers.values()
-        return {server.uid: (server.client.host, server.client.port) for server in servers}
+        return {uid: own.client.endpoint for uid, own in self.config.servers.items()}
 
     @property
     def target(self) -> Target:
@@ -111,7 +110,9 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         return Target(
             servers=len(self.processes),
             pids={uid: process.pid for uid, process in self.processes.items()},
-            metrics={uid: _metrics_of(server) for uid, server in self.config.servers.items()},
+            metrics={
+                uid: own.metrics.endpoint for uid, own in self.config.servers.items() if own.metrics
+            },
             master=self.master,
         )
 
@@ -140,40 +141,3 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
                 f"{sum(found.values()):,} writes were applied, of {most:,} that were asked for."
             )
         return faults
-
-    def _is_ready(self, uid: str) -> bool:
-        process = self.processes[uid]
-        if process.exit_code is not None:
-            return True  # It will never get ready; the next check reports it.
-        if not process.is_ready:
-            return False
-        try:
-            counts_at(_metrics_of(self.config.servers[uid]))
-        except BenchError:
-            return False
-        return True
-
-    def _check(self, uid: str) -> None:
-        process = self.processes[uid]
-        if process.exit_code is not None or not self._is_ready(uid):
-            said = " ".join(process.lines[-3:]) or "it printed nothing"
-            raise FailedError(f"Server {uid} did not start: {said}")
-
-
-def _servers_with_metrics(uids: str, peer_host: str) -> dict[str, ServerConfig]:
-    # The ports of the second half serve the metrics of the first.
-    found = list(loopback_servers([f"{place}" for place in range(2 * len(uids))]).values())
-    return {
-        uid: replace(
-            own,
-            uid=uid,
-            peer=Address(host=peer_host, port=own.peer.port),
-            metrics=Address(host="127.0.0.1", port=spare.client.port),
-        )
-        for uid, own, spare in zip(uids, found, found[len(uids) :], strict=False)
-    }
-
-
-def _metrics_of(server: ServerConfig) -> Endpoint:
-    assert server.metrics is not None
-    return server.metrics.host, server.metrics.port

@@ -1,6 +1,5 @@
 """The demo's servers: real processes to ask, kill and restart."""
 
-import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -13,13 +12,12 @@ from multipaxos.chain.links import Chosen
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
-    POLL_SECONDS,
     ServerProcess,
     end_all,
     loopback_servers,
+    wait_until,
     write_config,
 )
-from multipaxos.machines.state_machine import Result
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 120.0
@@ -51,7 +49,7 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
 
     @override
     def __exit__(self, *_: object) -> None:
-        end_all(list(self.processes.values()))
+        end_all(self.processes.values())
 
     # -- processes ---------------------------------------------------------------------------------
 
@@ -85,21 +83,13 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
         except ClientError:
             return None
 
-    def propose(self, uid: str, value: str) -> int:
-        """Propose *value* through *uid*; return the link that holds it."""
+    def execute(self, uid: str, *command: str) -> Chosen:
+        """Return the link and the result of *command*, sent through *uid*."""
         with self._client(uid) as client:
-            return self._chosen(client.propose(value, timeout_seconds=WAIT_SECONDS_MAX), uid).link
-
-    def compare_and_set(self, uid: str, expected: str, new: str) -> bool:
-        """Set the value to *new* through *uid* if it is *expected*; return whether it was."""
-        with self._client(uid) as client:
-            outcome = client.execute("CAS", expected, new, timeout_seconds=WAIT_SECONDS_MAX)
-            return self._chosen(outcome, uid).result is True
-
-    def get(self, uid: str) -> Result:
-        """Return the value as *uid* reads it."""
-        with self._client(uid) as client:
-            return self._chosen(client.get(timeout_seconds=WAIT_SECONDS_MAX), uid).result
+            outcome = client.execute(*command, timeout_seconds=WAIT_SECONDS_MAX)
+        if not isinstance(outcome, Chosen):
+            raise StepFailedError(f"server {uid} did not apply the update: {outcome}")
+        return outcome
 
     def history(self, uid: str) -> list[HistoryLink]:
         """Return the links that *uid* keeps."""
@@ -108,11 +98,9 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
 
     def wait(self, find: Callable[[], T | None], otherwise: str) -> T:
         """Return the first true result of *find*; fail the step if none comes in time."""
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
-        while not (found := find()):
-            check(time.monotonic() < deadline, f"{otherwise} in {WAIT_SECONDS_MAX:.0f} seconds")
-            time.sleep(POLL_SECONDS)
-        return found
+        if found := wait_until(find, seconds=WAIT_SECONDS_MAX):
+            return found
+        raise StepFailedError(f"{otherwise} in {WAIT_SECONDS_MAX:.0f} seconds")
 
     def wait_for_status(
         self, uid: str, condition: Callable[[dict[str, Any]], bool], otherwise: str
@@ -122,7 +110,7 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
 
     def check_reads(self, value: str, uids: Iterable[str] = UIDS) -> None:
         """Fail the step unless all of *uids* read *value*."""
-        read = {uid: self.get(uid) for uid in uids}
+        read = {uid: self.execute(uid, "GET").result for uid in uids}
         check(set(read.values()) == {value}, f'not all servers read "{value}": {read}')
 
     def wait_for_master(self, uids: Sequence[str] = UIDS) -> str:
@@ -148,13 +136,7 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
         return lines[: end + 1]
 
     def _client(self, uid: str) -> Client:
-        own = self.config.servers[uid].client
-        return Client([(own.host, own.port)])
-
-    def _chosen(self, outcome: object, uid: str) -> Chosen:
-        if not isinstance(outcome, Chosen):
-            raise StepFailedError(f"server {uid} did not apply the update: {outcome}")
-        return outcome
+        return Client([self.config.servers[uid].client.endpoint])
 
 
 def check(holds: bool, otherwise: str) -> None:

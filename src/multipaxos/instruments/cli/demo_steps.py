@@ -42,7 +42,7 @@ def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
         "to ignore lower ones. Phase 2: A asks them to accept it. As soon as two of the three "
         "have, the value is chosen for good."
     )
-    link = cluster.propose("A", FIRST)
+    link = cluster.execute("A", "SET", FIRST).link
     narrator.excerpt(cluster.output_of_link("A", link))
     cluster.check_reads(FIRST)
     narrator.found(f'Link {link} holds "{FIRST}"; clients of A, B and C all read it.')
@@ -58,9 +58,9 @@ def let_one_win(cluster: DemoCluster, narrator: Narrator) -> None:
     uids = ("A", "C")
     with ThreadPoolExecutor() as clients:
         asked = [
-            clients.submit(cluster.compare_and_set, uid, FIRST, f"{uid} was first") for uid in uids
+            clients.submit(cluster.execute, uid, "CAS", FIRST, f"{uid} was first") for uid in uids
         ]
-        won = [uid for uid, each in zip(uids, asked, strict=True) if each.result()]
+        won = [uid for uid, each in zip(uids, asked, strict=True) if each.result().result]
     check(len(won) == 1, f"not exactly one of the two succeeded, but {won}")
     cluster.check_reads(f"{won[0]} was first")
     narrator.found(
@@ -85,7 +85,7 @@ def choose_without_it(cluster: DemoCluster, narrator: Narrator) -> None:
         "Two of three are still a majority. Any two majorities share a server, so no chosen value "
         "can be missed."
     )
-    link = cluster.propose("A", SECOND)
+    link = cluster.execute("A", "SET", SECOND).link
     narrator.excerpt(cluster.output_of_link("A", link)[-1:])
     cluster.check_reads(SECOND, ("A", "C"))
     narrator.found(f'Link {link} holds "{SECOND}"; A and C read it.')
@@ -120,7 +120,7 @@ def elect_a_master(cluster: DemoCluster, narrator: Narrator) -> None:
     cluster.start(*UIDS, master=True)
     master = cluster.wait_for_master()
     narrator.excerpt(cluster.output(master, f"= {master} is master", f"{master}  is master")[:2])
-    check(cluster.get(master) == SECOND, "the value was lost when all servers restarted")
+    cluster.check_reads(SECOND, [master])
     narrator.found(f'{master} is the only master; the value is still "{SECOND}".')
 
 
@@ -134,7 +134,7 @@ def choose_in_one_round_trip(cluster: DemoCluster, narrator: Narrator) -> None:
     def chosen_without_phase_1() -> tuple[str, int, list[Text]] | None:
         # On a busy machine the lease may end before it is renewed, and phase 1 is needed again.
         master = cluster.wait_for_master()
-        link = cluster.propose(next(uid for uid in UIDS if uid != master), THIRD)
+        link = cluster.execute(next(uid for uid in UIDS if uid != master), "SET", THIRD).link
         lines = cluster.output_of_link(master, link)
         return None if any("Prepare" in line.plain for line in lines) else (master, link, lines)
 
@@ -159,7 +159,7 @@ def lose_the_master(cluster: DemoCluster, narrator: Narrator) -> None:
     cluster.kill(old)
     new = cluster.wait_for_master(left)
     seconds = time.monotonic() - began
-    link = cluster.propose(new, FOURTH)
+    link = cluster.execute(new, "SET", FOURTH).link
     cluster.output_of_link(new, link)
     words = (f"= {new} is master", f"{new}  is master", f"link {link} = ")
     narrator.excerpt(cluster.output(new, *words))
@@ -176,7 +176,7 @@ def agree_on_everything(cluster: DemoCluster, narrator: Narrator) -> None:
         dead, lambda found: found["value"] == FOURTH, f"{dead} did not learn the newest value"
     )
     narrator.excerpt(cluster.output(dead, "told by", "respects the lease")[:2])
-    check(cluster.get(dead) == FOURTH, f"{dead} does not read the newest value")
+    cluster.check_reads(FOURTH, [dead])
     links: dict[int, object] = {}
     for uid in UIDS:
         for link in cluster.history(uid):

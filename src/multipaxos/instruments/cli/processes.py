@@ -16,13 +16,13 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 from types import FrameType
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 import click
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.configuration.config import Address, Config, ServerConfig
+from multipaxos.configuration.config import Address, Config, ServerConfig, tables_of
 
 PROGRAM = (sys.executable, "-m", "multipaxos")
 STOP_SECONDS_MAX = 5.0
@@ -34,6 +34,7 @@ PORTS = range(20_000, 32_000)
 KEPT_CHARACTERS_MAX = 2**20
 """The newest lines that a server printed are kept, up to this length."""
 LINE_CHARACTERS_MAX = 2**16
+T = TypeVar("T")
 _HANG_UP = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows lacks it.
 _ENDS = (signal.SIGINT, signal.SIGTERM, *_HANG_UP)
 
@@ -247,7 +248,7 @@ class _Again:
             self._others(dropped)
 
 
-def end_all(processes: Sequence[ServerProcess]) -> None:
+def end_all(processes: Iterable[ServerProcess]) -> None:
     """End the running *processes*: ask all of them first, then wait."""
     running = [process for process in processes if process.exit_code is None]
     for process in running:
@@ -259,14 +260,12 @@ def end_all(processes: Sequence[ServerProcess]) -> None:
         process.terminate(STOP_SECONDS_MAX)
 
 
-def wait_until(condition: Callable[[], bool], *, seconds: float) -> bool:
-    """Wait for *condition*, at most *seconds*; return whether it came true."""
+def wait_until(find: Callable[[], T], *, seconds: float) -> T:
+    """Return the first true result of *find*, or its last one after *seconds*."""
     deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
+    while not (found := find()) and time.monotonic() <= deadline:
         time.sleep(POLL_SECONDS)
-    return True
+    return found
 
 
 def free_ports(count: int, *kinds: socket.SocketKind) -> list[int]:
@@ -290,18 +289,13 @@ def _is_free(port: int, kind: socket.SocketKind) -> bool:
         return True
 
 
-def loopback_servers(uids: Sequence[str]) -> dict[str, ServerConfig]:
+def loopback_servers(uids: Sequence[str], *, has_metrics: bool = False) -> dict[str, ServerConfig]:
     """Return servers on loopback, with free ports."""
+    keys = ["peer", "client", *["metrics"] * has_metrics]
     # Servers use both UDP and TCP, so a client port must not equal a peer port.
-    ports = free_ports(2 * len(uids), socket.SOCK_DGRAM, socket.SOCK_STREAM)
-    return {
-        uid: ServerConfig(
-            uid=uid,
-            peer=Address(host="127.0.0.1", port=peer),
-            client=Address(host="127.0.0.1", port=client),
-        )
-        for uid, peer, client in zip(uids, ports[::2], ports[1::2], strict=True)
-    }
+    ports = free_ports(len(keys) * len(uids), socket.SOCK_DGRAM, socket.SOCK_STREAM)
+    addresses = (Address(host="127.0.0.1", port=port) for port in ports)
+    return {uid: ServerConfig(uid=uid, **{key: next(addresses) for key in keys}) for uid in uids}
 
 
 def write_config(
@@ -311,15 +305,7 @@ def write_config(
     lines = [f'cluster = "{config.cluster}"']
     if config.cluster_key_file is not None:
         lines.append(f"cluster_key_file = {json.dumps(str(config.cluster_key_file))}")
-    for server in config.servers.values():
-        lines += [
-            "",
-            f"[servers.{server.uid}]",
-            f'peer = "{server.peer}"',
-            f'client = "{server.client}"',
-        ]
-        if server.metrics is not None:
-            lines.append(f'metrics = "{server.metrics}"')
+    lines += tables_of(config.servers.values()).splitlines()
     if settings:
         lines += ["", "[settings]", *(f"{name} = {value}" for name, value in settings.items())]
     path.write_text("\n".join(lines) + "\n", encoding="utf-8")
