@@ -3,6 +3,9 @@
 import json
 import re
 from base64 import b64encode
+from collections import Counter
+from collections.abc import Iterator
+from graphlib import CycleError, TopologicalSorter
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -11,10 +14,12 @@ import pytest
 from tests.lab.pages import FILES, Parsed, use_pages
 
 from multipaxos.instruments.lab import export
-from multipaxos.instruments.lab.export import PageError, bundle, frame, page_of
+from multipaxos.instruments.lab.export import IMPORT, MODULE, STYLESHEET, bundle, frame, page_of
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
 
+GIVEN = re.compile(r"^(?:export )?(?:async )?(?:function\*?|class|const|let)\s+(\w+)", re.MULTILINE)
+EXPORTED = re.compile(r"^export (?:async )?(?:function\*?|class|const|let)\s+(\w+)", re.MULTILINE)
 HOSTILE = "# </script><script>alert(1)</script><!--\npropose A </script><!--<script>\ndeliver all\n"
 
 
@@ -89,10 +94,41 @@ def test_modules_are_bundled_after_their_imports() -> None:
     assert not re.search(r"^(import|export)", script, re.MULTILINE)
 
 
+def broken_rules(name: str) -> Iterator[str]:
+    """Yield the rules of bundling that the page *name*, or one of its files, breaks."""
+    read = export._read  # noqa: SLF001 - the tests replace it
+    page = read(name)
+    yield from (f"{name} needs one {end}" for end in ("</head>", "</body>") if page.count(end) != 1)
+    if any("</style" in read(sheet).lower() for sheet in STYLESHEET.findall(page)):
+        yield "a stylesheet holds what would end the styles"
+    modules: list[str] = MODULE.findall(page)
+    if len(modules) != 1:
+        yield f"{name} has {len(modules)} modules to begin with"
+    order = TopologicalSorter[str]()
+    for module in modules:
+        for names, other in IMPORT.findall(read(module)):
+            order.add(module, other)
+            modules += [other] * (other not in modules)
+            wanted = {each.strip() for each in names.split(",")} - {""}
+            for missing in wanted.difference(EXPORTED.findall(read(other))):
+                yield f"{module} imports {missing}, and {other} exports no such name"
+        part = export.EXPORT.sub("", IMPORT.sub("", read(module)))
+        if re.search(r"^(import|export)\b|import\(", part, re.MULTILINE):
+            yield f"{module} imports or exports in a form that cannot be put into one file"
+        if re.search("</script|<!--", part, re.IGNORECASE):
+            yield f"{module} holds what would end or hide the script"
+    given = Counter(each for module in modules for each in GIVEN.findall(read(module)))
+    yield from (f"{each} is given twice" for each, count in given.items() if count > 1)
+    try:
+        order.prepare()
+    except CycleError:
+        yield "a module imports itself, by way of others"
+
+
 @pytest.mark.parametrize(
     "changed, sentence",
     [
-        ({"a_js": "export const b = 2;\n"}, "b is given by both a.js and b.js"),
+        ({"a_js": "export const b = 2;\n"}, "b is given twice"),
         (
             {"a_js": 'import { b as c } from "./b.js";\nexport const a = c;\n'},
             "b as c, and b.js exports no",
@@ -109,14 +145,13 @@ def test_modules_are_bundled_after_their_imports() -> None:
         ({"index_html": FILES["index.html"].replace("</body>", "")}, "needs one </body>"),
     ],
 )
-def test_files_that_cannot_be_bundled_are_refused(
+def test_files_that_cannot_be_bundled_are_noticed(
     monkeypatch: pytest.MonkeyPatch, changed: dict[str, str], sentence: str
 ) -> None:
     """Or the exported page would break in silence."""
     use_pages(monkeypatch, **changed)
 
-    with pytest.raises(PageError, match=sentence):
-        frame()
+    assert sentence in "; ".join(broken_rules("index.html"))
 
 
 # ------------------------------------------------------------------------------------ the lab's own
@@ -129,6 +164,14 @@ NAMES = [path.name for path in STATIC.iterdir()]
 def own(name: str) -> str:
     """Return the page's file *name*."""
     return (STATIC / name).read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("name", sorted(name for name in NAMES if name.endswith(".html")))
+def test_the_labs_own_files_keep_the_rules(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    """Bundling relies on them, and does not check them again."""
+    monkeypatch.setattr(export, "_read", own)
+
+    assert [*broken_rules(name)] == []
 
 
 def test_the_labs_own_files_can_be_bundled(monkeypatch: pytest.MonkeyPatch) -> None:
