@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.cli.practice_run import tell_assessment
+from multipaxos.instruments.cli.practice import tell_assessment
 from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.practice.assessment import Assessment, Outcome

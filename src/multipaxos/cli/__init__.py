@@ -7,27 +7,56 @@ from multipaxos.cli.entry import Commands
 __all__ = ["main"]
 
 
-def _in(home: str, names: str) -> dict[str, str]:
-    return dict.fromkeys(names.split(), home)
+CLI, VALUES, INSTRUMENTS = "multipaxos.cli", "multipaxos.cli.values", "multipaxos.instruments.cli"
 
 
 SECTIONS = {
-    "For users, to work with a cluster's data": (
-        _in("multipaxos.cli.values", "get set cas delete execute")
-        | _in("multipaxos.cli", "watch lock locks shell history client")
-        | _in("multipaxos.instruments.cli", "cluster")
-    ),
-    "For operators, to run a cluster": (
-        _in("multipaxos.cli", "setup server status users keygen members handover rules upgrade")
-        | _in("multipaxos.cli", "backup inspect restore recover")
-        | _in("multipaxos.instruments.cli", "bench")
-    ),
-    "For learners, to watch, write and break Paxos": (
-        _in("multipaxos.instruments.cli", "demo lab example practice course attack simulate")
-        | _in("multipaxos.instruments.cli", "explore bugs diagram conform linearizable")
-    ),
+    "For users, to work with a cluster's data": {
+        "get": (VALUES, "Read the value, or the value of a key."),
+        "set": (VALUES, "Set the value, or the value of a key."),
+        "cas": (VALUES, "Set the value if the current one is as expected."),
+        "delete": (VALUES, "Delete keys."),
+        "execute": (VALUES, "Execute any command, such as INCR or KEYS."),
+        "watch": (CLI, "Print each new value, until Ctrl+C."),
+        "lock": (CLI, "Run a command while holding a lock."),
+        "locks": (CLI, "Show who holds which lock, and who waits."),
+        "shell": (CLI, "Type commands at a prompt, or pipe them in."),
+        "history": (CLI, "Show the newest decided links."),
+        "client": (CLI, "Propose a value, and wait until it is chosen."),
+        "cluster": (INSTRUMENTS, "Run a whole cluster on this machine."),
+    },
+    "For operators, to run a cluster": {
+        "setup": (CLI, "Make the files of a secured cluster, or of one more host."),
+        "server": (CLI, "Run one server until Ctrl+C."),
+        "status": (CLI, "Show the state of each server."),
+        "users": (CLI, "Show or edit the users, their passwords and their rights."),
+        "keygen": (CLI, "Create or rotate the key that authenticates a cluster's servers."),
+        "members": (CLI, "Show the members, or change them."),
+        "handover": (CLI, "Make another server the master, without a gap in service."),
+        "rules": (CLI, "Show the rules that all servers share, or change one."),
+        "upgrade": (CLI, "Show how far an upgrade is, or make it final."),
+        "backup": (CLI, "Copy the state of a running cluster into a file."),
+        "inspect": (CLI, "Describe and verify a backup."),
+        "restore": (CLI, "Start a new cluster from a backup."),
+        "recover": (CLI, "Continue with one server after a majority is lost for good."),
+        "bench": (INSTRUMENTS, "Measure how fast the servers are."),
+    },
+    "For learners, to watch, write and break Paxos": {
+        "demo": (INSTRUMENTS, "Watch three servers agree, fail and recover."),
+        "lab": (INSTRUMENTS, "Step through runs in the browser, and change them."),
+        "example": (INSTRUMENTS, "Write a copy of the small example, to run and change."),
+        "practice": (INSTRUMENTS, "Write a part of Paxos yourself, and test it under attack."),
+        "course": (INSTRUMENTS, "Write your own multi-Paxos in six milestones, or grade a class."),
+        "attack": (INSTRUMENTS, "Attack a server that you wrote, in any language."),
+        "simulate": (INSTRUMENTS, "Run whole clusters in virtual time, under faults from a seed."),
+        "explore": (INSTRUMENTS, "Explore every order of events of a small run."),
+        "bugs": (INSTRUMENTS, "List the bugs that can be switched on, or describe one."),
+        "diagram": (INSTRUMENTS, "Draw the space-time diagram of a trace."),
+        "conform": (INSTRUMENTS, "Check the traces of a cluster against the invariants."),
+        "linearizable": (INSTRUMENTS, "Check whether a history of calls is linearizable."),
+    },
 }
-"""The commands and their modules. Nothing else in the product refers to the instruments."""
+"""Each command's module or package, and summary. Nothing else refers to the instruments."""
 
 
 @click.group(

@@ -30,7 +30,7 @@ PIPE = Path("-")
 """Stands for standard output, or input."""
 
 
-@click.command(cls=ClientCommand, short_help="Copy the state of a running cluster into a file.")
+@click.command(cls=ClientCommand)
 @click.argument("path", metavar="FILE", type=FILE)
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")

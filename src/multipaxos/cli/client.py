@@ -15,7 +15,7 @@ from multipaxos.client import ClientError, NotReachableError, OtherServerError, 
 from multipaxos.trace import printable
 
 
-@click.command(short_help="Propose a value, and wait until it is chosen.")
+@click.command()
 @click.argument("uid", metavar="SERVER")
 @click.argument("value")
 @click.option("--no-wait", is_flag=True, help="Send the value without waiting for the outcome.")

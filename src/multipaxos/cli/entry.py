@@ -25,6 +25,7 @@ EXIT_BROKEN_PIPE = 128 + 13  # SIGPIPE, which Windows lacks.
 
 FOR_SERVERS = frozenset({"server", "restore", "cluster", "demo", "bench", "lock"})
 """The commands that only work on a system that can run servers."""
+NOT_HERE = "Needs Linux or macOS."
 
 
 class FailedError(click.ClickException):
@@ -96,13 +97,13 @@ class Commands(click.Group):
     """
     A group of commands that reports an error if its output cannot be written.
 
-    Each command's module is imported on first use, so starting a server does not load the explorer.
+    A command's module is imported only to run it: neither a server nor the help loads the explorer.
     """
 
     def __init__(
-        self, *arguments: Any, sections: Mapping[str, Mapping[str, str]], **extra: Any
+        self, *arguments: Any, sections: Mapping[str, Mapping[str, tuple[str, str]]], **extra: Any
     ) -> None:
-        """Take the *sections* of the help: each maps commands to their module or package."""
+        """Take the *sections* of the help: each maps commands to their home and summary."""
         super().__init__(*arguments, **extra)
         self.sections = sections
         self.homes = {name: home for homes in sections.values() for name, home in homes.items()}
@@ -112,10 +113,8 @@ class Commands(click.Group):
         """List the commands under the titles of their sections."""
         width = max(map(len, self.homes))
         for title, names in self.sections.items():
-            commands = {name: self.get_command(ctx, name) for name in names}
-            rows = [(n.ljust(width), c.get_short_help_str()) for n, c in commands.items() if c]
             with formatter.section(title):
-                formatter.write_dl(rows)
+                formatter.write_dl([(name.ljust(width), self._summary(name)) for name in names])
 
     @override
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -129,10 +128,11 @@ class Commands(click.Group):
             return None
         if cmd_name in FOR_SERVERS and (why := why_no_servers()):
             return _refusal(cmd_name, why)
-        module = import_module(self.homes[cmd_name])
+        module = import_module(self.homes[cmd_name][0])
         if hasattr(module, "__path__"):
             module = import_module(f"{module.__name__}.{cmd_name}")
         command: click.Command = getattr(module, cmd_name)
+        command.short_help = self._summary(cmd_name)
         return command
 
     @override
@@ -179,6 +179,9 @@ class Commands(click.Group):
         with _reporting_closed_pipe(), bad_config_refused():
             return super().invoke(ctx)
 
+    def _summary(self, name: str) -> str:
+        return NOT_HERE if name in FOR_SERVERS and why_no_servers() else self.homes[name][1]
+
 
 def _refusal(name: str, why: str) -> click.Command:
     """Return a stand-in for the command *name*, which says *why* it cannot work here."""
@@ -189,7 +192,7 @@ def _refusal(name: str, why: str) -> click.Command:
     return click.Command(
         name,
         callback=refuse,
-        short_help="Needs Linux or macOS.",
+        short_help=NOT_HERE,
         add_help_option=False,
         context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
     )

@@ -16,7 +16,7 @@ from multipaxos.trace import printable
 POLL_SECONDS = 0.05
 
 
-@click.command(short_help="Make another server the master, without a gap in service.")
+@click.command()
 @click.argument("uid", metavar="SERVER")
 @client_options
 def handover(targets: Targets, uid: str) -> None:

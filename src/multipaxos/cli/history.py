@@ -8,9 +8,7 @@ import click
 
 from multipaxos.chain.links import renewals_in
 from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.parameters import (
-    number_option,
-)
+from multipaxos.cli.parameters import number_option
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import Client, HistoryLink, OtherServerError
 from multipaxos.client.errors import ClientError
@@ -20,7 +18,7 @@ from multipaxos.trace.words.values import links_in_words
 LINKS_MAX = 100_000
 
 
-@click.command(short_help="Show the newest decided links.")
+@click.command()
 @click.argument("uid", metavar="[SERVER]", required=False)
 @number_option(
     "--count",

@@ -26,7 +26,7 @@ SQLITE = b"SQLite format 3\0"
 JSON_STATE = b'{"checksum":'
 
 
-@click.command(short_help="Describe and verify a backup.")
+@click.command()
 @click.argument("path", metavar="FILE", type=FILE)
 @json_option
 def inspect(path: Path, as_json: bool) -> None:

@@ -8,6 +8,8 @@ import click
 from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import FILE, config_option, timeout_option
+from multipaxos.cli.statuses import answered, ask_everybody
+from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import write_secret
 from multipaxos.configuration.cluster_key import Keys, make_key, names_of, read_keys, written
 from multipaxos.configuration.config import Config
@@ -15,7 +17,7 @@ from multipaxos.configuration.config import Config
 COPY = "Copy the file to each server's host, in any order"
 
 
-@click.command(short_help="Create or rotate the key that authenticates a cluster's servers.")
+@click.command()
 @click.argument("path", metavar="FILE", type=FILE)
 @click.option(
     "--running",
@@ -93,9 +95,6 @@ def _what_follows(keys: Keys) -> str:
 
 def _check_servers(path: Path, keys: Keys, config: Config, timeout_seconds: float) -> None:
     """Fail unless all servers have the newest of *keys*; any others would be locked out."""
-    from multipaxos.cli.statuses import answered, ask_everybody
-    from multipaxos.cli.targets import Targets
-
     _, found = ask_everybody(Targets.of(config, timeout_seconds))
     newest, statuses = names_of(keys)[-1], answered(found)
     silent = [uid for uid in found if uid not in statuses]

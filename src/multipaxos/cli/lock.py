@@ -79,7 +79,7 @@ class _LockCommand(click.Command):
         return bool(trial.params["command"])
 
 
-@click.command(cls=_LockCommand, short_help="Run a command while holding a lock.")
+@click.command(cls=_LockCommand)
 @click.argument("key")
 @click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
 @click.option("--no-wait", is_flag=True, help="Try once: do nothing if somebody holds the lock.")

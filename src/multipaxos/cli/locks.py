@@ -17,7 +17,7 @@ from multipaxos.recipes.claims import Claim, claims_in
 REDRAW_SECONDS = 0.2
 
 
-@click.command(cls=ClientCommand, short_help="Show who holds which lock, and who waits.")
+@click.command(cls=ClientCommand)
 @click.argument("prefix", default="")
 @click.option("--follow", is_flag=True, help="Show the list again when it changes, until Ctrl+C.")
 @client_options

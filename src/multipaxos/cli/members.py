@@ -43,7 +43,7 @@ force_option = click.option(
 )
 
 
-@click.command(short_help="Show the members, or change them.")
+@click.command()
 @click.argument("change", metavar="[add|remove|replace]", required=False)
 @click.argument("uids", metavar="[SERVER]...", nargs=-1)
 @click.option(

@@ -19,6 +19,7 @@ from multipaxos.cli.entry import BadInputError, sentence
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.config import Config, ServerConfig, built_in_config, load_config
 from multipaxos.configuration.server_defaults import TRANSPORTS
+from multipaxos.configuration.state_directory import default_directory
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.machines.texts import text_from
 from multipaxos.runtime.codec import value_bytes
@@ -285,7 +286,6 @@ def state_directory(config: Config, named: Path | None) -> Path:
         return config.patroni.directory
     if config.options.state_dir is not None:
         return config.options.state_dir
-    from multipaxos.configuration.state_directory import default_directory
 
     return default_directory(config.cluster)
 

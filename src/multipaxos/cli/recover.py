@@ -30,7 +30,7 @@ class Survivor:
     missing_from: int
 
 
-@click.command(short_help="Continue with one server after a majority is lost for good.")
+@click.command()
 @click.option(
     "--accept-loss",
     is_flag=True,

@@ -34,7 +34,7 @@ from multipaxos.runtime.storage.file_system import REAL_FILES
 ASKING_SECONDS = 2.0
 
 
-@click.command(short_help="Start a new cluster from a backup.")
+@click.command()
 @click.argument("path", metavar="FILE", type=FILE)
 @click.argument("uid", metavar="SERVER")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")

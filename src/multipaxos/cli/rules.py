@@ -13,7 +13,7 @@ from multipaxos.trace import printable
 DIGITS_MAX = 9
 
 
-@click.command(short_help="Show the rules that all servers share, or change one.")
+@click.command()
 @click.argument("change", metavar="[set]", required=False)
 @click.argument("words", metavar="[NAME VALUE]", nargs=-1)
 @force_option

@@ -30,7 +30,7 @@ from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
 
 
-@click.command(short_help="Run one server until Ctrl+C.")
+@click.command()
 @click.argument("uid", metavar="SERVER")
 @elect_master_option(
     help="Take part in electing a master, with which a write takes one round trip."

@@ -37,7 +37,7 @@ Servers: TypeAlias = Mapping[str, ServerConfig]
 port_option = partial(number_option, within=(1, PORT_MAX))
 
 
-@click.command(short_help="Make the files of a secured cluster, or of one more host.")
+@click.command()
 @click.argument("folder", metavar="DIR", type=FilePath(what="directory", file_okay=False))
 @click.argument("typed", metavar="NAME=HOST...", nargs=-1, required=True)
 @option("--cluster", metavar="NAME", default="main", help="The name of a new cluster.")

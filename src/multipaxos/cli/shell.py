@@ -12,7 +12,7 @@ from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.text_file import decoded, standard_input
 
 
-@click.command(cls=ClientCommand, short_help="Type commands at a prompt, or pipe them in.")
+@click.command(cls=ClientCommand)
 @client_options
 def shell(targets: Targets) -> None:
     r"""

@@ -24,9 +24,7 @@ from multipaxos.cli.alarms import (
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE
 from multipaxos.cli.failures import completed
 from multipaxos.cli.output import open_console
-from multipaxos.cli.parameters import (
-    timeout_option,
-)
+from multipaxos.cli.parameters import timeout_option
 from multipaxos.cli.statuses import Found, answered, ask_all, newest_of, release_of, survey
 from multipaxos.cli.targets import Targets, cluster_options
 from multipaxos.client import ClientError, OtherServerError
@@ -40,7 +38,7 @@ VALUE_WIDTH_MIN = 10
 """If the value's column would be narrower than this, paragraphs replace the table."""
 
 
-@click.command(short_help="Show the state of each server.")
+@click.command()
 @click.argument("uids", metavar="[SERVER]...", nargs=-1)
 @click.option("--check", is_flag=True, help="Exit with code 3 if nothing can be decided.")
 @cluster_options(timeout=timeout_option(default=2.0))

@@ -11,6 +11,16 @@ from typing_extensions import override
 from multipaxos.chain.strategy import StrategyError
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import F, look_here, shortened
+from multipaxos.composition import (
+    FORMER,
+    INDISPENSABLE,
+    ON_REQUEST,
+    SHORTCUTS,
+    STRATEGIES,
+    UnknownStrategyError,
+    strategy_names,
+    try_out,
+)
 from multipaxos.trace import printable
 from multipaxos.trace.words.values import capitalized
 
@@ -18,24 +28,11 @@ PLAIN = f"{__name__}.plain"
 """The key in the context that records ``--plain``."""
 
 
-class AddedStrategy(click.Option):
-    """``--with``, whose help lists the optional strategies."""
-
-    @override
-    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
-        from multipaxos.composition import ON_REQUEST
-
-        self.help = f"Add {', '.join(ON_REQUEST)}, or your own package.module:Class."
-        return super().get_help_record(ctx)
-
-
 class LeftOutStrategy(click.Option):
     """``--without``, which ``--plain`` extends by all shortcuts."""
 
     @override
     def process_value(self, ctx: click.Context, value: Any) -> Any:
-        from multipaxos.composition import SHORTCUTS
-
         names: tuple[str, ...] = super().process_value(ctx, value)
         return (*names, SHORTCUTS) if ctx.meta.get(PLAIN) else names
 
@@ -63,7 +60,7 @@ def strategy_options(command: F) -> F:
         "extra",
         metavar="STRATEGY",
         multiple=True,
-        cls=AddedStrategy,
+        help=f"Add {', '.join(ON_REQUEST)}, or your own package.module:Class.",
     )
     left_out = click.option(
         "--without",
@@ -79,17 +76,6 @@ def check_strategies(
     *, master: bool, without: Sequence[str], extra: Sequence[str]
 ) -> tuple[str, ...]:
     """Return the strategies that these options select; refuse impossible combinations."""
-    from multipaxos.composition import (
-        FORMER,
-        INDISPENSABLE,
-        ON_REQUEST,
-        SHORTCUTS,
-        STRATEGIES,
-        UnknownStrategyError,
-        strategy_names,
-        try_out,
-    )
-
     for name in without:
         if name not in (*STRATEGIES, *FORMER, SHORTCUTS):
             kept = (*INDISPENSABLE, *ON_REQUEST)

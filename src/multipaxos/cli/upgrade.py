@@ -15,7 +15,7 @@ from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client.member_list import NO_MEMBERS
 
 
-@click.command(short_help="Show how far an upgrade is, or make it final.")
+@click.command()
 @click.argument("step", metavar="[finish]", required=False, type=click.Choice(["finish"]))
 @click.option(
     "--force",

@@ -31,7 +31,7 @@ OPTIONS_OF = {
 """The actions, and the options that each takes."""
 
 
-@click.command(short_help="Show or edit the users, their passwords and their rights.")
+@click.command()
 @click.argument("path", metavar="FILE", type=FILE)
 @click.argument("action", metavar="[ACTION]", type=click.Choice([*OPTIONS_OF]), default="list")
 @click.argument("name", required=False)

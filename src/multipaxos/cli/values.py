@@ -26,7 +26,7 @@ from multipaxos.client.wire import in_bytes
 from multipaxos.machines.values import result_to_plain
 
 
-@click.command(cls=ClientCommand, short_help="Set the value, or the value of a key.")
+@click.command(cls=ClientCommand)
 @click.argument("arguments", metavar="[KEY] VALUE", nargs=-1, required=True)
 @click.option("--nx", is_flag=True, help="Set the key only if it does not exist.")
 @click.option("--xx", is_flag=True, help="Set the key only if it exists.")
@@ -54,7 +54,7 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
     tell_done(targets, chosen, key, why_not="the key exists" if nx else "the key does not exist")
 
 
-@click.command(cls=ClientCommand, short_help="Read the value, or the value of a key.")
+@click.command(cls=ClientCommand)
 @click.argument("key", required=False)
 @click.option("--stale", is_flag=True, help="Read what one server has, even if it is out of date.")
 @click.option("--raw", is_flag=True, help="Print the exact bytes, without a newline.")
@@ -100,7 +100,7 @@ def _print(targets: Targets, raw: bool, **fields: Any) -> None:
     tell(targets, shown, done="The value was read", **fields)
 
 
-@click.command(cls=ClientCommand, short_help="Set the value if the current one is as expected.")
+@click.command(cls=ClientCommand)
 @click.argument("arguments", metavar="[KEY] [EXPECTED] NEW", nargs=-1, required=True)
 @click.option("--absent", is_flag=True, help="Set NEW only if there is no value yet.")
 @client_options
@@ -132,7 +132,7 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
     )
 
 
-@click.command(cls=ClientCommand, short_help="Delete keys.")
+@click.command(cls=ClientCommand)
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
 @client_options
 def delete(targets: Targets, keys: tuple[str, ...]) -> None:
@@ -155,7 +155,7 @@ def delete(targets: Targets, keys: tuple[str, ...]) -> None:
     )
 
 
-@click.command(cls=ClientCommand, short_help="Execute any command, such as INCR or KEYS.")
+@click.command(cls=ClientCommand)
 @click.argument("command")
 @click.argument("arguments", metavar="[ARGUMENT]...", nargs=-1)
 @client_options

@@ -15,7 +15,7 @@ from multipaxos.client import Change, Value
 COUNT_MAX = 999_999_999
 
 
-@click.command(cls=ClientCommand, short_help="Print each new value, until Ctrl+C.")
+@click.command(cls=ClientCommand)
 @click.argument("key", required=False)
 @click.option("--prefix", metavar="TEXT", help="Watch all keys that start with TEXT.")
 @number_option(

@@ -24,6 +24,7 @@ from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
 from multipaxos.instruments.bench.plan import STATES, Content, Load
 from multipaxos.instruments.cli.bench_parameters import addresses, list_of, setting, share, words
+from multipaxos.instruments.cli.bench_run import Bench, BenchOptions
 
 CLIENTS_MAX = 10_000
 PIPELINE_MAX = 10_000
@@ -33,7 +34,7 @@ PROCESSES_MAX = 64
 FAILOVER_SERVERS_MIN = 3
 
 
-@click.command(short_help="Measure how fast the servers are.")
+@click.command()
 @option(
     "--clients",
     metavar="LIST",
@@ -130,8 +131,6 @@ def bench(via: Addresses | None, **given: Any) -> None:
     directory, and puts load on them from other processes. It measures every combination of the
     listed values once.
     """
-    from multipaxos.instruments.cli.bench_run import Bench, BenchOptions
-
     if via is not None:
         refuse_options(
             ("servers", "settings", "server_options", "directory"),

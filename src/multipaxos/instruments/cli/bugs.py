@@ -20,7 +20,7 @@ from multipaxos.trace.words.values import capitalized
 TITLES = ("bug", "breaks", "what it does")
 
 
-@click.command(short_help="List the bugs that can be switched on, or describe one.")
+@click.command()
 @click.argument("name", metavar="[BUG]", required=False)
 @json_option
 def bugs(name: str | None, as_json: bool) -> None:

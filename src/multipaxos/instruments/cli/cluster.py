@@ -41,7 +41,7 @@ CLIENT_PORTS = 7000
 """Other cluster sizes have their own ports: five servers use 7051 to 7055 and 7151 to 7155."""
 
 
-@click.command(short_help="Run a whole cluster on this machine.")
+@click.command()
 @number_option(
     "--servers",
     within=(1, SERVERS_MAX),

@@ -39,7 +39,7 @@ EXPORTS: Mapping[str, Callable[[Verdict], Iterable[str]]] = {
 """The lines of the file that each of these options writes."""
 
 
-@click.command(short_help="Check the traces of a cluster against the invariants.")
+@click.command()
 @traces_argument(metavar="TRACE...", required=True)
 @machine_option(
     help="What the servers replicate, if the traces do not say so: your own package.module:Class."

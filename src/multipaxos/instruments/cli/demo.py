@@ -17,7 +17,7 @@ from multipaxos.instruments.example import example_folder
 from multipaxos.trace.colours import GREEN, RED
 
 
-@click.command(short_help="Watch three servers agree, fail and recover.")
+@click.command()
 def demo() -> None:
     """
     Watch three servers agree, fail and recover: half a minute, or more on a busy machine.

@@ -14,6 +14,7 @@ from multipaxos.cli.parameters import (
     number_option,
     refuse_overwriting,
 )
+from multipaxos.instruments import diagram as drawing
 from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
 from multipaxos.instruments.cli.page import Page
 from multipaxos.trace import TraceError
@@ -31,7 +32,7 @@ def instant(text: str, name: str) -> float:
     raise must_be(name, "a number of seconds, 0 or more", text)
 
 
-@click.command(short_help="Draw the space-time diagram of a trace.")
+@click.command()
 @traces_argument(metavar="TRACE...", required=True)
 @click.option("--from", "since", metavar="S", type=instant, help="Start at S seconds.")
 @click.option("--until", metavar="S", type=instant, help="End at S seconds.")
@@ -64,8 +65,6 @@ def diagram(
     Time flows downward, and each server has a column. Traces of several servers on one machine make
     one diagram. Repetitions are summed up in one line.
     """
-    from multipaxos.instruments import diagram as drawing
-
     if since is not None and until is not None and until < since:
         raise BadInputError("The diagram would end before it starts: check --from and --until.")
     refuse_repeated(paths)

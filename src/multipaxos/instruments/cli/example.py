@@ -10,7 +10,7 @@ from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.instruments.example import FILES, example_folder
 
 
-@click.command(short_help="Write a copy of the small example, to run and change.")
+@click.command()
 @click.argument("directory", metavar="DIR")
 @click.option("--check", is_flag=True, help="Check the copy in DIR under random faults instead.")
 def example(directory: str, check: bool) -> None:

@@ -12,8 +12,11 @@ from multipaxos.cli.parameters import F, elect_master_option, file_option, numbe
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import SHORTCUTS
 from multipaxos.instruments.bugs import Bug
+from multipaxos.instruments.cli.explore_run import explore_cases
 from multipaxos.instruments.cli.options import bug_named, bug_option
+from multipaxos.instruments.exploration.chain.case import chain_case, chain_parts
 from multipaxos.instruments.exploration.result import Case
+from multipaxos.instruments.exploration.roles.case import role_case
 
 JOBS_MAX = 64
 STATES_MAX = 999_999_999
@@ -30,7 +33,7 @@ def _bound(name: str, text: str) -> Callable[[F], F]:
     return number_option(f"--{name}", within=(0, BOUND_MAX), help=text)
 
 
-@click.command(short_help="Explore every order of events of a small run.")
+@click.command()
 @click.option(
     "--model",
     type=click.Choice(MODELS),
@@ -106,8 +109,6 @@ def explore(  # noqa: PLR0917 - click passes them by name
 
     Exit code 0: no invariant broke. Exit code 1: an invariant broke.
     """
-    from multipaxos.instruments.cli.explore_run import explore_cases
-
     given = {name: number for name, number in bounds.items() if number is not None}
     given |= {name: 1 for name, on in (("master", master), ("elected", elected)) if on}
     found = None if bug is None else bug_named(bug)
@@ -144,9 +145,6 @@ def _require_chain(option: str, model: str | None, bug: Bug | None) -> None:
 def _cases(
     model: str | None, given: dict[str, int], bug: Bug | None, stack: Stack
 ) -> Sequence[Case]:
-    from multipaxos.instruments.exploration.chain.case import chain_case, chain_parts
-    from multipaxos.instruments.exploration.roles.case import role_case
-
     if model == "chain" and not given and bug is None:
         return chain_parts(**stack)
     if bug is not None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -20,16 +19,24 @@ from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.cli.lab_page import open_lab
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option, traces_argument
+from multipaxos.instruments.lab.confined_exercises import check_confined
+from multipaxos.instruments.lab.export import page_of
+from multipaxos.instruments.lab.forking import with_strategies
+from multipaxos.instruments.lab.in_browser.building import write_worker
+from multipaxos.instruments.lab.in_browser.pyodide import PyodideError
+from multipaxos.instruments.lab.notebook import Simulation
+from multipaxos.instruments.lab.play import ScriptError, play
+from multipaxos.instruments.lab.run import Run, run_of, run_of_trace
+from multipaxos.instruments.lab.service import Service
+from multipaxos.instruments.lab.story.site import write_site
+from multipaxos.instruments.lab.trace_files import read_and_check
 from multipaxos.text_file import with_name
-
-if TYPE_CHECKING:
-    from multipaxos.instruments.lab.run import Run
 
 SCRIPT_LENGTH_MAX = 16_000_000
 """A larger file is refused: no script with its golden trace is this long."""
 
 
-@click.command(short_help="Step through runs in the browser, and change them.")
+@click.command()
 @traces_argument(metavar="[TRACE...]")
 @port_option(default=PORT, help=f"The port on 127.0.0.1; 0 picks a free one. Default: {PORT}.")
 @click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
@@ -95,21 +102,15 @@ def lab(
 
 def _opened(
     paths: Sequence[Path], script_path: Path | None, stack: Mapping[str, Sequence[str]]
-) -> "Run | None":
+) -> Run | None:
     if script_path is not None:
         return _run_of_script(script_path, stack)
     if any(stack.values()):
-        from multipaxos.instruments.lab.notebook import Simulation
-
         return Simulation(extra=stack["extra"], without=stack["without"]).run().explained
     return _run_of_traces(paths) if paths else None
 
 
-def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> "Run":
-    from multipaxos.instruments.lab.forking import with_strategies
-    from multipaxos.instruments.lab.play import ScriptError, play
-    from multipaxos.instruments.lab.run import run_of
-
+def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> Run:
     script = read_user_text(path, "a script", length_max=SCRIPT_LENGTH_MAX)
     for line in script.splitlines():
         if line.split()[:1] == ["with"]:
@@ -120,10 +121,7 @@ def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> "Run":
         raise BadInputError(f"{with_name(path, error).removesuffix('.')}.") from error
 
 
-def _run_of_traces(paths: Sequence[Path]) -> "Run":
-    from multipaxos.instruments.lab.run import run_of_trace
-    from multipaxos.instruments.lab.trace_files import read_and_check
-
+def _run_of_traces(paths: Sequence[Path]) -> Run:
     try:
         events, title, judged, remarks = read_and_check(paths)
         return run_of_trace(events, title=title, judged=judged, remarks=remarks)
@@ -131,10 +129,7 @@ def _run_of_traces(paths: Sequence[Path]) -> "Run":
         raise BadInputError(sentence(f"Cannot show this: {error}")) from error
 
 
-def _save(run: "Run | None", path: Path) -> None:
-    from multipaxos.instruments.lab.export import page_of
-    from multipaxos.instruments.lab.service import Service
-
+def _save(run: Run | None, path: Path) -> None:
     page = page_of(Service().first() if run is None else run)
     with writing(path):
         path.write_text(page, encoding="utf-8")
@@ -142,10 +137,6 @@ def _save(run: "Run | None", path: Path) -> None:
 
 
 def _export(directory: Path) -> None:
-    from multipaxos.instruments.lab.in_browser.building import write_worker
-    from multipaxos.instruments.lab.in_browser.pyodide import PyodideError
-    from multipaxos.instruments.lab.story.site import write_site
-
     worker, why_not = "", ""
     with writing(directory):
         directory.mkdir(parents=True, exist_ok=True)
@@ -161,9 +152,6 @@ def _export(directory: Path) -> None:
         click.echo(f"Runs can be looked at, and not changed: {why_not}.")
 
 
-def _serve(opened: "Run | None", port: int, *, opens_browser: bool) -> None:
-    from multipaxos.instruments.lab.confined_exercises import check_confined
-    from multipaxos.instruments.lab.service import Service
-
+def _serve(opened: Run | None, port: int, *, opens_browser: bool) -> None:
     service = Service(opened=opened, check=check_confined)
     open_lab(service, port, opens_browser=opens_browser).run()

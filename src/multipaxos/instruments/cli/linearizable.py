@@ -20,7 +20,7 @@ from multipaxos.trace import printable
 from multipaxos.trace.words.values import counted
 
 
-@click.command(short_help="Check whether a history of calls is linearizable.")
+@click.command()
 @click.argument("path", metavar="HISTORY", type=FilePath(what="history", dir_okay=False))
 @machine_option(help="What the calls used: register, dictionary, or your own package.module:Class.")
 def linearizable(path: Path, state: str | None) -> None:

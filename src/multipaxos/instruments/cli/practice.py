@@ -1,11 +1,44 @@
 """``multipaxos practice``: write a part of the protocol, and have it attacked."""
 
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from textwrap import dedent
+
 import click
+from rich.text import Text
 
-from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError, refusing
+from multipaxos.cli.parameters import read_user_text
+from multipaxos.instruments.cli.page import GAP, INDENT, WIDTH_MAX, Page, aligned, labelled
+from multipaxos.instruments.practice.assessment import Assessment, Outcome
+from multipaxos.instruments.practice.catalogue import ExerciseError, exercises
+from multipaxos.instruments.practice.exercise import Exercises
+from multipaxos.instruments.practice.grading import HEAD, grade, table
+from multipaxos.instruments.practice.progress import note_progress, progress
+from multipaxos.instruments.practice.subprocess_check import check_apart
+from multipaxos.instruments.practice.yours import SOURCE_LENGTH_MAX
+from multipaxos.trace import printable
+from multipaxos.trace.colours import AMBER, GREEN, RED
+
+PRINTED_LINES_MAX = 10
+
+USAGE = (
+    "Use 'practice', 'practice start EXERCISE', 'practice check EXERCISE' or 'practice grade "
+    "FOLDER [EXERCISE]...', not 'practice {typed}'."
+)
+STYLES = {
+    "right": GREEN,
+    "wrong": RED,
+    "failed": RED,
+    "unwritten": AMBER,
+    "missing": AMBER,
+    "not right yet": AMBER,
+    "changed since it was right": AMBER,
+}
 
 
-@click.command(short_help="Write a part of Paxos yourself, and test it under attack.")
+@click.command()
 @click.argument("action", metavar="[start|check|grade]", required=False)
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--csv", "as_csv", is_flag=True, help="Print grades for a spreadsheet.")
@@ -24,8 +57,158 @@ def practice(action: str | None, names: tuple[str, ...], as_csv: bool) -> None:
     Exit code 0: the solution is right, or the command is done. Exit code 1: it is not right yet.
     Exit code 2: the command is invalid.
     """
-    from multipaxos.instruments.cli.practice_run import run_practice
-
     if as_csv and action != "grade":
         raise BadInputError("--csv is only for grades: use it with 'practice grade FOLDER'.")
-    run_practice(action, names, as_csv=as_csv)
+    with refusing(ExerciseError):
+        known = exercises()
+    match action, names:
+        case None, ():
+            _list(known)
+        case "start", (name,):
+            _start(known, _known(known, name))
+        case "check", (name,):
+            _check(known, _known(known, name))
+        case "grade", (folder, *wanted):
+            _grade(known, Path(folder), [_known(known, name) for name in wanted], as_csv=as_csv)
+        case _:
+            raise BadInputError(USAGE.format(typed=printable(" ".join([action or "", *names]))))
+
+
+def _known(exercises: Exercises, typed: str) -> str:
+    """Return the exercise that the user *typed*, perhaps as its file name."""
+    name = typed.removesuffix(".py")
+    if name not in exercises:
+        raise BadInputError(
+            f'There is no exercise "{printable(name)}"; choose from: {", ".join(exercises)}.'
+        )
+    return name
+
+
+def _start(exercises: Exercises, name: str) -> None:
+    path = Path(f"{name}.py")
+    try:
+        with path.open("x", encoding="utf-8") as file:
+            file.write(exercises[name].skeleton)
+    except FileExistsError as error:
+        raise BadInputError(
+            f"{path} exists, so it was not overwritten. To start over, rename it first."
+        ) from error
+    except OSError as error:
+        raise FailedError(f"{path} cannot be written: {error.strerror}.") from error
+    functions = ", ".join(exercises[name].functions)
+    click.echo(f"Wrote {path}: read it, and write {functions}.")
+    click.echo(f"Then: multipaxos practice check {name}")
+
+
+def _check(exercises: Exercises, name: str) -> None:
+    path = Path(f"{name}.py")
+    if not path.exists():
+        raise BadInputError(
+            f"There is no {path} here: create it with 'multipaxos practice start {name}'."
+        )
+    source = read_user_text(path, "a solution", length_max=SOURCE_LENGTH_MAX)
+    assessment, printed = check_apart(name, source)
+    try:
+        note_progress(Path(), name, source, assessment.outcome)
+    except OSError as error:
+        click.echo(f"Your progress cannot be saved here: {error.strerror}.", err=True)
+    script = _save_script(name, assessment.script)
+    following = next((other for other in exercises if not Path(f"{other}.py").exists()), "")
+    tell_assessment(assessment, printed=printed, script=script, following=following)
+    sys.exit(0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED)
+
+
+def _save_script(name: str, script: str) -> Path | None:
+    """Write the run that shows a mistake next to the solution; never overwrite a foreign file."""
+    path = Path(f"{name}.run.txt")
+    if not script:
+        return None
+    try:
+        if path.exists() and not path.read_text(encoding="utf-8").startswith(f"# What {name}.py"):
+            raise FailedError(
+                f"{path} exists and is not a run of {name}.py, so it was not overwritten."
+            )
+        path.write_text(script, encoding="utf-8")
+    except (OSError, UnicodeDecodeError) as error:
+        raise FailedError(f"The run cannot be written to {path}: {error}.") from error
+    return path
+
+
+def _list(exercises: Exercises) -> None:
+    """Print the exercises: name, title, and the user's progress."""
+    rows = [(name, each.title, progress(Path(), name)) for name, each in exercises.items()]
+    _tell_table([("exercise", "what you write", "progress"), *rows])
+    name, _, so_far = next((row for row in rows if row[2] != Outcome.RIGHT), ("", "", ""))
+    if name:
+        click.echo(f"\nNext: multipaxos practice {'check' if so_far else 'start'} {name}")
+
+
+def _grade(exercises: Exercises, folder: Path, names: Sequence[str], *, as_csv: bool) -> None:
+    """Print the grades of the solutions in *folder*, and how many are right."""
+    if not folder.is_dir():
+        shown = printable(str(folder))
+        raise BadInputError(f"{shown} is not a folder: name the one with the students' solutions.")
+    grades = grade(folder, exercises, names)
+    if as_csv:
+        click.echo(table(grades), nl=False)
+        return
+    rows = [each.cells for each in grades]
+    _tell_table([HEAD, *rows])
+    right = sum(row[2] == Outcome.RIGHT for row in rows)
+    click.echo(f"\n{right} of {len(rows)} are right.")
+
+
+def _tell_table(rows: Sequence[Sequence[str]]) -> None:
+    console = Page().console
+    for place, row in enumerate(aligned(rows)):
+        cells = (Text(cell, STYLES.get(cell.rstrip(), "")) for cell in row)
+        line = Text(GAP, style="bold" if place == 0 else "").join(cells)
+        line.rstrip()
+        line.truncate(max(console.width, WIDTH_MAX), overflow="ellipsis")
+        console.print(line, soft_wrap=True)
+
+
+def tell_assessment(
+    assessment: Assessment, *, printed: str, script: Path | None, following: str
+) -> None:
+    """Print *assessment*, the output in *printed*, and the next exercise, *following*."""
+    page = Page()
+    _tell_printed(page, printed)
+    if assessment.outcome is Outcome.RIGHT:
+        page.say("Right.", style=f"bold {GREEN}")
+        page.say(f"Tested and attacked: {printable(assessment.said)}.")
+        if following:
+            page.say(f"Next: multipaxos practice start {following}")
+        return
+    page.say(printable(assessment.headline), style=f"bold {RED}")
+    for line in assessment.story.splitlines():
+        page.say(printable(line), head=INDENT)
+    if assessment.situation:
+        page.say()
+        page.say(printable(assessment.situation))
+    if assessment.right:
+        page.label("right", printable(assessment.right), GREEN)
+        page.label("yours", printable(assessment.yours), RED)
+    _tell_code(page, assessment.code)
+    if assessment.hint:
+        page.label("hint", printable(assessment.hint), AMBER)
+    if script is not None:
+        page.label("step by step", f"multipaxos lab --script {script}")
+
+
+def _tell_code(page: Page, code: str) -> None:
+    """Print the numbered lines of *code*, without the indentation that they share."""
+    numbered = [line.partition(": ") for line in code.splitlines()]
+    texts = dedent("\n".join(text.expandtabs(4) for *_, text in numbered)).split("\n")
+    for (number, *_), text in zip(numbered, texts, strict=False):
+        line = labelled(f"line {printable(number)}") + printable(text)
+        line.truncate(page.width, overflow="ellipsis")
+        page.console.print(line)
+
+
+def _tell_printed(page: Page, printed: str) -> None:
+    lines = printed.splitlines()
+    for line in lines[:PRINTED_LINES_MAX]:
+        page.console.print(Text(f"| {printable(line)}", style="dim"), soft_wrap=True)
+    if len(lines) > PRINTED_LINES_MAX:
+        page.console.print(Text("| and more", style="dim"))

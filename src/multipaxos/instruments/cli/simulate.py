@@ -5,7 +5,7 @@ import re
 import sys
 from dataclasses import fields, replace
 from random import SystemRandom
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -27,9 +27,20 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import needs_of, strategy_names
 from multipaxos.instruments.bugs import Bug
+from multipaxos.instruments.cli.campaign_folder import CampaignFolder
 from multipaxos.instruments.cli.options import bug_named, bug_option
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.processes import interrupt_at_end
+from multipaxos.instruments.cli.simulate_campaign import simulate_many
+from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
+from multipaxos.instruments.cli.simulate_run import simulate_one
+from multipaxos.instruments.simulation.campaigns.campaign import (
+    COMBINATIONS,
+    FREE,
+    RATES,
+    CampaignPlan,
+    Combination,
+)
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS, PARTS
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
@@ -42,10 +53,6 @@ from multipaxos.instruments.simulation.plan import (
     RunPlan,
     parse_numbers,
 )
-
-if TYPE_CHECKING:
-    # A campaign's code is imported only when needed, so that --help stays quick.
-    from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 
 SEED_MAX = 999_999_999
 RUNS_MAX = 999_999_999
@@ -71,7 +78,7 @@ def numbers(text: str, _name: str) -> tuple[int, ...]:
         return parse_numbers(text)
 
 
-@click.command(short_help="Run whole clusters in virtual time, under faults from a seed.")
+@click.command()
 @number_option(
     "--seed", within=(0, SEED_MAX), metavar="S", help="The random seed. Default: a new one."
 )
@@ -192,10 +199,6 @@ def simulate(**options: Any) -> None:
     Exit code 0: no invariant broke. Exit code 1: an invariant broke, or a campaign covered too
     little.
     """
-    from multipaxos.instruments.cli.campaign_folder import CampaignFolder
-    from multipaxos.instruments.cli.simulate_campaign import simulate_many
-    from multipaxos.instruments.cli.simulate_run import simulate_one
-
     if options["recipes"]:
         sys.exit(_simulate_recipes(options))
     _refuse_contradictions(options)
@@ -219,8 +222,6 @@ def simulate(**options: Any) -> None:
 
 
 def _simulate_recipes(options: dict[str, Any]) -> int:
-    from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
-
     others = [name for name in options if name not in RECIPE_OPTIONS]
     refuse_options(others, "{option} does not go with --recipes: leave it out.")
     seed, bug = options["seed"], options["bug"]
@@ -275,16 +276,8 @@ def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
         return RunPlan(seed=seed, **{**usual, **given})
 
 
-def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> "CampaignPlan":
+def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> CampaignPlan:
     """Return a campaign that varies everything no option fixes; for a bug, only the seeds."""
-    from multipaxos.instruments.simulation.campaigns.campaign import (
-        COMBINATIONS,
-        FREE,
-        RATES,
-        CampaignPlan,
-        Combination,
-    )
-
     pattern = _run_plan(seed, bug, options)
     if options["runs"] is None:
         stack = Combination(servers=pattern.servers, master=pattern.master, without=pattern.without)
