@@ -103,12 +103,9 @@ def can_decide(found: Found) -> bool | None:
 
 def split_of(found: Found) -> str:
     """Describe which serving servers keep which chain; empty if all keep the same."""
-    keepers: dict[str, list[str]] = {}
-    for uid, status in answered(found).items():
-        if status["phase"] == "serving":
-            keepers.setdefault(status["chain"], []).append(uid)
-    kept = "; ".join(f"{printable(chain)} at {names(uids)}" for chain, uids in keepers.items())
-    return f"the servers keep different chains: {kept}" if len(keepers) > 1 else ""
+    statuses = answered(found).items()
+    kept = who_has({uid: each["chain"] for uid, each in statuses if each["phase"] == "serving"})
+    return f"the servers keep different chains: {'; '.join(kept)}" if len(kept) > 1 else ""
 
 
 def alarm_lines(found: Found, width: int) -> Iterator[Text]:
@@ -135,17 +132,22 @@ def _is_cut_off(status: Mapping[str, Any]) -> bool:
 
 def _differing_users(found: Found) -> str:
     """Say which servers have which users' file; nothing if all have the same."""
-    keepers: dict[str, list[str]] = {}
-    for uid, status in answered(found).items():
-        keepers.setdefault(printable(status.get("users") or "none"), []).append(uid)
-    kept = "; ".join(f"{digest} at {names(uids)}" for digest, uids in keepers.items())
+    kept = who_has({uid: each.get("users") or "none" for uid, each in answered(found).items()})
     advice = "Copy the newest to each host; 'multipaxos users FILE' shows a file's digest."
-    return f"The servers' users files differ: {kept}. {advice}" if len(keepers) > 1 else ""
+    return f"The servers' users files differ: {'; '.join(kept)}. {advice}" if len(kept) > 1 else ""
 
 
 def names(uids: Iterable[str]) -> str:
     """Return *uids* as a list in words."""
     return ", ".join(map(printable, uids))
+
+
+def who_has(things: Mapping[str, str]) -> list[str]:
+    """Return each of the servers' *things* once, with those that have it: ``0.4.0 at A, B``."""
+    keepers: dict[str, list[str]] = {}
+    for uid, thing in things.items():
+        keepers.setdefault(thing, []).append(uid)
+    return [f"{printable(thing)} at {names(uids)}" for thing, uids in keepers.items()]
 
 
 def wrapped(said: str, style: str, width: int) -> Iterator[Text]:

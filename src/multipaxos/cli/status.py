@@ -18,6 +18,7 @@ from multipaxos.cli.alarms import (
     names,
     split_of,
     turnout_of,
+    who_has,
     witnesses_of,
     wrapped,
 )
@@ -101,11 +102,8 @@ def lines_of(found: Found, width: int) -> list[Text]:
 
 def releases_in_words(found: Found) -> str:
     """Say which server runs which release."""
-    runners: dict[str, list[str]] = {}
-    for uid, answer in answered(found).items():
-        if release := release_of(answer):
-            runners.setdefault(printable(release), []).append(uid)
-    said = "; ".join(f"{release} at {names(uids)}" for release, uids in runners.items())
+    releases = {uid: release_of(each) for uid, each in answered(found).items()}
+    said = "; ".join(who_has({uid: release for uid, release in releases.items() if release}))
     return said and f"Release {said}."
 
 

@@ -47,7 +47,7 @@ from typing import Any, TypeAlias
 
 from multipaxos.instruments.invariants.names import HARMS, RULES
 from multipaxos.instruments.lab.corrections import votes_first, with_what_is_trusted
-from multipaxos.instruments.lab.explain import Explanation, explain
+from multipaxos.instruments.lab.explain import explain
 from multipaxos.instruments.lab.linearizability import checked_invariants
 from multipaxos.instruments.lab.play import OFFSTAGE, Played
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -64,8 +64,8 @@ Run: TypeAlias = dict[str, Any]
 def run_of(played: Played) -> Run:
     """Return the run of the script in *played*."""
     stage = played.stage
-    events = votes_first(stage.events)
-    run = _run(events, explain(events), title=title_of(played.script), source="script")
+    judged = checked_invariants(stage.cluster)
+    run = run_of_trace(stage.events, title=title_of(played.script), judged=judged, source="script")
     under_way = {stage.delivery.number(envelope) for envelope in stage.delivery.on_their_way()}
     run["messages"] = [m for m in run["messages"] if m["ended"] is not None or m["id"] in under_way]
     offstage = _offstage(played)
@@ -73,7 +73,6 @@ def run_of(played: Played) -> Run:
     return run | {
         "script": played.script,
         "manual": stage.cluster.is_manual,
-        "judged": checked_invariants(stage.cluster),
         "marks": _marks(played),
         "end": {"time": stage.cluster.time.now, "timers": _running(stage.cluster)},
     }
@@ -93,22 +92,11 @@ def run_of_trace(
     *judged* names the invariants that were checked, and *remarks* the limits of that check.
     """
     events = votes_first(events)
-    run = _run(events, explain(events), title=title, source=source)
-    return run | {"judged": list(judged), "remarks": list(remarks)}
-
-
-def title_of(script: str) -> str:
-    """Return the first line of the comment at the top of *script*."""
-    first = script.lstrip().partition("\n")[0]
-    return first.lstrip("#").strip().rstrip(".") if first.startswith("#") else "A run of your own"
-
-
-def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, source: str) -> Run:
     header = next(event for event in events if event.kind == "trace")
     servers = header.fields["servers"]
     names = [event.server for event in events if event.server]
     calls = [str(event.fields["client"]) for event in events if event.kind == "called"]
-    explained = explanation.plain()
+    explained = explain(events).plain()
     return {
         "version": VERSION,
         "title": title,
@@ -120,8 +108,8 @@ def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, 
         "events": [plain_event(event) for event in with_what_is_trusted(events)],
         "values": [_value_in(event) for event in events],
         "marks": [],
-        "judged": [],
-        "remarks": [],
+        "judged": list(judged),
+        "remarks": list(remarks),
         "invariants": [
             {"name": name, "rule": rule, "harm": HARMS[name]} for name, rule in RULES.items()
         ],
@@ -130,6 +118,12 @@ def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, 
         "scenario": None,
         **explained,
     }
+
+
+def title_of(script: str) -> str:
+    """Return the first line of the comment at the top of *script*."""
+    first = script.lstrip().partition("\n")[0]
+    return first.lstrip("#").strip().rstrip(".") if first.startswith("#") else "A run of your own"
 
 
 def _value_in(event: TraceEvent) -> str | None:
