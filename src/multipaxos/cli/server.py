@@ -67,11 +67,11 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
 @click.option(
     "--io-workers",
     "--fronts",
-    "io_workers",
     cls=RenamedOption,
     metavar="N",
     type=click.IntRange(0, 32),
     default=0,
+    expose_value=False,
     help="No effect: the server itself reads busy clients in batches.",
 )
 @click.option(

@@ -39,8 +39,7 @@ class ServerOptions:
     old copy, so the server begins a new life.
 
     *owns_process* is false for an embedded server. If it is true, the server may save in a thread,
-    and read its clients' sockets in batches. *io_workers* has no effect; nor has what it prints or
-    traces.
+    and read its clients' sockets in batches. What it prints or traces has no effect on that.
     """
 
     config: Config
@@ -64,7 +63,6 @@ class ServerOptions:
     is_managed: bool = False
     is_restored: bool = False
     owns_process: bool = False
-    io_workers: int = 0
 
     def __post_init__(self) -> None:
         """Without a *storage*, take the kind that holds the server's state, or the usual one."""
