@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS
-from multipaxos.instruments.cli import simulate_campaign, simulate_run
+from multipaxos.instruments.cli import simulate_run
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.campaigns.shrink import shrink
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -240,7 +240,7 @@ def test_a_bug_brings_its_own_plan_unless_options_override_it(
         plans.append(plan.pattern)
         return 1
 
-    monkeypatch.setattr(simulate_campaign, "simulate_many", note)
+    monkeypatch.setattr("multipaxos.instruments.cli.simulate.simulate_many", note)
 
     simulate("--bug", "own-value")
     simulate("--bug", "own-value", "--clients", "3", "--storage", "simulated", "--rate", "2")
