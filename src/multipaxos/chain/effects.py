@@ -136,7 +136,7 @@ class Applied:
     keys: tuple[str, ...] | None = field(default=None, compare=False)
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(init=False)
 class Outbox:
     """
     The effects of one event, gathered while it lasts.
@@ -162,3 +162,9 @@ class Outbox:
     charter: Charter | None = None
     warning: str | None = None
     halt: str | None = None
+
+    def __init__(self, **effects: object) -> None:
+        """Hold these *effects*. An event has few, so the defaults stay in the class."""
+        self.timers = {}
+        if effects:
+            vars(self).update(effects)

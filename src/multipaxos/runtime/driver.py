@@ -180,8 +180,11 @@ class Driver:
             if self.observer is not None:
                 for envelope in envelopes:
                     self.observer.delivered(envelope)
-            if self.alarm is not None:
-                self._listen(self.alarm, envelopes)
+            alarm = self.alarm
+            if alarm is not None:
+                alarm.hear(envelopes)
+                if alarm.suspect or alarm.witness:
+                    self._follow_alarm(alarm, envelopes)
             self.run(_each, self.replica.receive, envelopes)
 
     def stop(self, reason: str | None = None) -> None:
@@ -345,15 +348,12 @@ class Driver:
                 running[1]()
             if seconds is not None:
                 deadline = started_at + seconds
-                self._fire_later(timer, deadline, deadline - self.clock.seconds())
+                delay, fire = deadline - self.clock.seconds(), partial(self._fire, timer)
+                self._timers[timer] = deadline, self.clock.call_later(delay, fire)
                 if self.observer is not None:
                     self.observer.timer_set(timer, seconds)
             elif running and self.observer is not None:
                 self.observer.timer_cancelled(timer)
-
-    def _fire_later(self, timer: Timer, deadline: float, delay_seconds: float) -> None:
-        cancel = self.clock.call_later(delay_seconds, partial(self._fire, timer))
-        self._timers[timer] = deadline, cancel
 
     def _fire(self, timer: Timer) -> None:
         running = self._timers[timer]
@@ -363,7 +363,8 @@ class Driver:
         if timer in SUSPECTING and (seconds := self.host.peers_busy_seconds()) > 0:
             seconds = min(seconds, DELAY_SECONDS_MAX + self.seconds_left(timer))
             if seconds > 0:
-                self._fire_later(timer, running[0], seconds)
+                cancel = self.clock.call_later(seconds, partial(self._fire, timer))
+                self._timers[timer] = running[0], cancel
                 return
         del self._timers[timer]
         if self.observer is not None:
@@ -392,15 +393,11 @@ class Driver:
         else:
             self._begin()
 
-    def _listen(self, alarm: OldCopyAlarm, envelopes: Sequence[Envelope]) -> None:
+    def _follow_alarm(self, alarm: OldCopyAlarm, envelopes: Sequence[Envelope]) -> None:
+        """Ask the senders that have yet to answer; act once the answers settle the question."""
         for envelope in envelopes:
-            alarm.hear(envelope)
             uid = envelope.sender
-            if (
-                alarm.suspect
-                and alarm.awaits(uid)
-                and alarm.is_due(uid, now := self.clock.seconds())
-            ):
+            if alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):
                 self._send([alarm.question(uid, now)])
         if self._cancel_late_start is not None:
             if not alarm.awaits_answers:

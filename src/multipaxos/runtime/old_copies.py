@@ -10,6 +10,7 @@ are left out. It is no guarantee: those who know may be down, or have restarted 
 """
 
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import replace
 from math import inf
 from typing import NamedTuple
@@ -83,17 +84,18 @@ class OldCopyAlarm:
         envelope.save_count = self.count  # type: ignore[misc]
         return envelope
 
-    def hear(self, envelope: Envelope) -> None:
-        """Remember the count on the incoming *envelope*; if it is an answer, judge the disk."""
-        if count := envelope.save_count:
-            heard, run = self._heard[envelope.sender], count[:2]
-            heard[run] = max(count, heard.pop(run, count))
-            if len(heard) > RUNS_KEPT:
-                del heard[next(iter(heard))]
-        if type(envelope.message) is IAmAt:
-            self._asked_at[envelope.sender] = inf
-            if any(self._exposes(SaveCount(*count)) for count in envelope.message.stamps):
-                self.suspect, self.witness = None, envelope.sender
+    def hear(self, envelopes: Iterable[Envelope]) -> None:
+        """Remember the counts on the incoming *envelopes*; judge the disk by any answers."""
+        for envelope in envelopes:
+            if count := envelope.save_count:
+                heard, run = self._heard[envelope.sender], count[:2]
+                if run not in heard and len(heard) == RUNS_KEPT:
+                    del heard[next(iter(heard))]
+                heard[run] = max(count, heard.pop(run, count))
+            if type(envelope.message) is IAmAt:
+                self._asked_at[envelope.sender] = inf
+                if any(self._exposes(SaveCount(*count)) for count in envelope.message.stamps):
+                    self.suspect, self.witness = None, envelope.sender
 
     # -- for this server ---------------------------------------------------------------------------
 

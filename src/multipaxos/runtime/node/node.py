@@ -67,6 +67,7 @@ LOOKS_PER_ALARM = 10
 
 FAULT = "there is a bug in the program, shown in the log; please report it"
 """The reason that a server gives when an exception stops it."""
+_GREETINGS = frozenset({WhereAreYou, IAmAt})
 
 
 class Node:
@@ -498,16 +499,21 @@ class Node:
     def _receive(self, envelopes: Sequence[Envelope]) -> None:
         now = self.clock.seconds()
         for envelope in envelopes:
-            if envelope.sender not in self.last_heard:
-                self.first_heard_at[envelope.sender] = (envelope.chain_id, envelope.instance)
+            if type(envelope.message) in _GREETINGS or envelope.sender not in self.last_heard:
+                self._note_news(envelope, now)
             self.last_heard[envelope.sender] = now
-            if isinstance(envelope.message, IAmAt):
-                self._last_answered[envelope.sender] = now
-                self.health.heard(envelope, envelope.message)
-            elif isinstance(envelope.message, WhereAreYou):
-                # Only questions tell the true release: a holding peer answers with an older one.
-                self.log.look_at_peer(envelope.sender, envelope.message.release)
         self.driver.receive(*envelopes)
+
+    def _note_news(self, envelope: Envelope, now: float) -> None:
+        """Note what a peer's first message tells of it, or a question, or an answer."""
+        sender, message = envelope.sender, envelope.message
+        self.first_heard_at.setdefault(sender, (envelope.chain_id, envelope.instance))
+        if isinstance(message, IAmAt):
+            self._last_answered[sender] = now
+            self.health.heard(envelope, message)
+        elif isinstance(message, WhereAreYou):
+            # Only questions tell the true release: a holding peer answers with an older one.
+            self.log.look_at_peer(sender, message.release)
 
     def _ask_around(self) -> None:
         self.driver.run(self.replica.ask_around)

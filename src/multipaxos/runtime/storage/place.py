@@ -27,6 +27,7 @@ class Place:
         """Create *directory* if necessary and lock *uid*'s state in it, or raise StorageError."""
         self.lock_path = directory / f"{uid}.lock"
         self.lock_name = str(self.lock_path)
+        self._process = os.getpid()
         try:
             files.prepare(directory)
             self.lock = _take_lock(self.lock_path, files)
@@ -49,7 +50,7 @@ class Place:
     def note(self, file: str, saves: int) -> None:
         """Note that *file* was saved *saves* times."""
         try:
-            self.lock.write(0, [b"%10d %s %20d\n" % (os.getpid(), file.encode(), saves)])
+            self.lock.write(0, [b"%10d %s %20d\n" % (self._process, file.encode(), saves)])
         except OSError:
             return  # A stale note only weakens the check.
 
