@@ -188,9 +188,6 @@ class Service:
         """Afford thirty reads of the long value, or any other commands."""
         return min(len(commands), 30) if "long" in commands[0] else len(commands)
 
-    def watch_majority(self) -> None:
-        """Do nothing: the test says when it is lost."""
-
     def lose_majority(self) -> None:
         """Find that too few others answer."""
         self.lacks_majority = True

@@ -12,6 +12,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.majority import VAIN_LOOKS_MAX, Majority
+from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.peers.readiness import why_not_ready
 
 
@@ -23,7 +24,11 @@ class Watched:
         self.now = 10.0
         self.hand = hand
         self.last_heard = {"B": 9.9, "C": 9.9}
-        self.majority = Majority(hand.value, self.last_heard, lambda: self.now)
+        self.asked: list[str] = []
+        log = OperatorLog(hand.value, lambda: self.now)
+        self.majority = Majority(
+            hand.value, self.last_heard, lambda: self.now, ask=self.asked.append, log=log
+        )
 
     def look(self, times: int = VAIN_LOOKS_MAX) -> list[bool]:
         """Look so often, each a second after the one before; return what was found."""
@@ -34,12 +39,13 @@ class Watched:
         return found
 
 
-def test_an_idle_server_does_not_report_a_missing_majority() -> None:
-    """An idle cluster may be silent for many seconds."""
+def test_an_idle_server_asks_before_it_reports_a_missing_majority() -> None:
+    """Silence proves nothing: an idle cluster is silent too."""
     idle = Watched(Hand())
+    idle.look(1)
 
-    assert not any(idle.look(100))
-    assert not idle.majority.is_missing
+    assert idle.look() == [False] * (VAIN_LOOKS_MAX - 1) + [True]
+    assert idle.asked == ["B", "C"] * (VAIN_LOOKS_MAX + 1)
 
 
 def test_unanswered_requests_report_a_missing_majority() -> None:
@@ -101,7 +107,8 @@ class WatchedDriver(Driver):
             self.replica,
             self.last_heard,
             self.clock.seconds,
-            ask_around=partial(self.run, self.replica.ask_around),
+            ask=lambda uid: self.run(self.replica.ask_where, uid),
+            log=OperatorLog(self.replica, self.clock.seconds),
         )
         super().start()
         self.plan_look()

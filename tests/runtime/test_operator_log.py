@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from multipaxos.chain.links import Snapshot
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.charter import Member
-from multipaxos.runtime.node.absences import Absences
+from multipaxos.runtime.node.majority import Majority
 from multipaxos.runtime.node.operator_log import SLOW_SAVES_SECONDS, OperatorLog
 
 
@@ -25,7 +25,10 @@ class Logged:
         self.replica = Hand(state=stored(snapshot=Snapshot(value="secret", charter=CHARTER))).value
         self.log = OperatorLog(self.replica, self.clock.seconds)
         self.heard: dict[str, float] = {}
-        self.absences = Absences(self.replica, self.heard, self.clock.seconds, self.log)
+        self.asked: list[str] = []
+        self.majority = Majority(
+            self.replica, self.heard, self.clock.seconds, ask=self.asked.append, log=self.log
+        )
         self.log.started()
         self.at_start = self.news()
 
@@ -52,7 +55,9 @@ class Logged:
         """Let a second pass in which these peers talk; return the peers to ask."""
         self.clock.advance(1)
         self.heard.update(dict.fromkeys(talking, self.clock.seconds()))
-        return self.absences.look()
+        self.asked.clear()
+        self.majority.look()
+        return self.asked.copy()
 
 
 @pytest.fixture
@@ -94,7 +99,7 @@ def test_a_silent_peer_is_asked_before_it_counts_as_gone(server: Logged) -> None
     assert (asked, server.news()) == ([[], ["C"], ["C"], ["C"]], [])
     for _ in range(9):
         server.look("B")
-    assert server.absences.missed() == ()
+    assert server.majority.waits_for() == ()
     server.look("B", "C")
 
     assert server.news() == ["!C does not answer, last heard 5 s ago", "C answers again"]
@@ -114,11 +119,11 @@ def test_an_idle_server_notices_that_the_majority_is_gone(server: Logged) -> Non
     """The first message of a peer ends that."""
     for _ in range(5):
         server.look()
-    assert server.absences.missed() == ("B", "C")
+    assert server.majority.waits_for() == ("B", "C")
 
     server.heard["B"] = server.clock.seconds() + 0.1
 
-    assert server.absences.missed() == ()
+    assert server.majority.waits_for() == ()
 
 
 def test_readiness_is_logged_when_its_reason_changes(server: Logged) -> None:

@@ -159,9 +159,6 @@ class Server:
         """The link in progress."""
         return self.replica.instance
 
-    def watch_majority(self) -> None:
-        """Do nothing: this server never finds it missing."""
-
     def _untyped(self) -> Any:
         return self
 

@@ -34,9 +34,8 @@ class ServerOptions:
     *extra* adds others. *log_format* is "text" or "json".
 
     With *takes_faults*, the lab can inject network faults through standard input. With that or
-    *ends_with_input*, the server exits when standard input closes. *is_managed* means that a
-    service manager expects to be notified of readiness. *is_restored* means that the state is an
-    old copy, so the server begins a new life.
+    *ends_with_input*, the server exits when standard input closes. *is_restored* means that the
+    state is an old copy, so the server begins a new life.
 
     *owns_process* is false for an embedded server. If it is true, the server may save in a thread,
     and read its clients' sockets in batches. What it prints or traces has no effect on that.
@@ -60,7 +59,6 @@ class ServerOptions:
     is_verbose: bool = False
     takes_faults: bool = False
     ends_with_input: bool = False
-    is_managed: bool = False
     is_restored: bool = False
     owns_process: bool = False
 

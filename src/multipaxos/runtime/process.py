@@ -89,7 +89,7 @@ class _Process:
 
     def __init__(self, options: ServerOptions) -> None:
         self.manager = ServiceManager(os.environ, os.getpid(), self._complain)
-        self.options = replace(options, is_managed=self.manager.is_there, owns_process=True)
+        self.options = replace(options, owns_process=True)
         self.reactor: Any = import_reactor()
         self.console = (
             JsonConsole(sys.stdout)

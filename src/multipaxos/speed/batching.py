@@ -1,6 +1,6 @@
 """Batching: all updates that wait when a link begins share it."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import replace
 from math import inf
 from typing import Any, ClassVar
@@ -67,13 +67,13 @@ class Batching(SpeedHooks):
             return link
         if self._lingers():
             return None
-        batch = tuple(self._first_that_fit(self.waiting_updates()))
+        batch = self._first_that_fit(self.waiting_updates())
         return replace(link, updates=batch) if len(self.queue) > len(link.updates) else link
 
     @override
     def seconds_to_tell(self, decided: Link) -> float:
-        """Wait longer while a lock is busy: its next link follows soon, and carries the news."""
-        seconds = super().seconds_to_tell(decided)
+        """Wait longer than super() would while a lock is busy: its next link carries the news."""
+        seconds = self.settings.tell_seconds
         if self._is_lingering or any(map(self._can_wait, updates_in(decided))):
             self._busy_until = self.now + BUSY_SECONDS
         return max(seconds, LINGER_SECONDS) if self.now < self._busy_until else seconds
@@ -102,23 +102,22 @@ class Batching(SpeedHooks):
     def _can_wait(self, update: Update) -> bool:
         return self.machine.can_wait(self.snapshot.value, update.command)
 
-    def _first_that_fit(self, updates: Iterable[Update]) -> Iterator[Update]:
-        """Yield the updates of the next link, and remember its size."""
-        characters, characters_max = 0, self._batch_characters_max()
+    def _first_that_fit(self, updates: Iterable[Update]) -> tuple[Update, ...]:
+        """Return the updates of the next link, and remember its size."""
+        batch, characters, characters_max = [], 0, self._batch_characters_max()
         for update in updates:
             more = characters + update.characters
             if characters and more > characters_max:
                 break
             characters = more
-            yield update
+            batch.append(update)
         matters = GROWTH * characters >= STREAM_CHARACTERS_MIN
         self._previous_batch = (characters, self.now) if matters else None
+        return tuple(batch)
 
     def _batch_characters_max(self) -> int:
-        characters = DATAGRAM_CHARACTERS
-        head_start = self.settings.renewal_head_start_seconds
-        is_near = SLOW_START_ROUND_TRIPS * self.round_trip_seconds <= head_start
-        if self._previous_batch is not None and is_near:
+        characters, head_start = DATAGRAM_CHARACTERS, self.settings.renewal_head_start_seconds
+        if self._previous_batch and SLOW_START_ROUND_TRIPS * self.round_trip_seconds <= head_start:
             previous, proposed_at = self._previous_batch
             took, may_take = self.now - proposed_at, head_start / 2
             grown = int(previous * (GROWTH if GROWTH * took <= may_take else may_take / took))

@@ -216,7 +216,7 @@ class Express(
     def receive(self, envelope: Envelope) -> None:
         """Take a step in the lane if *envelope* is routine; otherwise call super()."""
         number = self._number
-        if number is not None and envelope.chain_id == self.chain_id:
+        if number and envelope.chain_id == self.chain_id:
             self._complete = self._complete or _do_nothing
             take = self._take_as_master if number.uid == self.uid else self._take_as_follower
             if take(envelope, number):
@@ -249,13 +249,13 @@ class Express(
         if self.outbox.send:
             return False  # It has voted in this event, and that vote is not saved yet.
         message, voted = envelope.message, self.paxos.state.accepted_id
-        learns = envelope.instance == self.instance + 1 and envelope.decided_by == voted == number
-        if type(message) is Accept:
-            is_next = learns or (envelope.instance == self.instance and voted == LOWEST)
-            if not (is_next and message.proposal_id == number and _is_routine(message.value)):
-                return False
+        ahead = envelope.instance - self.instance
+        learns = ahead == 1 and envelope.decided_by == voted == number
+        if type(message) is Accept and message.proposal_id == number and _is_routine(message.value):
             if learns:
                 self._learn(number, first_seen_at=self._accepted_at)
+            elif ahead or voted != LOWEST:
+                return False
             self._vote(message)
             return True
         if learns and type(message) is Sync and message.digest is None:
@@ -373,7 +373,7 @@ class Express(
         """Ask all to accept a link with the updates that wait, and accept it."""
         assert self.is_untouched, "OneValuePerNumber: the master's number is used once"
         passed = self._passed() if self.machine.keeps_time else 0
-        updates = tuple(self._first_that_fit(self.queue.values()))
+        updates = self._first_that_fit(self.queue.values())
         tag = self.draw_tag() if self.has_open_window else ""
         link = Updates(updates=updates, passed=passed, tag=tag)
         self._proposed_at = self.now

@@ -56,24 +56,25 @@ class Replaying(SpeedHooks):
         super().learn_link(link)
 
     def _keep(self, decided: DecidedLink) -> None:
-        self.kept.append(decided)
+        kept = self.kept
+        kept.append(decided)
         self.kept_characters += characters_of(decided.link)
-        while self.kept and self._are_too_many():
-            self.kept_characters -= characters_of(self.kept.popleft().link)
+        while len(kept) > self.kept_links_max or self.kept_characters > KEPT_CHARACTERS_MAX:
+            if self._may_keep_more():
+                return
+            self.kept_characters -= characters_of(kept.popleft().link)
 
-    def _are_too_many(self) -> bool:
+    def _may_keep_more(self) -> bool:
+        """Tell whether a large state, or a transfer of it, justifies the links that are kept."""
         links_max, characters_max = self.kept_links_max, KEPT_CHARACTERS_MAX
-        if self.kept_characters > characters_max and isinstance(self.snapshot.value, Map):
-            entries = len(self.snapshot.value)
-            characters_max = max(characters_max, KEPT_CHARACTERS_PER_ENTRY * entries)
+        if isinstance(state := self.snapshot.value, Map):
+            characters_max = max(characters_max, KEPT_CHARACTERS_PER_ENTRY * len(state))
         if self.outgoing is not None and self.kept[0].number >= self.outgoing.at:
             # The snapshot's receiver needs the links since. Once they are longer than the snapshot,
             # a new snapshot is cheaper.
-            links_max, characters_max = (
-                TRANSFER_LINKS_MAX,
-                characters_max + self.outgoing.characters,
-            )
-        return len(self.kept) > links_max or self.kept_characters > characters_max
+            links_max = TRANSFER_LINKS_MAX
+            characters_max += self.outgoing.characters
+        return len(self.kept) <= links_max and self.kept_characters <= characters_max
 
     @override
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:

@@ -15,7 +15,7 @@ from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.expiry import SECOND
-from multipaxos.machines.pages import has_pages_to_free
+from multipaxos.machines.pages import ROLL, has_pages_to_free
 from multipaxos.machines.state_machine import EXPIRED, End
 
 REMOVED_TOGETHER = 500
@@ -192,13 +192,14 @@ class Expiring(BaseReplicatedValue):
 
     def _follow_ends(self) -> None:
         """Track the expiry of the newest link's keys. A value without a key never expires."""
-        if self.machine.keeps_time and (self._ends or isinstance(self.snapshot.value, Map)):
+        state: Any = self.snapshot.value
+        if self.machine.keeps_time and (self._ends or isinstance(state, Map)):
             keys = self.snapshot.tally().named
             if keys is None:
                 self._find_ends()
-            elif (ends := self.machine.ends(self.snapshot.value, keys)) or self._ends or self._tied:
+            elif (ends := self.machine.ends(state, keys)) or self._ends or self._tied:
                 self._note_ends(keys, ends)
-            elif has_pages_to_free(self.snapshot.value):
+            elif ROLL in state and has_pages_to_free(state):
                 self._await_end()
 
     def _note_ties(self, keys: Collection[str], ends: Iterable[End]) -> dict[str, int]:

@@ -26,7 +26,6 @@ from multipaxos.runtime.loop.save_thread import SaveThread
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node import status
-from multipaxos.runtime.node.absences import Absences
 from multipaxos.runtime.node.alarms import alarms_of
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
@@ -125,7 +124,7 @@ class Node:
             self._receive,
             self.observer.datagram_refused,
             position=lambda: (replica.chain_id, replica.instance),
-            ask=lambda uid: self.driver.run(replica.ask_where, uid),
+            ask=self._ask_where,
             tcp_only=options.transport == "tcp",
             own_messages=own_messages(replica),
             rng=replica.rng,
@@ -136,7 +135,6 @@ class Node:
         self.logins = Logins(self.config, reactor, self.log)
         self.users_watch = UsersWatch(self.config, self.logins, reactor, tell)
         self.faulty = self._make_faulty() if options.takes_faults else None
-        is_watched = watching is not None or options.is_managed
         self.certificate = certificate
         # Protocol events take time to create, and most servers have no observer.
         if watching is None and observer.sinks:
@@ -193,9 +191,9 @@ class Node:
             self.replica,
             self.last_heard,
             clock.seconds,
-            ask_around=self._ask_around if is_watched else None,
+            ask=self._ask_where,
+            log=self.log,
         )
-        self._absences = Absences(replica, self.last_heard, clock.seconds, self.log)
         self._look: Any = None
         self._looks = 0
         self._started_at: float | None = None
@@ -297,10 +295,6 @@ class Node:
     def uptime_seconds(self) -> float:
         """How long the server has been running."""
         return 0.0 if self._started_at is None else self.clock.seconds() - self._started_at
-
-    def watch_majority(self) -> None:
-        """From now on, find out whether a majority answers even while no request waits."""
-        self._majority.ask_around = self._ask_around
 
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's local state; return None while it has no memory."""
@@ -429,8 +423,7 @@ class Node:
 
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
-        silent = self._majority.waits_for() or self._absences.missed()
-        return why_not_ready(self.replica, silent, self.first_heard_at)
+        return why_not_ready(self.replica, self._majority.waits_for(), self.first_heard_at)
 
     def take_faults(self, line: bytes) -> None:
         """Inject the network faults in *line*, or raise FaultLineError. Needs *takes_faults*."""
@@ -481,8 +474,6 @@ class Node:
             self.majority_lost()
         elif self.health.clocks.is_time_to_ask():
             self._ask_around()
-        for uid in self._absences.look():
-            self.driver.run(self.replica.ask_where, uid)
         self._log_changes()
 
     def _log_changes(self) -> None:
@@ -514,6 +505,9 @@ class Node:
         elif isinstance(message, WhereAreYou):
             # Only questions tell the true release: a holding peer answers with an older one.
             self.log.look_at_peer(sender, message.release)
+
+    def _ask_where(self, uid: PeerID) -> None:
+        self.driver.run(self.replica.ask_where, uid)
 
     def _ask_around(self) -> None:
         self.driver.run(self.replica.ask_around)

@@ -217,8 +217,9 @@ class PeerMessenger:
         """Return the envelope in *text*; raise RefusedError or MalformedDatagramError."""
         if len(text) > DATAGRAM_BYTES_MAX and not by_stream:
             raise MalformedDatagramError(f"{len(text)} bytes, more than {DATAGRAM_BYTES_MAX}")
-        needs_seal = self.seals.extra_bytes or text.startswith(MARK)
-        text, key = self.seals.open(text) if needs_seal else (text, None)
+        key = None
+        if needs_seal := self.seals.extra_bytes or text.startswith(MARK):
+            text, key = self.seals.open(text)
         envelope = decode_envelope(text, self._own_messages)
         sender, kind = envelope.sender, type(envelope.message)
         if envelope.cluster != self._cluster:

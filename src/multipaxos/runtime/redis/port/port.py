@@ -88,7 +88,6 @@ class ClientPort(PortContext, Factory):
         if self._contact is None:
             self._contact = Timeout()
             self.service.change_log.on_news = self._hear
-            self.service.watch_majority()
             self._check_contact(self._contact, 0)
 
     def majority_lost(self) -> None:
