@@ -1,9 +1,9 @@
 """
 Whether what the clients saw fits one order of single steps (I11 Linearizable).
 
-Read it in this order: operation, stepping, parts, links, alike, search, detours, simple,
-explanation. With interchange, edn and porcupine a history is written for other checkers; with
-edn_values and reading one is read from a file.
+Read it in this order: operation, stepping, parts, links, alike, search, detours, explanation.
+With interchange, edn and porcupine a history is written for other checkers; with edn_values and
+reading one is read from a file.
 """
 
 from multipaxos.instruments.invariants.linearizability.edn import edn_lines
@@ -19,10 +19,7 @@ from multipaxos.instruments.invariants.linearizability.porcupine import (
     NotExpressibleError,
     porcupine_lines,
 )
-from multipaxos.instruments.invariants.linearizability.reading import (
-    history_lines,
-    read_history,
-)
+from multipaxos.instruments.invariants.linearizability.reading import history_lines, read_history
 from multipaxos.instruments.invariants.linearizability.search import UndecidedError, find_violation
 
 __all__ = [

@@ -1,14 +1,24 @@
 """Explains why a history is not linearizable."""
 
-from multipaxos.instruments.invariants.linearizability.operation import History, Operation
+from collections.abc import Sequence
+from enum import Enum
+
+from multipaxos.instruments.invariants.linearizability.operation import (
+    UNTOLD,
+    History,
+    Operation,
+    Status,
+)
 from multipaxos.instruments.invariants.linearizability.search import Impasse, find_impasse
-from multipaxos.instruments.invariants.linearizability.simple import UNTOUCHED, put, readable
 from multipaxos.instruments.invariants.linearizability.stepping import step
 from multipaxos.instruments.invariants.names import LINEARIZABLE
 from multipaxos.instruments.invariants.shown import shown_result, shown_state
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.pipelines import READS
 from multipaxos.machines.register import Register
-from multipaxos.machines.state_machine import StateMachine
+from multipaxos.machines.state_machine import Failure, StateMachine
+from multipaxos.machines.units import inner
 
 
 def check_linearizable(history: History, machine: StateMachine | None = None) -> None:
@@ -21,26 +31,20 @@ def check_linearizable(history: History, machine: StateMachine | None = None) ->
     machine = machine or Register()
     impasse = find_impasse(history, machine)
     if impasse is not None:
-        culprit, explanation = explain(impasse, machine)
-        raise InvariantViolation(LINEARIZABLE, culprit.link, explanation)
-
-
-def explain(impasse: Impasse, machine: StateMachine) -> tuple[Operation, str]:
-    """Return the operation that fits nowhere, and the reason."""
-    for operation in impasse.open_calls:
-        reason = _why_not(operation, impasse, machine)
-        if reason is not None:
-            return operation, reason
-    return impasse.open_calls[0], _in_general(impasse, machine)
+        for culprit in impasse.open_calls:
+            if reason := _why_not(culprit, impasse, machine):
+                raise InvariantViolation(LINEARIZABLE, culprit.link, reason)
+        link = impasse.open_calls[0].link
+        raise InvariantViolation(LINEARIZABLE, link, _in_general(impasse, machine))
 
 
 def _why_not(read: Operation, impasse: Impasse, machine: StateMachine) -> str | None:
     """Return what is wrong with *read* where it is clear who wrote what; else None."""
-    history = readable(impasse.part.operations, read, machine)
+    history = _readable(impasse.part.operations, read, machine)
     if history is None:
         return None
-    writes = [o for o in history if put(o, read) is not UNTOUCHED]
-    sources = [o for o in writes if put(o, read) == read.result]
+    writes = [o for o in history if _put(o, read) is not _Put.UNTOUCHED]
+    sources = [o for o in writes if _put(o, read) == read.result]
     if read.result is not None and not sources:
         return f"{read}: nobody ever wrote that"
     if len(sources) > 1:
@@ -73,7 +77,7 @@ def _inverted(
             or other.result == read.result
         ):
             continue
-        newer = [w for w in writes if put(w, read) == other.result]
+        newer = [w for w in writes if _put(w, read) == other.result]
         if len(newer) == 1 and source.known_at < newer[0].called_at:
             return (
                 f"{read} went back in time: {other} had returned the newer value before, "
@@ -94,4 +98,69 @@ def _in_general(impasse: Impasse, machine: StateMachine) -> str:
         f"no order of single steps{on_keys} explains what the clients saw: the longest "
         f"ends with {before}; then there is {shown_state(impasse.state)}, and none of these fits: "
         f"{rest}"
+    )
+
+
+# -- who wrote what --------------------------------------------------------------------------------
+
+
+class _Put(Enum):
+    """The placeholder for a written value that is not a text."""
+
+    UNTOUCHED = "untouched"
+    UNCLEAR = "unclear"
+
+
+def _readable(
+    operations: Sequence[Operation], read: Operation, machine: StateMachine
+) -> list[Operation] | None:
+    """
+    Return the operations on the value that *read* reads.
+
+    Return None unless it reads one text whose expected value follows from the commands alone.
+    """
+    if not _is_get(read, machine):
+        return None
+    key = set(machine.keys(read.command))
+    there = [o for o in operations if not key or key & set(machine.keys(o.command))]
+    is_clear = all(machine.is_read(o.command) or _put(o, read) is not _Put.UNCLEAR for o in there)
+    return there if is_clear else None
+
+
+def _put(operation: Operation, read: Operation) -> str | _Put:
+    """Return the text that *operation* would write to the value that *read* reads."""
+    name, *arguments = operation.command
+    key = list(read.command[1:])
+    told = operation.result
+    if told is False or isinstance(told, Failure):
+        return _Put.UNTOUCHED
+    if name in ("GET", "MGET", "EXISTS", READS):
+        return _Put.UNTOUCHED
+    if name == "MSET" and key:
+        return dict(zip(arguments[::2], arguments[1::2], strict=True)).get(key[0], _Put.UNTOUCHED)
+    if arguments[: len(key)] != key:
+        return _Put.UNTOUCHED if name in ("SET", "CAS") else _Put.UNCLEAR
+    return _put_if_done(operation, arguments[len(key) :])
+
+
+def _put_if_done(operation: Operation, arguments: list[str]) -> str | _Put:
+    is_told = operation.status is not Status.OK or operation.result is not UNTOLD
+    match operation.command[0], arguments:
+        case "SET", [value]:
+            return value
+        case "SET", [value, option] if option.upper() in ("NX", "XX") and is_told:
+            return value
+        case "CAS", [*_, new] if is_told:
+            return new
+        case _:
+            return _Put.UNCLEAR
+
+
+def _is_get(operation: Operation, machine: StateMachine) -> bool:
+    """Tell whether *operation* reads one text, and was told it."""
+    return (
+        isinstance(inner(machine), Register | Dictionary)
+        and operation.command[0] == "GET"
+        and operation.status is Status.OK
+        and (operation.result is None or isinstance(operation.result, str))
     )
