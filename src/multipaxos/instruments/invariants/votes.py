@@ -64,22 +64,16 @@ class Votes:
         record = self.record(link)
         if not record.unseen:
             return False
+        possible = [
+            (proposal_id, ballot)
+            for proposal_id, ballot in record.ballots.items()
+            if (value is None or ballot.value == value)
+            and self.quorums_on(link, ballot.value).chosen[ballot.accepted_by | record.unseen]
+        ]
         if self.quorums_on(link, value).chosen[record.unseen]:
-            known = None
-        else:
-            known = next(
-                (
-                    (proposal_id, ballot)
-                    for proposal_id, ballot in record.ballots.items()
-                    if (value is None or ballot.value == value)
-                    and self._suffice(link, ballot, ballot.accepted_by | record.unseen)
-                ),
-                None,
-            )
-            if known is None:
-                return False
-        if value is not None:
-            proposal_id, ballot = known or (LOWEST, Ballot())
+            possible = [(LOWEST, Ballot())]
+        if possible and value is not None:
+            proposal_id, ballot = possible[0]
             self.chosen[link] = ChosenLink(
                 link=link,
                 proposal_id=proposal_id,
@@ -87,11 +81,7 @@ class Votes:
                 acceptors=tuple(ballot.acceptors),
             )
             self._count_early_votes(link + 1)
-        return True
-
-    def _suffice(self, link: int, ballot: Ballot, acceptors: int) -> bool:
-        """Tell whether what *acceptors* accepted with *ballot* is chosen for *link*."""
-        return bool(self.quorums_on(link, ballot.value).chosen[acceptors])
+        return bool(possible)
 
     # -- acceptances -------------------------------------------------------------------------------
 
