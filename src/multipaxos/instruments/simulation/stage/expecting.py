@@ -5,7 +5,7 @@ A caption tells people what happens; an expectation beside it makes sure that it
 """
 
 from composable_paxos import LOWEST, PeerID
-from multipaxos.chain.links import Chosen
+from multipaxos.chain.links import Chosen, DurableState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.manual_network import way_of
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
@@ -52,13 +52,11 @@ class ExpectCommand(StageBase):
         return [f"{link}", f"{link} {told}", f"{link} {told} under {chosen.proposal_id}"]
 
     def _claim_promised(self, details: list[str]) -> list[str]:
-        uid = self._first_uid(details)
-        state = self.cluster.servers[uid].disk.state
+        uid, state = self._disk(details)
         return [f"{uid} {NOTHING if state is None else state.acceptor.promised_id}"]
 
     def _claim_accepted(self, details: list[str]) -> list[str]:
-        uid = self._first_uid(details)
-        state = self.cluster.servers[uid].disk.state
+        uid, state = self._disk(details)
         if state is None or state.acceptor.accepted_id.number == 0:
             return [f"{uid} {NOTHING}"]
         value = describe_link(plain(state.acceptor.accepted_value)).replace('"', "")
@@ -76,22 +74,20 @@ class ExpectCommand(StageBase):
         return refusals or [NOTHING]
 
     def _claim_at(self, details: list[str]) -> list[str]:
-        uid = self._first_uid(details)
+        uid, state = self._disk(details)
         server = self.cluster.servers[uid]
         if server.up:
             return [f"{uid} {server.replica.instance}"]
-        state = server.disk.state
         return [f"{uid} {NOTHING if state is None else state.instance}"]
 
     def _claim_value(self, details: list[str]) -> list[str]:
-        uid = self._first_uid(details)
-        state = self.cluster.servers[uid].disk.state
+        uid, state = self._disk(details)
         value = None if state is None else state.snapshot.value
         told = NOTHING if value is None else describe_state(plain(value)).replace('"', "")
         return [f"{uid} {told}"]
 
     def _claim_members(self, _details: list[str]) -> list[str]:
-        charter = self.cluster.invariants.applied.model.prefixes[-1].charter
+        charter = self.cluster.charter
         if charter is None:
             return [NOBODY]
         expected = [member.uid for member in charter.members if not member.birth]
@@ -123,8 +119,9 @@ class ExpectCommand(StageBase):
     def _link(self, details: list[str]) -> int:
         return self._count(details[0] if details else "", 0, 10**9, "the number of a link")
 
-    def _first_uid(self, details: list[str]) -> PeerID:
-        return self._uid(details[0] if details else "")
+    def _disk(self, details: list[str]) -> tuple[PeerID, DurableState | None]:
+        uid = self._uid(details[0] if details else "")
+        return uid, self.cluster.servers[uid].disk.state
 
 
 _CLAIMS = {

@@ -14,7 +14,6 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultPlan, draw_fault_plan
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.schedule import draw_faults
-from multipaxos.instruments.simulation.network_model import CALM
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
 from multipaxos.instruments.simulation.workloads.commands import commands_of
 from multipaxos.instruments.simulation.workloads.schedule import draw_requests
@@ -69,7 +68,6 @@ class Setup:
 
     def build(self, *, tolerant: bool) -> SimulatedCluster:
         """Return the cluster; nothing runs yet."""
-        chances = self._chances()
         about = {"bug": self.bug, "settings": dict(self.settings)}
         return SimulatedCluster(
             (*self.servers, *self.newcomers),
@@ -81,7 +79,7 @@ class Setup:
             founded=self.founded,
             machine=self.machine,
             manual=self.manual,
-            weather=CALM if chances is None else chances.network,
+            weather=self._chances().network,
             rates=draw_rates(self.seed, (*self.servers, *self.newcomers), self._clock_error()),
             engine="scenario",
             about={name: value for name, value in about.items() if value},
@@ -93,9 +91,8 @@ class Setup:
         cluster.start()
         for client in self._clients(cluster):
             client.start()
-        chances = self._chances()
-        if self.faults is not None and chances is not None:
-            schedule = draw_faults(self.seed, chances, self.faults.seconds)
+        if self.faults is not None:
+            schedule = draw_faults(self.seed, self._chances(), self.faults.seconds)
             nemesis = Nemesis(cluster, schedule, clock_error=self._clock_error())
             nemesis.start()
             # Afterwards, servers restart and partitions heal.
@@ -110,12 +107,11 @@ class Setup:
         promise_size, accept_size = self.quorums
         return with_quorums(composed, promise_size=promise_size, accept_size=accept_size)
 
-    def _chances(self) -> FaultPlan | None:
-        return None if self.faults is None else draw_fault_plan(self.seed, self.faults.level)
+    def _chances(self) -> FaultPlan:
+        return FaultPlan() if self.faults is None else draw_fault_plan(self.seed, self.faults.level)
 
     def _clock_error(self) -> float:
-        chances = self._chances()
-        return Settings(**self.settings).clock_rate_error * chances.clock_error if chances else 0.0
+        return Settings(**self.settings).clock_rate_error * self._chances().clock_error
 
     def _clients(self, cluster: SimulatedCluster) -> list[SimulatedClient]:
         asked = self.clients
