@@ -320,9 +320,11 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         self.unsaved_links.append(DecidedLink(number=self.instance, link=link))
         self.outbox.learned += (link,)
         self.outbox.changes += effect.changes
-        for request_id, outcome in effect.outcomes:
-            self.queue.pop(request_id, None)
-            self.answer(request_id, outcome)
+        # Most links that a follower learns hold only the requests of other servers' clients.
+        if self.queue or self._waiting:
+            for request_id, outcome in effect.outcomes:
+                self.queue.pop(request_id, None)
+                self.answer(request_id, outcome)
 
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
         """Take over the state before a later *instance*, without the links that led to it."""

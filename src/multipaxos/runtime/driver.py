@@ -180,8 +180,7 @@ class Driver:
             if self.observer is not None:
                 for envelope in envelopes:
                     self.observer.delivered(envelope)
-            alarm = self.alarm
-            if alarm is not None:
+            if alarm := self.alarm:
                 alarm.hear(envelopes)
                 if alarm.suspect or alarm.witness:
                     self._follow_alarm(alarm, envelopes)
