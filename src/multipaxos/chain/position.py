@@ -51,8 +51,7 @@ class ChainPosition:
 
     Derived from that:
 
-    - *chain_id*: the chain's name; empty until link 0 is known.
-    - *voters*, *quorums*: who votes on this link, and how many it takes. *peers*: the other voters.
+    - *voters*, *quorums*: who votes on this link, and how many of them it takes.
     - *memoryless*: true until this server votes or learns the chain. It may have lost a state.
     - *is_member*: true if the chain lists this server with its present birth. Only members vote.
     - *is_outsider*: true if the chain does not even list its uid.
@@ -64,6 +63,10 @@ class ChainPosition:
 
     roles: type[PaxosInstance] = PaxosInstance
     """The class that runs one instance: single-decree Paxos, or a variant."""
+    chain_id = ""
+    """The chain's name; empty until link 0 is known."""
+    peers: tuple[PeerID, ...] = ()
+    """The other voters."""
 
     def __init__(
         self,
