@@ -42,6 +42,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ.pop("MULTIPAXOS_CONFIG", None)  # It may name a cluster with real data.
     sys.dont_write_bytecode = False
+    gc.set_threshold(100_000, 20, 50)  # Importing the tests makes millions of objects that stay.
     if "TMPDIR" not in os.environ and _has_room(IN_MEMORY):
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", IN_MEMORY)
 
@@ -69,7 +70,6 @@ def pytest_collection_finish() -> None:
     """Let the garbage collector pass over what all tests brought along: it finds nothing there."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(100_000, 20, 50)
 
 
 @pytest.hookimpl(wrapper=True)
