@@ -1,5 +1,6 @@
 """A real browser on a real lab: the command as its user starts it, and a hidden Chromium."""
 
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,8 @@ FRUGAL = (
     "--disable-features=BackForwardCache,RenderDocument,SpareRendererForSitePerProcess",
 )
 """Options that save processor time."""
+SHELL = shutil.which("chromium-headless-shell")
+"""Chromium's engine without a browser's windows and services. If it is installed, it saves more."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -48,7 +51,7 @@ def lab_link() -> Iterator[str]:
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
     """Start one browser for all tests."""
     home = tmp_path_factory.mktemp("browser")
-    with running_browser(home, *FRUGAL, width=1440, height=900) as driver:
+    with running_browser(home, *FRUGAL, width=1440, height=900, program=SHELL) as driver:
         Page(driver, "").resize()
         yield driver
 

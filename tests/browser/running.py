@@ -62,13 +62,13 @@ def _running(name: str, *words: str) -> Iterator[str]:
 
 @contextmanager
 def running_browser(
-    home: Path, *arguments: str, width: int, height: int
+    home: Path, *arguments: str, width: int, height: int, program: str | None = None
 ) -> Iterator[webdriver.Chrome]:
     """Start a browser that keeps what it must in *home*; SystemExit where there is none."""
     if CHROMIUM is None or DRIVER is None:
         sys.exit(f"This {WHY_NOT}")
     options = webdriver.ChromeOptions()
-    options.binary_location = CHROMIUM
+    options.binary_location = program or CHROMIUM
     for argument in (*ARGUMENTS, *arguments, f"--window-size={width},{height}"):
         options.add_argument(argument)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
