@@ -13,7 +13,7 @@ import redis
 from tests.client.forked import CAN_FORK, in_child
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, keeping
 from tests.live.test_embedding import config
-from tests.live.test_upgrade import BEFORE_QUOTA, program_of
+from tests.live.test_upgrade import BEFORE_QUOTA, source_of
 
 from multipaxos import BlockingReplicatedValue, Value, connect, connect_async
 from multipaxos.client import ClosedError
@@ -106,11 +106,9 @@ class Older:
 
 
 @pytest.fixture(scope="module")
-def older(cluster: LiveCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Older]:
+def older(cluster: LiveCluster) -> Iterator[Older]:
     """Yield that program."""
-    directory = tmp_path_factory.mktemp("older")
-    program_of(BEFORE_QUOTA, directory)
-    words = [sys.executable, "-c", OLDER_PROGRAM, str(directory / "old" / "src"), cluster.addresses]
+    words = [sys.executable, "-c", OLDER_PROGRAM, str(source_of(BEFORE_QUOTA)), cluster.addresses]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
         yield Older(child)
 

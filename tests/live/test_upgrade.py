@@ -1,10 +1,13 @@
 """Upgrades while clients write, and disks that somebody put an older copy on."""
 
+import atexit
 import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -38,8 +41,9 @@ main()
 """
 
 
-def program_of(commit: str, tmp_path: Path) -> tuple[str, ...]:
-    """Return how to start the program as it was at *commit*."""
+@cache
+def source_of(commit: str) -> Path:
+    """Unpack ``src`` as it was at *commit*: once for all tests, so that it is compiled once."""
     archive = subprocess.run(
         [shutil.which("git") or "git", "archive", commit, "src"],
         cwd=Path(__file__).parents[2],
@@ -48,12 +52,19 @@ def program_of(commit: str, tmp_path: Path) -> tuple[str, ...]:
     )
     if archive.returncode:
         pytest.skip("needs the history of the project: clone it with git, and whole")
+    directory = Path(tempfile.mkdtemp(prefix="multipaxos-"))
+    atexit.register(shutil.rmtree, directory)
     with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
         # Python has the filter since 3.11.4; Debian 12 ships 3.11.2.
         files.extraction_filter = getattr(tarfile, "data_filter", None)
-        files.extractall(tmp_path / "old")  # noqa: S202 - our own archive
+        files.extractall(directory)  # noqa: S202 - our own archive
+    return directory / "src"
+
+
+def program_of(commit: str, tmp_path: Path) -> tuple[str, ...]:
+    """Return how to start the program as it was at *commit*."""
     program = tmp_path / "old.py"
-    program.write_text(OLD_PROGRAM.format(source=str(tmp_path / "old" / "src")))
+    program.write_text(OLD_PROGRAM.format(source=str(source_of(commit))))
     return sys.executable, str(program)
 
 
