@@ -3,6 +3,7 @@
 import tarfile
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 from tests.strategies.support import MASTER, PLAIN, result_of
@@ -13,7 +14,10 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.texts import bytes_of
+from multipaxos.runtime.operations.restore import beginning_of
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage.backup_file import open_backup
 
 STATES = Path(__file__).parent.parent / "live" / "states"
 
@@ -107,6 +111,35 @@ def test_the_first_logs_open(tmp_path: Path) -> None:
                 state.snapshot.value.items()
             )
             assert log.history(100)[-1].number == state.instance - 1
+
+
+@pytest.mark.parametrize("file", ["A.state", "B.sqlite3", "old.backup"])
+def test_the_first_collections_open(file: str, tmp_path: Path) -> None:
+    """With their pages, and the changes since the checkpoint; see make_collections.py."""
+    unpack("8e1856b0-collections", tmp_path)
+    machine, names = find_machine("dictionary"), [f"n{number}" for number in range(600)]
+    others = [name for name in names if name != "n7"]
+    if file == "old.backup":
+        with open_backup(tmp_path / file) as reader:
+            snapshot = beginning_of(reader, machine, 0).snapshot
+    else:
+        kind = LogStorage if file == "A.state" else SqliteStorage
+        options: Any = {"cluster": "old", "sessions_max": 1024, "history_max": 100}
+        with closing(kind(tmp_path, uid=file[0], machine=machine, **options)) as storage:
+            snapshot = (storage.load() or DurableState(birth="")).snapshot
+
+    def ask(line: str) -> Any:
+        return machine.at(snapshot.time).apply(snapshot.value, tuple(line.split()))[1]
+
+    assert ask("DBSIZE") == 7 < len(snapshot.value) - 20
+    assert ask("LRANGE list 0 -1") == (*names[1:], "n0")
+    assert [ask(f"HGET hash {name}") for name in others] == [name.upper() for name in others]
+    assert (ask("HLEN hash"), ask("SISMEMBER set n599")) == (599, 1)
+    assert (ask("SMEMBERS set"), ask("SMEMBERS single")) == (tuple(sorted(others)), ("n7",))
+    assert ask("ZRANGE zset 0 -1") == (*reversed(others), "n7")
+    assert ask("ZMSCORE zset n7 n599") == ("inf", "-149.75")
+    assert [*map(bytes_of, ask("LRANGE small 0 -1"))] == [b"\xff\x00", b"two\nlines\t", b""]
+    assert 10**9 - 100 < ask("TTL small") <= 10**9
 
 
 def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> None:

@@ -1,0 +1,80 @@
+"""
+Make the sample of collections in this folder: ``python make_collections.py MULTIPAXOS COMMIT``.
+
+MULTIPAXOS is the command of an environment in which that commit is installed. A keeps a log and B a
+database. Both restart halfway, so their files have pages in a checkpoint, and links to replay.
+"""
+
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import redis
+
+STORAGES = {"A": "log", "B": "sqlite"}
+NAMES = [f"n{number}" for number in range(600)]
+
+
+@contextmanager
+def running(multipaxos: str, directory: Path) -> Iterator[redis.Redis]:
+    """Run the servers in *directory*, and yield a client."""
+    options = ["--config", "cluster.toml", "--state-dir", "state", "--state-machine", "dictionary"]
+    servers = [
+        subprocess.Popen(
+            [multipaxos, "server", uid, "--storage-format", kind, "--quiet", *options],
+            cwd=directory,
+        )
+        for uid, kind in STORAGES.items()
+    ]
+    try:
+        ask = [multipaxos, "set", "--config", "cluster.toml", "text", "plain"]
+        while subprocess.run(ask, cwd=directory, check=False).returncode:
+            time.sleep(0.2)
+        yield redis.Redis(port=18001)
+        redis.Redis(port=18002).set("text", "last")
+        redis.Redis(port=18001).get("text")
+    finally:
+        for server in servers:
+            server.terminate()
+            server.wait()
+
+
+def main(multipaxos: str, commit: str) -> None:
+    """Write what tests/runtime/test_older_states.py expects."""
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        (directory / "cluster.toml").write_text(
+            'cluster = "old"\n'
+            + "".join(
+                f'[servers.{uid}]\npeer = "127.0.0.1:1810{n}"\nclient = "127.0.0.1:1800{n}"\n'
+                for n, uid in enumerate(STORAGES, 1)
+            )
+        )
+        with running(multipaxos, directory) as client:
+            client.rpush("list", *NAMES)
+            client.hset("hash", mapping={name: name.upper() for name in NAMES})
+            client.sadd("set", *NAMES)
+            client.zadd("zset", {name: -place / 4 for place, name in enumerate(NAMES)})
+            client.rpush("small", b"\xff\x00", "two\nlines\t", "")
+            client.expire("small", 10**9)
+            for _ in range(8):  # Enough for a checkpoint of the database.
+                client.delete(*(["missing" * 100] * 200))
+        with running(multipaxos, directory) as client:
+            client.lmove("list", "list")
+            client.hdel("hash", "n7")
+            client.smove("set", "single", "n7")
+            client.zadd("zset", {"n7": float("inf")})
+            backup = [multipaxos, "backup", "--config", "cluster.toml", "state/old.backup"]
+            subprocess.run(backup, cwd=directory, check=True)
+        with tarfile.open(Path(__file__).with_name(f"{commit}-collections.tar.xz"), "w:xz") as tar:
+            for file in sorted((directory / "state").iterdir()):
+                tar.add(file, file.name)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
