@@ -1,5 +1,6 @@
 """Applying links: every request once, whoever repeats it, and what the chain may forget."""
 
+from dataclasses import replace
 from typing import ClassVar
 
 import pytest
@@ -30,7 +31,8 @@ from multipaxos.chain.links import (
     Unknown,
     Update,
 )
-from multipaxos.machines.charter import Charter
+from multipaxos.machines import find_machine
+from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
@@ -396,3 +398,16 @@ def test_a_long_result_in_a_pipeline_does_not_displace_the_others(
     effect = apply_link(snapshot, 1, link, machine=machine, sessions_max=9)
 
     assert effect.snapshot.sessions["c"].result == remembered
+
+
+def test_a_session_keeps_the_long_element_of_a_pop() -> None:
+    """Nobody can read it again, so a retry must get it."""
+    machine, element = find_machine("dictionary"), "x" * 2000
+    rules = Rules(sessions_max=9, machine_version=machine.version)
+    before = Snapshot(value=machine.initial(), charter=replace(CHARTER, rules=rules))
+    push = Update(request_id=request(1), command=("RPUSH", "list", element), since=1)
+    pop = Update(request_id=request(2), command=("LPOP", "list"), since=1)
+
+    effect = apply_link(before, 1, link_of(push, pop, pop), machine=machine, sessions_max=9)
+
+    assert effect.outcomes[1:] == ((request(2), Chosen(link=1, result=element)),) * 2
