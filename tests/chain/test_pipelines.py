@@ -20,6 +20,7 @@ from multipaxos.machines.pipelines import (
     pack_transaction,
     unpack,
 )
+from multipaxos.machines.quota import tally_of
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
     RESULT_DEPTH_MAX,
@@ -32,7 +33,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
-from multipaxos.machines.units import NO_READS, Pipelined, inner
+from multipaxos.machines.units import NO_READS, Pipelined, apply_within, inner
 from multipaxos.machines.values import result_from_plain, result_to_plain
 
 DICTIONARY = Pipelined(Dictionary())
@@ -308,3 +309,29 @@ def test_the_first_release_does_not_limit_append() -> None:
     assert without_bounds(bound) == ("APPEND", "k", "v")
     packed = pack([*others, bound], reads=False)
     assert without_bounds(packed) == pack([*others, bound[:3]], reads=False)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        pack_conditional([], [("SET", "a", "2"), ("HSET", "h", "field")]),
+        pack_conditional([], [("SET", "a", "2"), ("NOSUCH",)]),
+        pack_conditional([], [("SET", "a", "2"), ("LPOP", "a")]),
+        pack_conditional([], [("SET", "a", "2"), ("WATCHED", "a")]),
+        pack_conditional([], []),
+        pack_conditional([("AT", "never")], [("SET", "a", "2")]),
+        pipeline(("SET", "a", "2"), ("NOSUCH",)),
+        ("TRANSACTION", "3", "SET", "a", "2", "9", "GET"),
+        ("PIPELINE", "x"),
+        ("PIPELINE",),
+    ],
+)
+def test_to_check_a_request_as_it_runs_gives_the_same_as_to_check_it_first(
+    command: Command,
+) -> None:
+    """An invalid command takes back the whole transaction, but one that merely fails does not."""
+    before = Map({"a": "1"})
+
+    after, result, _ = apply_within(0, DICTIONARY, tally_of(before), command)
+
+    assert (after.state, result) == apply_safely(DICTIONARY, before, command)

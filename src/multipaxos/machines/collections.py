@@ -122,6 +122,11 @@ class List(_Collection[str]):
         begin = min(begin, count)
         self._tree.splice(begin, max(begin, min(end, count)), [*map(self._spelled, elements)])
 
+    def take(self, begin: int, end: int) -> list[str]:
+        """Remove the elements from *begin* up to *end*, which must exist, and return them."""
+        self._keys.charge(ELEMENT_WORK * (end - begin))
+        return [*map(self._value, self._tree.splice(begin, end, ()))]
+
     @override
     def _item(self, line: str) -> str:
         return self._value(line)

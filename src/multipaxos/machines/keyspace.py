@@ -144,7 +144,7 @@ class Keyspace:
         """Return the entries as they are now; None if they have not changed."""
         if self._changed is None:
             return None
-        if ROLL in self._entries and self.coding.heads:
+        if self.coding.heads and (roll := self._entries.get(ROLL)) and roll[0][0]:
             self._free_waiting()
         return self._all()
 
@@ -441,8 +441,7 @@ class Keyspace:
             waiting += () if isinstance(page, str) else page[0]
             self.put_page(key, None)
             freed += 1
-        if freed:
-            self._put_roll(tuple(waiting), number, count - freed)
+        self._put_roll(tuple(waiting), number, count - freed)
 
     def _put_roll(self, waiting: tuple[str, ...], number: int, count: int) -> None:
         self.put_page(ROLL, (waiting, (number, count), ()) if count else None)
@@ -459,6 +458,8 @@ class Keyspace:
         old = self._entries.get(key)
         if type(old) is str and type(entry) is str and old.isascii() and entry.isascii():
             growth = len(entry) - len(old)
+        elif type(old) is str and type(entry) is str and not frees:
+            growth = size_of(entry) - size_of(old)
         else:
             if type(entry) is tuple and entry[1] <= self.time:
                 entry = None

@@ -27,10 +27,10 @@ def _add(items: List, side: str, elements: tuple[str, ...]) -> int:
 
 
 def _take(items: List, side: str, count: int) -> tuple[str, ...]:
-    begin, end = (0, count) if side == "LEFT" else (max(0, len(items) - count), len(items))
-    taken = items.range(begin, end)
-    items.splice(begin, end)
-    return tuple(taken if side == "LEFT" else reversed(taken))
+    length = len(items)
+    if side == "LEFT":
+        return tuple(items.take(0, min(count, length)))
+    return tuple(reversed(items.take(max(0, length - count), length)))
 
 
 def pop(keys: Keyspace, key: str, side: str, count: int) -> tuple[str, ...]:

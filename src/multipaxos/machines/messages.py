@@ -58,7 +58,8 @@ def has_published(machine: StateMachine, request: Command, result: Result) -> bo
 def messages_in(machine: StateMachine, requests: Iterable[Command]) -> Iterator[Command]:
     """Yield the channel and the text of each message that the applied *requests* publish."""
     for request in requests:
-        yield from (one[1:] for one in commands_of(request) if is_message(machine, one))
+        if PUBLISH in request:
+            yield from (one[1:] for one in commands_of(request) if is_message(machine, one))
 
 
 def touched_by(machine: StateMachine, command: Command) -> tuple[str, ...]:

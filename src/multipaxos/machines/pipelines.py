@@ -6,7 +6,6 @@ pipeline. Its commands share the overhead of an update: a place in the queue, an
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import takewhile
 
 from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.state_machine import THIRD_VERSION, Command, Failure, Result, StateMachine
@@ -22,6 +21,7 @@ WATCHED = "WATCHED"
 """The condition that a key has a certain value; the key and its value, if any, follow."""
 AT = "AT"
 """Stands among the conditions: the commands run as at this time of the chain, as a script did."""
+CONDITIONS = frozenset({EXPECT, WATCHED, AT})
 NAMES = frozenset({PIPELINE, READS, TRANSACTION})
 """No built-in state machine has commands of these names."""
 
@@ -92,62 +92,37 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
     >>> unpack(("READS", "2", "GET", "a", "1", "DBSIZE"))
     (('GET', 'a'), ('DBSIZE',))
     """
-    known = _newest.get(id(pipeline))
-    if known is not None:
-        return known[1]
-    unpacked, characters = tuple(_cut(pipeline)), sum(map(len, pipeline))
-    if len(_newest) >= _KEPT or characters > _SHORT_CHARACTERS:
-        _newest.clear()
-    _newest[id(pipeline)] = pipeline, unpacked, characters
-    return unpacked
-
-
-def _cut(pipeline: Command) -> Iterable[Command]:
     commands = []
     place, end = 1, len(pipeline)
     step = 1 + int(pipeline[1]) if place < end else 0
     if 1 < step < end // step and pipeline[1::step].count(pipeline[1]) * step == end - 1:
         # Many commands of one length are cut five times as fast by columns.
-        return zip(*[pipeline[column::step] for column in range(2, step + 1)], strict=True)
+        columns = [pipeline[column::step] for column in range(2, step + 1)]
+        return tuple(zip(*columns, strict=True))
     while place < end:
         begin = place + 1
         place = begin + int(pipeline[place])
         if not begin < place <= end:
             raise ValueError(MALFORMED)
         commands.append(pipeline[begin:place])
-    return commands
+    return tuple(commands)
 
 
-def characters_in(command: Command) -> int:
-    """Return the characters in the words of *command*."""
-    known = _newest.get(id(command))
-    return sum(map(len, command)) if known is None else known[2]
-
-
-_KEPT = 16
-_SHORT_CHARACTERS = 2**20
-"""Only one longer pipeline is kept."""
-_newest: dict[int, tuple[Command, tuple[Command, ...], int]] = {}
-"""The newest unpacked pipelines, by identity: several callers unpack those of one link."""
+def parts_of(command: Command) -> tuple[tuple[Command, ...], tuple[Command, ...]]:
+    """Return the conditions and the commands in *command*, which is its own unless it unpacks."""
+    try:
+        parts, count = unpack(command) if command[0] in NAMES else (command,), 0
+    except ValueError:
+        return (), (command,)
+    if command[0] == TRANSACTION:
+        while count < len(parts) and parts[count][0] in CONDITIONS:
+            count += 1
+    return parts[:count], parts[count:]
 
 
 def commands_of(command: Command) -> tuple[Command, ...]:
     """Return the commands in *command*; anything but a valid pipeline is a single command."""
-    if command[0] not in NAMES:
-        return (command,)
-    try:
-        commands = unpack(command)
-    except ValueError:
-        return (command,)
-    return commands if command[0] != TRANSACTION else commands[len(conditions_of(command)) :]
-
-
-def conditions_of(pipeline: Command) -> tuple[Command, ...]:
-    """Return the conditions that *pipeline* begins with; ValueError if it is malformed."""
-    commands = unpack(pipeline)
-    if pipeline[0] != TRANSACTION:
-        return ()
-    return tuple(takewhile(lambda command: command[0] in (EXPECT, WATCHED, AT), commands))
+    return parts_of(command)[1] if command[0] in NAMES else (command,)
 
 
 def read_of(condition: Command) -> Command:
@@ -157,12 +132,10 @@ def read_of(condition: Command) -> Command:
 
 def each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
     """Return *pipeline* with each command changed; as it is, if it is malformed."""
-    try:
-        conditions = conditions_of(pipeline)
-    except ValueError:
+    conditions, commands = parts_of(pipeline)
+    if commands == (pipeline,):
         return pipeline
-    commands = map(change, commands_of(pipeline))
-    return (pipeline[0], *pack((*conditions, *commands), reads=False)[1:])
+    return (pipeline[0], *pack((*conditions, *map(change, commands)), reads=False)[1:])
 
 
 def knows_fingerprints(machine: StateMachine) -> bool:

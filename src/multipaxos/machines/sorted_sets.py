@@ -82,7 +82,10 @@ class _Conditions(NamedTuple):
     is_light=True,
 )
 def _add(keys: Keyspace, key: str, *arguments: Any) -> Result:
-    conditions, (counts_changes, increments, *pairs) = _Conditions(*arguments[:4]), arguments[4:]
+    counts_changes, increments, *pairs = arguments[4:]
+    if not any(arguments[:6]):
+        return SortedSet(keys, key).update(zip(pairs[1::2], pairs[::2], strict=True))
+    conditions = _Conditions(*arguments[:4])
     conditions.check()
     if increments and pairs[2:]:
         raise FailedError("ERR INCR option supports a single increment-element pair")

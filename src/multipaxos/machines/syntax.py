@@ -25,6 +25,8 @@ from multipaxos.machines.texts import PACKED, as_escaped, as_value
 KEY_CHARACTERS_MAX = 4096
 KEY_AND_VALUE = 3
 """The words of a command that has just these."""
+REPEATED_OFTEN = 8
+"""A command with fewer repetitions is parsed by a shortcut."""
 
 NOW = "NOW"
 """
@@ -222,7 +224,12 @@ class Syntax:
         self.plain_words = 1 + len(self.needed) if is_plain and is_whole else 0
         has_times = any(isinstance(kind, Time) for kind in self._positional)
         is_in_order = self._numkeys is None and not (self.repeated and self.options)
-        self._bare_words = 1 + len(self.needed) if is_whole and is_in_order and not has_times else 0
+        self._kinds_by_words: dict[int, list[Any]] = {}
+        if is_whole and is_in_order and not has_times:
+            for count in range(REPEATED_OFTEN if self.repeated else 1):
+                row = [*self._positional]
+                row[self.lead : self.lead] = self._further * count
+                self._kinds_by_words[1 + len(row)] = row
 
     def form(self, *, reads: bool, tells_time: bool) -> CommandForm:
         """Return what clients and tools know of this syntax."""
@@ -288,8 +295,8 @@ class Syntax:
         """
         if len(command) == self.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
             return command[1:]
-        if len(command) == self._bare_words:  # A shortcut: only the needed words, one for one.
-            return [*map(call, self._positional, command[1:])]
+        if kinds := self._kinds_by_words.get(len(command)):  # A shortcut: there are no options.
+            return [*map(call, kinds, command[1:])]
         command, now = self.undated(command) if self.takes_moment else (command, None)
         arguments: list[Any] = []
         for kind, word in self._words_in(command):

@@ -15,7 +15,7 @@ from itertools import accumulate
 from typing import NamedTuple, TypeAlias
 
 from multipaxos.machines.keyspace import PAGE_WORK, WRONG_TYPE, Keyspace
-from multipaxos.machines.pages import Branch, Head, Page
+from multipaxos.machines.pages import HEAD, Branch, Head, Page
 from multipaxos.machines.syntax import FailedError
 
 LINES_MAX = 128
@@ -61,12 +61,12 @@ class Tree:
 
     def __init__(self, keys: Keyspace, key: str, kind: str, *, is_sorted: bool) -> None:
         """Open *key*; raise FailedError if it holds another *kind*."""
-        if keys.kind(key) not in (None, kind):
+        text = keys.stored(key)
+        if text is not None and not text.startswith(f"{HEAD}{kind} "):
             raise FailedError(WRONG_TYPE)
         self._keys, self._key, self._is_sorted = keys, key, is_sorted
         self._expiry = keys.expiry(key)
-        self._text: str | None = None
-        self._head = Head(kind)
+        self._text, self._head = text, Head.parse(text) if text else Head(kind)
 
     @property
     def head(self) -> Head:
@@ -86,16 +86,18 @@ class Tree:
             found += leaf.lines[place : place + end - begin - len(found)]
         return found
 
-    def splice(self, begin: int, end: int, lines: Sequence[str]) -> None:
-        """Replace the lines from *begin* up to *end*, which must exist, with these *lines*."""
-        left = end - begin
+    def splice(self, begin: int, end: int, lines: Sequence[str]) -> list[str]:
+        """Put *lines* in place of those from *begin* up to *end*, which must exist; return them."""
+        left, gone = end - begin, []
         while left or lines:
             leaf, place = self._at(begin)
             removed = min(left, len(leaf.lines) - place)
             left -= removed
+            gone += leaf.lines[place : place + removed]
             added, lines = ((), lines) if left else (lines, ())
             after = [*leaf.lines[:place], *added, *leaf.lines[place + removed :]]
             self._replace(leaf, after, change=[f"{begin} {removed}", *added])
+        return gone
 
     def _at(self, position: int) -> tuple[_Leaf, int]:
         """Return the leaf that has *position*, or the last one, and the place in it."""
@@ -174,7 +176,11 @@ class Tree:
         keys, head, text = self._keys, self._head, "\n".join(lines)
         keys.charge(CHANGE_WORK + len(text))
         path, added = leaf.path, len(lines) - len(leaf.lines)
-        key, page = self._make_fit(path, leaf.key, [*self._leaves(lines, text)] if lines else [])
+        page: Page
+        if 0 < len(lines) <= LINES_MAX and len(text) <= LEAF_CHARACTERS_MAX:
+            key, page = leaf.key, text
+        else:
+            key, page = self._make_fit(path, leaf.key, [*self._leaves(lines)] if lines else [])
         for parent, (children, counts, bounds), place in reversed(path):
             keys.put_page(key, page)
             counted = [*counts]
@@ -230,10 +236,10 @@ class Tree:
         keys.free_page(key)
         return "", page
 
-    def _leaves(self, lines: list[str], text: str | None = None) -> Iterator[_Part]:
-        """Cut *lines*, whose *text* may be known, into halves until each fits a leaf."""
+    def _leaves(self, lines: list[str]) -> Iterator[_Part]:
+        """Cut *lines* into halves until each fits a leaf."""
         if len(lines) <= LINES_MAX:
-            text = text or "\n".join(lines)
+            text = "\n".join(lines)
             if len(text) <= LEAF_CHARACTERS_MAX or len(lines) == 1:
                 yield text, len(lines), lines[0].partition(TAB)[0] if self._is_sorted else ""
                 return

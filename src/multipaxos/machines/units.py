@@ -8,6 +8,7 @@ quota, the keyspace is dropped, so nothing of it remains.
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
@@ -25,6 +26,7 @@ from multipaxos.machines.pages import STRING
 from multipaxos.machines.patterns import work_to_compile
 from multipaxos.machines.pipelines import (
     AT,
+    CONDITIONS,
     EXPECT,
     MALFORMED,
     NAMES,
@@ -33,13 +35,12 @@ from multipaxos.machines.pipelines import (
     READS,
     TRANSACTION,
     WATCHED,
-    characters_in,
     commands_of,
-    conditions_of,
     each_in,
     knows_fingerprints,
     knows_transactions,
     pack,
+    parts_of,
     read_of,
     unpack,
 )
@@ -106,11 +107,12 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
     """Run *command*, or a valid pipeline, in *keys*. Raises TooCostlyError."""
     if command[0] not in NAMES:
         return machine.results_in(keys, (command,))[0]
-    if command[0] == TRANSACTION:
-        if not all(holds(machine, keys, condition) for condition in conditions_of(command)):
+    conditions, commands = parts_of(command)
+    if conditions:
+        if not all(holds(machine, keys, condition) for condition in conditions):
             return None
-        keys.time = _time_of(command, keys.time)
-    return _results(machine, command, lambda commands: machine.results_in(keys, commands))
+        keys.time = _time_of(conditions, keys.time)
+    return _results(machine, command[0], commands, partial(machine.results_in, keys))
 
 
 def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
@@ -131,12 +133,12 @@ def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
 
 def _results(
     machine: StateMachine,
-    pipeline: Command,
+    kind: str,
+    commands: Sequence[Command],
     perform: Callable[[Iterable[Command]], Sequence[Result]],
 ) -> Result:
-    """Have the commands of *pipeline* performed; once the results are too long, skip all reads."""
-    commands = commands_of(pipeline)
-    if pipeline[0] == READS and not all(map(machine.is_read, commands)):
+    """Have a pipeline of this *kind* performed; once the results are too long, skip all reads."""
+    if kind == READS and not all(map(machine.is_read, commands)):
         return (NO_READS,) * len(commands)
     if len(commands) <= PIPELINE_COMMANDS_MAX:
         return tuple(perform(commands))
@@ -150,7 +152,7 @@ def _results(
             results += (found := tuple(perform(some)))
             room -= characters_of(found)
     if room < 0:
-        return TOO_LONG if pipeline[0] == READS else TOO_LARGE
+        return TOO_LONG if kind == READS else TOO_LARGE
     return tuple(results)
 
 
@@ -183,7 +185,7 @@ def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
 
 def work_allowed(command: Command) -> int:
     """Return what the pipeline *command* may spend."""
-    return min(WORK_OF_LONGEST, WORK_MAX * max(1, characters_in(command) // SHORT_CHARACTERS))
+    return min(WORK_OF_LONGEST, WORK_MAX * max(1, sum(map(len, command)) // SHORT_CHARACTERS))
 
 
 def walk(
@@ -228,8 +230,10 @@ def _applied(
     """Return the tally after *command*, its result, and the keyspace that it ran in, if ours."""
     keyed: Any = inner(machine)  # isinstance is slow with an abstract class.
     state = before.state
-    # A single command is checked as it runs, but for the oldest versions.
-    is_checked = command[0] not in NAMES and keyed.version >= FOURTH_VERSION
+    # Commands are checked as they run, but for conditions and for the oldest versions.
+    is_checked = keyed.version >= FOURTH_VERSION and (
+        command[0] not in NAMES or (keyed is not machine and CONDITIONS.isdisjoint(command[2:3]))
+    )
     if not getattr(keyed, "is_ours", False) or (
         not is_checked and machine.refusal(command) is not None
     ):
@@ -237,6 +241,8 @@ def _applied(
         return before if after is state else tally_of(after), result, None
     keys = keyed.keyspace_of(state, before)
     result = _run_unit(keyed, keys, command)
+    if command[0] in NAMES and not _has_succeeded(result) and (fault := machine.refusal(command)):
+        return before, Failure(fault), None
     if result is TOO_COSTLY or (entries := keys.finish()) is None:
         return before, result, keys
     after = keyed.state_of(entries)
@@ -244,6 +250,11 @@ def _applied(
         # A register has, or had, only one value.
         return before if after is state else tally_of(after), result, keys
     return Tally(after, before.bytes + keys.growth, keys.notable), result, keys
+
+
+def _has_succeeded(result: Result) -> bool:
+    """Tell whether a pipeline's *result* shows that all its commands were valid."""
+    return type(result) is tuple and bool(result) and Failure not in map(type, result)
 
 
 def apply_within(
@@ -283,22 +294,23 @@ def apply_within(
 
 def _exceeds_by_guess(machine: StateMachine, pipeline: Command, room: float) -> bool:
     """Tell whether a machine that records no growth refuses *pipeline* without running it."""
-    is_guessed = not is_bounded(machine) or machine.refusal(pipeline) is not None
-    return is_guessed and earlier.exceeds_by_padding(pipeline, room)
+    return earlier.exceeds_by_padding(pipeline, room) and (
+        not is_bounded(machine) or machine.refusal(pipeline) is not None
+    )
 
 
 def _announced(machine: KeyedMachine, state: State, transaction: Command) -> Iterator[Change]:
     """Yield what the commands of *transaction* announce. Only its single steps show that."""
-    commands = commands_of(transaction)
+    conditions, commands = parts_of(transaction)
     if not ANNOUNCING.isdisjoint(map(itemgetter(0), commands)):
-        machine = machine.at(_time_of(transaction, machine.time))
+        machine = machine.at(_time_of(conditions, machine.time))
         for command in commands:
             before, (state, _) = state, machine.apply(state, command)
             yield from machine.announcements(before, state, command)
 
 
-def _time_of(pipeline: Command, otherwise: int) -> int:
-    return next((int(one[1]) for one in conditions_of(pipeline) if one[0] == AT), otherwise)
+def _time_of(conditions: Iterable[Command], otherwise: int) -> int:
+    return next((int(one[1]) for one in conditions if one[0] == AT), otherwise)
 
 
 class Pipelined(StateMachine):
@@ -349,15 +361,12 @@ class Pipelined(StateMachine):
         """Return what is wrong with *command*; of a pipeline, check only its packing."""
         if command[0] not in self._names:
             return self.machine.refusal(command)
-        try:
-            commands = unpack(command)
-        except ValueError:
+        conditions, commands = parts_of(command)
+        if commands == (command,) or not all(map(self._is_condition, conditions)):
             return MALFORMED
         if command[0] != TRANSACTION:
             return None if commands else MALFORMED
-        if not all(map(self._is_condition, conditions_of(command))):
-            return MALFORMED
-        return next(filter(None, map(self.machine.refusal, commands_of(command))), None)
+        return next(filter(None, map(self.machine.refusal, commands)), None)
 
     def _is_condition(self, condition: Command) -> bool:
         if condition[0] == WATCHED:
@@ -388,7 +397,7 @@ class Pipelined(StateMachine):
             state, results = self.machine.apply_all(state, commands)
             return results
 
-        result = _results(self.machine, command, perform)
+        result = _results(self.machine, command[0], commands_of(command), perform)
         return state, result
 
     @override
@@ -426,7 +435,7 @@ class Pipelined(StateMachine):
         named = self.machine.keys_of_all(commands_of(command))
         if named is None or command[0] != TRANSACTION:
             return named or ()
-        read = self.machine.keys_of_all(filter(None, map(read_of, conditions_of(command))))
+        read = self.machine.keys_of_all(filter(None, map(read_of, parts_of(command)[0])))
         return tuple(dict.fromkeys((*named, *(read or ()))))
 
     @override

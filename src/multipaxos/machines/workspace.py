@@ -188,7 +188,7 @@ class Workspace(Keyspace):
         if not knows_fingerprints(self.machine):
             return [expect_value(key, text_at(self.time, one)) for key, one in self._found.items()]
         found = Map({key: entry for key, entry in self._found.items() if entry is not None})
-        reads = [(("FINGERPRINT", *self._found), found)] if self._found else []
+        reads = [(("FINGERPRINT", *sorted(self._found)), found)] if self._found else []
         if self._patterns:
             # All servers will visit all keys for this condition, so there is never a second one.
             pattern = "*" if len(self._patterns) > 1 else min(self._patterns)

@@ -139,6 +139,7 @@ class Requests:
             return
         if (
             self.driver.is_busy
+            and self._replica.machine.is_read(command)
             and self._is_cheap(command)
             and (found := self.read_at_once({request_id: command}))
         ):

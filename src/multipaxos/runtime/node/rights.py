@@ -135,8 +135,8 @@ def _parts_of(command: Command, machine: StateMachine) -> tuple[Command, ...]:
     """Return the commands of a valid pipeline, and the reads of its conditions; or *command*."""
     if command[0] not in pipelines.NAMES or command[0] in machine.forms:
         return (command,)
-    reads = filter(None, map(pipelines.read_of, pipelines.conditions_of(command)))
-    return (*reads, *pipelines.commands_of(command))
+    conditions, commands = pipelines.parts_of(command)
+    return (*filter(None, map(pipelines.read_of, conditions)), *commands)
 
 
 def _prefix_of(command: Command, declared: Declaration) -> str:

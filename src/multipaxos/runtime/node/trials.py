@@ -6,13 +6,14 @@ That decides only when a request is proposed, and whether at all, so servers nee
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import chain
 from operator import itemgetter
 from typing import NamedTuple
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.keyed import HEAVY, KeyedMachine
 from multipaxos.machines.keyspace import TooCostlyError
-from multipaxos.machines.pipelines import EXPECT, NAMES, commands_of, unpack
+from multipaxos.machines.pipelines import EXPECT, NAMES, parts_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.units import inner, run
 
@@ -26,9 +27,12 @@ _MAY_SPEND = HEAVY | {EXPECT}
 
 def is_light(command: Command) -> bool:
     """Tell whether the work of *command*, or of a pipeline, does not grow with the state."""
-    if command[0] not in NAMES or commands_of(command) == (command,):
+    if command[0] not in NAMES:
         return command[0] not in HEAVY
-    return _MAY_SPEND.isdisjoint(map(itemgetter(0), unpack(command)))
+    # To look at all words is quicker than to unpack them, and rarely finds a name that is none.
+    return _MAY_SPEND.isdisjoint(command) or _MAY_SPEND.isdisjoint(
+        map(itemgetter(0), chain(*parts_of(command)))
+    )
 
 
 class Trial(NamedTuple):

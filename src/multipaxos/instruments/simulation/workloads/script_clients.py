@@ -170,6 +170,6 @@ def _seen_in(command: Command, result: Result) -> Seen:
     """Return the commands and conditions of *command*, each with its part of *result*."""
     if command[0] != pipelines.TRANSACTION:
         return ((command, result),)
-    conditions = [(one, result is not None) for one in pipelines.conditions_of(command)]
+    conditions = [(one, result is not None) for one in pipelines.parts_of(command)[0]]
     results = result if isinstance(result, tuple) else ()
     return (*conditions, *zip(pipelines.commands_of(command), results, strict=False))
