@@ -126,11 +126,11 @@ def test_a_transaction_goes_through_the_chain_alone() -> None:
     connection.dataReceived(SET_A + GET + request("MULTI") + SET_B + SET_B + request("EXEC") + GET)
     assert waiting(service) == [("SET", "a"), ("GET",)]
     service.answer(chosen(True, "a"))
-    assert transport.take() == b"+OK\r\n$1\r\na\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n"
+    assert transport.take() == b"+OK\r\n$1\r\na\r\n"
     assert waiting(service) == [("SET", "b"), ("SET", "b")]
     service.answer(chosen(True, True))
 
-    assert transport.take() == b"*2\r\n+OK\r\n+OK\r\n"
+    assert transport.take() == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n"
     assert service.commands() == [("GET",)]
 
 
@@ -392,3 +392,34 @@ def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
 
     assert transport.take().count(b"-ERR unknown command") == 3
     assert service.asked == []
+
+
+def test_a_transaction_that_is_sent_at_once_is_answered_at_once() -> None:
+    """Each reply of its own would wake the client."""
+    service = Service()
+    connection, transport = service.connect()
+
+    connection.dataReceived(request("MULTI") + SET_A + GET + request("EXEC"))
+    assert transport.take() == b""
+    service.answer(chosen(True, "a"))
+
+    assert transport.take() == b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n$1\r\na\r\n"
+
+
+@pytest.mark.parametrize(
+    "rest, reply",
+    [
+        (GET, b"+QUEUED\r\n"),
+        (GET[:-3], b""),
+        (request("DISCARD"), b"+OK\r\n"),
+        (request("QUIT"), b"+OK\r\n"),
+        (b"*1\r\n+", b"-ERR Protocol error: expected '$', got '+'\r\n"),
+    ],
+)
+def test_no_reply_waits_for_an_exec_that_has_not_come(rest: bytes, reply: bytes) -> None:
+    """The client may be waiting for it."""
+    connection, transport = Service().connect()
+
+    connection.dataReceived(request("MULTI") + SET_A + rest)
+
+    assert transport.take() == b"+OK\r\n+QUEUED\r\n" + reply

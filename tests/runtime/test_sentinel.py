@@ -1,6 +1,5 @@
 """What clients that know Redis Sentinel are told."""
 
-from dataclasses import replace
 from typing import Any
 
 import hiredis
@@ -66,7 +65,7 @@ def test_a_server_that_is_cut_off_names_no_master() -> None:
     source = Source()
     source.lacks_majority = True
 
-    (master,) = told("MASTERS", source=source, session=replace(CLIENT, encoding=Encoding(3)))
+    (master,) = told("MASTERS", source=source, session=CLIENT._replace(encoding=Encoding(3)))
 
     assert (master["name"], master["flags"]) == ("main", "s_down,master")
     assert told("get-master-addr-by-name", "main", source=source) is None
@@ -80,7 +79,7 @@ def test_another_name_has_no_master() -> None:
 
 def test_all_servers_are_listed() -> None:
     """As masters, replicas and sentinels, in both versions of the protocol."""
-    newer = replace(CLIENT, encoding=Encoding(3))
+    newer = CLIENT._replace(encoding=Encoding(3))
     (master,) = told("MASTERS", source=Source(B), session=newer)
 
     assert (master["name"], master["ip"], master["flags"]) == ("main", "10.0.0.2", "master")

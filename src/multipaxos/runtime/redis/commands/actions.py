@@ -1,7 +1,7 @@
 """A connection's state, and the actions that a connection can perform."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 from immutables import Map
@@ -22,8 +22,7 @@ from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.script_messages import Call, Compile
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ConnectionState:
+class ConnectionState(NamedTuple):
     """
     The per-connection state that commands can read or change.
 
@@ -41,10 +40,10 @@ class ConnectionState:
     own: str = ""
     login: Login = ANYBODY
     first_login: Login = ANYBODY
-    encoding: Encoding = field(default_factory=Encoding)
+    encoding: Encoding = Encoding()
     queued: "Queued | None" = None
     is_spoilt: bool = False
-    watched: Map[str, Command] | None = field(default_factory=Map)
+    watched: Map[str, Command] | None = Map()
     transaction_bytes: int = 0
     channels: int = 0
     patterns: int = 0
@@ -76,7 +75,7 @@ class ConnectionState:
 
     def without_transaction(self) -> "ConnectionState":
         """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
-        return replace(self, queued=None, is_spoilt=False, watched=Map(), transaction_bytes=0)
+        return self._replace(queued=None, is_spoilt=False, watched=Map(), transaction_bytes=0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -157,12 +157,12 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
     if command is not None:
         propose = Propose(None, command, rules.encoding_of(command, session.encoding))
         return propose if session.queued is None else queue(propose, session)
-    name, *arguments = request
+    known = shown(request[0]).upper()
     try:
-        action = permitted(_interpret(name, arguments, session, rules), rights, rules.machine)
+        action = permitted(_interpret(known, request, session, rules), rights, rules.machine)
     except RefusedError as refused:
         action = Say(reply=resp.error(str(refused)))
-    if session.queued is None or shown(name).upper() in AT_ONCE:
+    if session.queued is None or known in AT_ONCE:
         return action
     return queue(action, session)
 
@@ -170,9 +170,11 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
 def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Command | None:
     """Return the machine's command in *request* if *rights* allow it; None for a closer look."""
     name, words, has_value, reads = rules.names.get(request[0], _UNKNOWN)
+    if not name or name in TABLE:
+        return None
     whole = b"".join(request)
     # As JSON, no character takes more bytes than a control character, which takes six.
-    if not name or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
+    if 6 * len(whole) > rules.value_bytes_max:
         return None
     # Nearly all requests are plain ASCII, which is decoded faster.
     if whole.isascii() and 0 not in whole:
@@ -192,9 +194,10 @@ def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Com
 
 
 def _interpret(
-    name: bytes, arguments: Sequence[bytes], session: ConnectionState, rules: Rules
+    known: str, request: Sequence[bytes], session: ConnectionState, rules: Rules
 ) -> Action:
-    known = shown(name).upper()
+    """Return the action for *request*, whose name in capitals is *known*."""
+    name, *arguments = request
     if known in _OF_BROWSERS:
         # A cross-protocol attack: a web page can make a browser send commands in an HTTP body.
         return Quit(reply=b"")

@@ -2,7 +2,6 @@
 
 import secrets
 from collections.abc import Sequence
-from dataclasses import replace
 from functools import partial
 
 import msgspec
@@ -151,12 +150,12 @@ def _propose(request: Request) -> Action:
 
 @COMMANDS.serves("MULTIPAXOS PACKED", needs=LOGIN)
 def _pack(request: Request) -> Action:
-    return Become(session=replace(request.session, is_packed=True), reply=resp.OK)
+    return Become(session=request.session._replace(is_packed=True), reply=resp.OK)
 
 
 @COMMANDS.serves("MULTIPAXOS CODES", needs=LOGIN)
 def _give_codes(request: Request) -> Action:
-    return Become(session=replace(request.session, wants_codes=True), reply=resp.OK)
+    return Become(session=request.session._replace(wants_codes=True), reply=resp.OK)
 
 
 @COMMANDS.serves("MULTIPAXOS STALE command [argument ...]", needs=LOGIN)

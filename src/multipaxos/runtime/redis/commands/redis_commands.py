@@ -2,7 +2,6 @@
 
 import re
 import time
-from dataclasses import replace
 
 from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.runtime.node.logins import NO_PROOF
@@ -89,7 +88,7 @@ def _hello(request: Request) -> Action:
                 del options[:2]
             case _:
                 raise RefusedError(f"ERR Syntax error in HELLO option '{shown(options[0])}'")
-    welcome = Welcome(session=replace(session, name=name, encoding=resp.Encoding(int(version))))
+    welcome = Welcome(session=session._replace(name=name, encoding=resp.Encoding(int(version))))
     if offered is not None:
         return LogIn(user=offered[0], password=offered[1], then=welcome)
     if not session.is_trusted:
@@ -140,7 +139,7 @@ def _client_name(argument: bytes, what: str) -> str:
 @COMMANDS.serves("CLIENT SETNAME name", needs=LOGIN)
 def _client_setname(request: Request) -> Action:
     name = _client_name(request.arguments[0], "Client names")
-    return Become(session=replace(request.session, name=name), reply=resp.OK)
+    return Become(session=request.session._replace(name=name), reply=resp.OK)
 
 
 @COMMANDS.serves("CLIENT GETNAME", needs=LOGIN)
@@ -186,9 +185,9 @@ def _client_setinfo(request: Request) -> Action:
     session = request.session
     match option.lower():
         case b"lib-name":
-            session = replace(session, library_name=_client_name(value, "lib-name"))
+            session = session._replace(library_name=_client_name(value, "lib-name"))
         case b"lib-ver":
-            session = replace(session, library_version=_client_name(value, "lib-ver"))
+            session = session._replace(library_version=_client_name(value, "lib-ver"))
         case _:
             raise RefusedError(f"ERR Unrecognized option '{shown(option)}'")
     return Become(session=session, reply=resp.OK)

@@ -7,11 +7,10 @@ the client that can see it, so the transaction fails if the client could have se
 value, however briefly.
 """
 
-from dataclasses import replace
-
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
+from multipaxos.runtime.codec import COMMAND_BYTES_MAX
+from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.node.rights import LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -60,31 +59,35 @@ COMMANDS = Table()
 
 def queue(action: Action, session: ConnectionState) -> Action:
     """Return the action that queues *action* in the transaction of *session*, or rejects it."""
-    fault = None
-    if isinstance(action, Say) and action.reply.startswith(b"-"):
-        fault = action.reply if action.reply[1:].decode().startswith(SPOILING) else None
-    elif (
-        isinstance(action, _ALONE)
-        or (isinstance(action, Propose) and action.encoding is None)
-        or (isinstance(action, Ask) and action.name in _ASKED_ALONE)
-        or (isinstance(action, Ask) and action.name == "MULTIPAXOS|MEMBERS" and action.words)
-    ):
-        fault = resp.error("ERR this is not allowed in a transaction")
+    fault = _fault_of(action)
     size = session.transaction_bytes + _size_of(action)
     if size > COMMAND_BYTES_MAX:
         fault = TOO_MUCH_QUEUED
     if fault is not None or session.is_spoilt:
         # EXEC will do nothing, so nothing is kept.
-        spoilt = replace(session.without_transaction(), queued=(), is_spoilt=True)
+        spoilt = session.without_transaction()._replace(queued=(), is_spoilt=True)
         return Become(session=spoilt, reply=fault or QUEUED)
     assert session.queued is not None, "a transaction has begun"
     queued: Queued = (session.queued, action)
-    return Become(session=replace(session, queued=queued, transaction_bytes=size), reply=QUEUED)
+    return Become(session=session._replace(queued=queued, transaction_bytes=size), reply=QUEUED)
+
+
+def _fault_of(action: Action) -> resp.Reply | None:
+    """Return the error with which *action* spoils a transaction, if it does."""
+    if isinstance(action, Propose) and action.encoding is not None:
+        return None
+    if isinstance(action, Say) and action.reply.startswith(b"-"):
+        return action.reply if action.reply[1:].decode().startswith(SPOILING) else None
+    is_alone = isinstance(action, (*_ALONE, Propose)) or (
+        isinstance(action, Ask)
+        and (action.name in _ASKED_ALONE or (action.name == "MULTIPAXOS|MEMBERS" and action.words))
+    )
+    return resp.error("ERR this is not allowed in a transaction") if is_alone else None
 
 
 def size_in_transaction(command: Command) -> int:
     """Return what *command* counts towards the limit of a transaction."""
-    return COMMAND_OVERHEAD_BYTES + len(command) + sum(map(value_bytes, command))
+    return COMMAND_OVERHEAD_BYTES + len(as_json(command))
 
 
 def _size_of(action: Action) -> int:
@@ -114,7 +117,7 @@ def _actions(queued: Queued) -> tuple[Action, ...]:
 def _multi(request: Request) -> Action:
     if request.session.queued is not None:
         raise RefusedError("ERR MULTI calls can not be nested")
-    return Become(session=replace(request.session, queued=()), reply=resp.OK)
+    return Become(session=request.session._replace(queued=()), reply=resp.OK)
 
 
 @COMMANDS.serves("EXEC", needs=LOGIN)

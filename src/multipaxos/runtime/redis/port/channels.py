@@ -6,7 +6,6 @@ Where a message would be missing, its connection ends.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from functools import cache
 from typing import TypeAlias
 
@@ -186,7 +185,7 @@ class Subscriber:
                 _push([verb, session.encoding.bulk(name), count], session.encoding)
             )
         channels, patterns = map(len, self._names)
-        self._intake.become(replace(session, channels=channels, patterns=patterns))
+        self._intake.become(session._replace(channels=channels, patterns=patterns))
         return b"".join(confirmations)
 
     def hear(self, push: Callable[[resp.Encoding], resp.Reply]) -> None:

@@ -1,6 +1,5 @@
 """One client's connection. Requests are answered in order."""
 
-from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
@@ -114,8 +113,7 @@ class ClientConnection(Protocol):
         )
         # As a producer, we are paused when the client stops reading its replies.
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
-        session = replace(
-            self.intake.session,
+        session = self.intake.session._replace(
             number=self.port.opened(self),
             peer=_address_text(self.tcp.getPeer()),
             own=_address_text(self.tcp.getHost()),
@@ -126,7 +124,7 @@ class ClientConnection(Protocol):
     def handshakeCompleted(self) -> None:  # noqa: N802 - Twisted's name
         """Log in as the user that has the client's certificate, if any."""
         login = self.port.service.logins.without_password(cast("Any", self.tcp).common_name())
-        self.intake.become(replace(self.intake.session, login=login, first_login=login))
+        self.intake.become(self.intake.session._replace(login=login, first_login=login))
 
     @override
     def dataReceived(self, data: bytes) -> None:
@@ -228,6 +226,7 @@ class ClientConnection(Protocol):
     def close(self) -> None:
         """Close after flushing the output."""
         self._is_closing = True
+        self.output.flush()
         self.client.subscriber.flush()
         self._dispatcher.end_feeds()
         self._dispatcher.stop_waiting()
@@ -290,8 +289,13 @@ class ClientConnection(Protocol):
                         break
         finally:
             self._is_serving = False
+        self._end_turn(has_served=has_served)
+
+    def _end_turn(self, *, has_served: bool) -> None:
         if has_served:
             self._begin_silence()
+        if self.output.kept and self.proposals.pending is None:
+            self.output.flush()
         self._regulate_input()
 
     def _push_messages(self) -> None:

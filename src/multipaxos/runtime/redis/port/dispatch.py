@@ -17,6 +17,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Ask,
     Become,
     Block,
+    ConnectionState,
     Evaluate,
     Execute,
     LogIn,
@@ -81,15 +82,14 @@ class Dispatcher:
         match action:
             case Propose():
                 self._propose(action)
+            case Become():
+                self._become(action.session, action.reply)
+            case Execute():
+                execute(self._client, action)
             case Block(propose):
                 self._block(propose)
             case Subscribe():
                 self._subscribe(action)
-            case Become(session=session, reply=reply):
-                if self._intake.session.subscriptions and not session.subscriptions:
-                    self._client.subscriber.stop()
-                self._intake.become(session)
-                self._output.send(reply)
             case Welcome(session=session):
                 self._intake.become(session)
                 self._output.send(welcome(session, self._port.service.role()))
@@ -97,8 +97,6 @@ class Dispatcher:
                 self._log_in(action)
             case WatchKeys(keys=keys):
                 watch_keys(self._client, keys)
-            case Execute():
-                execute(self._client, action)
             case Ask("MULTIPAXOS|HELLO", words):
                 self._greet(words)
             case Ask("MULTIPAXOS|BACKUP", words):
@@ -130,11 +128,21 @@ class Dispatcher:
         self._output.stop()
         self._proposals.give_up()
 
+    def _become(self, session: ConnectionState, reply: resp.Reply) -> None:
+        if session.queued is not None and len(self._intake):
+            # Most clients send a transaction at once. Each write would wake them for nothing.
+            self._output.kept += reply
+        else:
+            if self._intake.session.subscriptions and not session.subscriptions:
+                self._client.subscriber.stop()
+            self._output.send(reply)
+        self._intake.become(session)
+
     def _log_in(self, asked: LogIn) -> None:
         def judged(login: Login | None) -> None:
             self.end_waiting = None
             if login is not None:
-                self.perform(replace(asked.then, session=replace(asked.then.session, login=login)))
+                self.perform(replace(asked.then, session=asked.then.session._replace(login=login)))
             self._on_reply(WRONG_PASSWORD if login is None else b"", None)
 
         logins = self._port.service.logins

@@ -1,7 +1,6 @@
 """Hands a client's scripts to :mod:`multipaxos.runtime.redis.scripting`, and replies to them."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from multipaxos.chain.links import Chosen, Outcome, Unknown
 from multipaxos.machines.register import with_key
@@ -60,7 +59,7 @@ def evaluate(client: Client, scripts: Sequence[Evaluate]) -> None:
             return error * len(scripts)
         elif job.replies is None:
             # The script would have seen a watched key changed, so EXEC must fail.
-            intake.become(replace(intake.session, watched=None, transaction_bytes=0))
+            intake.become(intake.session._replace(watched=None, transaction_bytes=0))
             intake.put_back(scripts)
         elif isinstance(scripts[0].step, Compile) and not job.replies[0].startswith(b"-"):
             # Whatever becomes of the announcement, this server has the script.

@@ -1,7 +1,6 @@
 """Takes WATCH and EXEC through the chain. :mod:`transactions` reads and queues the commands."""
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from typing import cast
 
 from immutables import Map
@@ -97,8 +96,8 @@ def _noted(session: ConnectionState, look: Command, seen: Result) -> ConnectionS
         if all(before.get(key, condition) == condition for key, condition in now.items()):
             added = sum(size_in_transaction(one) for key, one in now.items() if key not in before)
             size = session.transaction_bytes + added
-            return replace(session, watched=before.update(now), transaction_bytes=size)
-    return replace(session, watched=None, transaction_bytes=0)
+            return session._replace(watched=before.update(now), transaction_bytes=size)
+    return session._replace(watched=None, transaction_bytes=0)
 
 
 def _condition(name: str, key: str, result: Result) -> Command:

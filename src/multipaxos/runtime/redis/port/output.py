@@ -13,12 +13,14 @@ class Output:
     The way from a connection to its client.
 
     State: *is_full*, true while the transport's buffer is full; the rest of a reply that comes in
-    pieces, and the function that cancels the work on it; and the size of the last writes.
+    pieces, and the function that cancels the work on it; the size of the last writes; and the
+    replies that are *kept* for the next write.
     """
 
     def __init__(self, tcp: TcpTransport, slices: Slices, on_end: Callable[[], None]) -> None:
         """Write to *tcp*; *on_end* is called when a reply that took several *slices* ends."""
         self.is_full = False
+        self.kept = bytearray()
         self._tcp = tcp
         self._slices = slices
         self._on_end = on_end
@@ -39,12 +41,19 @@ class Output:
     def send(self, reply: resp.Reply | resp.Pieces) -> None:
         """Write *reply*, or as much of it as is at hand."""
         if isinstance(reply, bytes):
+            if self.kept:
+                reply, self.kept = b"".join((self.kept, reply)), bytearray()
             self._last_bytes = self.held_bytes + len(reply)
             send(self._tcp, reply)
             return
         self._rest = reply
         self._write_some()
         self._go_on()
+
+    def flush(self) -> None:
+        """Write the replies that are kept, if any."""
+        if self.kept:
+            self.send(b"")
 
     def pause(self) -> None:
         """Encode no more: the client is not reading."""

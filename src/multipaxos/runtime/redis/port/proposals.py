@@ -17,7 +17,7 @@ from multipaxos.runtime.redis.commands.actions import NO_MAJORITY, Propose
 from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.commands.own_commands import within_bounds
 from multipaxos.runtime.redis.port.context import PortContext
-from multipaxos.runtime.redis.port.recorder import MAY_ACT
+from multipaxos.runtime.redis.port.recorder import ACTS, MAY_ACT
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.redis.scripting.lane import Job
 
@@ -129,7 +129,7 @@ class Proposals:
         port = self._port
         if port.observer is not None:
             port.observer.called(request_id, command)
-        if command[0] in MAY_ACT:
+        if command[0] in MAY_ACT and not ACTS.isdisjoint(command):
             port.recorder.acts_in(self._intake.session, pipelines.commands_of(command))
         if not is_named and port.has_lost_majority and port.service.lacks_majority:
             self._answer(Refused(reason=NO_MAJORITY))
