@@ -219,6 +219,10 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
 
         def has_master() -> bool:
             time.sleep(4 * TICK_SECONDS)  # Our questions would keep their clocks from advancing.
+            for process in running:
+                if process.exit_code is not None:
+                    process.kill()  # This waits for its last lines.
+                    raise click.ClickException("\n".join(["A server has ended:", *process.lines]))
             return find_holder(endpoints) is not None
 
         if not processes.wait_until(has_master, seconds=PATIENCE_SECONDS):
@@ -331,10 +335,10 @@ def main() -> None:
     parser.add_argument("load", nargs="?", choices=LOADS, help="default: all")
     parser.add_argument("--by", choices=("file", "function"), help="break the count down")
     parser.add_argument("--calls", action="store_true", help="list the calls of one round instead")
-    parser.add_argument("--server-options", default="", metavar="WORDS")
+    parser.add_argument("--server-options", type=shlex.split, default=[], metavar="WORDS")
     parser.add_argument("--metrics", action="store_true", help="the servers keep metrics")
     options = parser.parse_args()
-    with cluster(shlex.split(options.server_options), has_metrics=options.metrics) as servers:
+    with cluster(options.server_options, has_metrics=options.metrics) as servers:
         if not options.calls:
             click.echo(f"| bytecodes | {' | '.join(COLUMNS)} |\n|{'---|' * (1 + len(COLUMNS))}")
         for load in [LOADS[options.load]] if options.load else LOADS.values():

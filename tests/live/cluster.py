@@ -36,6 +36,18 @@ SETTINGS = {
 }
 
 
+class NotReadyError(Exception):
+    """A server has ended or hangs before it was ready."""
+
+
+def _wait_until_ready(process: ServerProcess) -> None:
+    wait_until(lambda: process.is_ready or process.exit_code is not None, seconds=WAIT_SECONDS_MAX)
+    if process.exit_code is not None:
+        process.kill()  # This waits for its last lines.
+    if not process.is_ready:
+        raise NotReadyError("\n".join([f"Server {process.uid} did not start:", *process.lines]))
+
+
 def clear_away(processes: Sequence[ServerProcess]) -> None:
     """
     End servers, and look for what none may ever print.
@@ -84,8 +96,7 @@ class LiveCluster:
             self.processes[uid] = ServerProcess(uid, [*self.options, *options], **how)
             self.started.append(self.processes[uid])
         for uid in uids:
-            process = self.processes[uid]
-            assert wait_until(lambda p=process: p.is_ready, seconds=WAIT_SECONDS_MAX), process.lines  # type: ignore[misc]
+            _wait_until_ready(self.processes[uid])
 
     def kill(self, *uids: str) -> None:
         """Kill servers with kill -9."""

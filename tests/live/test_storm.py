@@ -1,5 +1,7 @@
 """The short form of ``python -m tools.storm``: each fault lasts a few increments."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -59,3 +61,27 @@ def test_the_check_finds_each_change_that_no_client_made(tmp_path: Path) -> None
                     load.finish()
     finally:
         cluster.end()
+
+
+@pytest.mark.parametrize(
+    "words, exit_code, complaint",
+    [
+        (["-m", "tools.storm", "--", "--nope"], 2, "Server A did not start"),
+        (["benchmarks/bytecodes.py", "--server-options=--nope"], 1, "A server has ended"),
+        (["benchmarks/bytecodes.py", "--server-options='--nope"], 2, "--server-options: invalid"),
+    ],
+    ids=["storm", "count", "open quote"],
+)
+def test_a_tool_says_what_is_wrong_with_the_servers_options(
+    words: list[str], exit_code: int, complaint: str
+) -> None:
+    """It does not wait for servers that have ended."""
+    root = Path(__file__).parents[2]
+    done = subprocess.run(
+        [sys.executable, *words], cwd=root, capture_output=True, text=True, check=False
+    )
+
+    assert done.returncode == exit_code
+    assert complaint in done.stderr
+    assert "--nope" in done.stderr
+    assert "Traceback" not in done.stderr

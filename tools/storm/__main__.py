@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random, randrange
 
 import click
-from tests.live.cluster import UIDS
+from tests.live.cluster import UIDS, NotReadyError
 from tools.storm import faults
 from tools.storm.cluster import BrokenPromiseError, StormCluster
 from tools.storm.load import Load
@@ -62,8 +62,7 @@ def main(  # noqa: PLR0913 - one for each option
         cluster = StormCluster(Path(directory), {}, tls=tls, round_trip_seconds=round_trip / 1000)
         cluster.options += server_options
         try:
-            cluster.launch(*UIDS)
-            cluster.recover()
+            _found(cluster)
             load = Load(
                 cluster,
                 counters=clients - clients // 4 - 2 * (clients // 8),
@@ -75,7 +74,7 @@ def main(  # noqa: PLR0913 - one for each option
             plan = _draw(kinds, fault_seconds, Random(seed))
             failures = _rage(cluster, load, plan, seconds=seconds, gap=gap)
             load.finish()
-        except BrokenPromiseError as error:
+        except (BrokenPromiseError, NotReadyError) as error:
             sys.exit(f"FAILED: {error}")
         finally:
             cluster.end()
@@ -83,6 +82,15 @@ def main(  # noqa: PLR0913 - one for each option
         sys.exit(f"FAILED: {'; '.join(failures)}")
     done = ", ".join(f"{count:,} {kind}" for kind, count in sorted(load.acknowledged.items()))
     click.echo(f"Nothing is lost or applied twice: {done}.")
+
+
+def _found(cluster: StormCluster) -> None:
+    """Start the servers. Wrong options must not give the exit code of a lost write."""
+    try:
+        cluster.launch(*UIDS)
+    except NotReadyError as error:
+        raise click.UsageError(str(error)) from None
+    cluster.recover()
 
 
 def _draw(
