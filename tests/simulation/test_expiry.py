@@ -38,6 +38,9 @@ class LockPlan(RunPlan):
 class LockRun(RandomRun):
     """Asks at its end whether a lock ever had two holders."""
 
+    taken = 0
+    """It stays so in a run that ends early, because an old copy of a disk got past the alarm."""
+
     @override
     def _check_results(self) -> None:
         taken: defaultdict[str, list[tuple[int, float, float]]] = defaultdict(list)

@@ -28,14 +28,13 @@ def without(name: str) -> Method:
     return lambda right, workspace: right(workspace)._replace(**{name: []})
 
 
-def stop_halfway(right: Method, machine: Any, pipeline: Any, perform: Method) -> Any:
+def stop_halfway(right: Method, machine: Any, kind: str, commands: Any, perform: Method) -> Any:
     """Perform only the first command of a transaction, but give the results of all."""
 
-    def first(commands: Any) -> Any:
-        return [*perform(commands[:1]), *[True] * len(commands[1:])]
+    def first(some: Any) -> Any:
+        return [*perform(some[:1]), *[True] * len(some[1:])]
 
-    is_script = "EXPECT" in pipeline
-    return right(machine, pipeline, first if is_script else perform)
+    return right(machine, kind, commands, first if kind == "TRANSACTION" else perform)
 
 
 MISTAKES: dict[str, tuple[Any, str, Method]] = {
