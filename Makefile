@@ -59,7 +59,7 @@ check: format-check lint layers  ## run all checks below; the first failures sho
 	@# Tests of real servers mostly wait, so their two halves run beside a job for each core.
 	@# The shortest come last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
-		$(MAKE) --no-print-directory --jobs=4 --output-sync=target live-1 live-2 browser others simulated teaching attacks coverage types
+		$(MAKE) --no-print-directory --jobs=4 --output-sync=target live-1 live-2 coverage others simulated teaching attacks browser types
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
 format: test-venv  ## format the code and apply the linter's fixes

@@ -26,7 +26,8 @@ FRUGAL = (
     "--disable-features=BackForwardCache,RenderDocument,SpareRendererForSitePerProcess",
 )
 """Options that save processor time."""
-SHELL = shutil.which("chromium-headless-shell")
+# Not Debian's script on the PATH: the driver would end only that, and leave the browser running.
+SHELL = shutil.which("chromium-headless-shell", path="/usr/lib/chromium")
 """Chromium's engine without a browser's windows and services. If it is installed, it saves more."""
 
 
