@@ -11,6 +11,7 @@ from multipaxos.machines.earlier import with_durations, without_bounds
 from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.lifetimes import TOO_MUCH_TO_WATCH
+from multipaxos.machines.messages import messages_in
 from multipaxos.machines.pipelines import (
     MALFORMED,
     commands_of,
@@ -335,3 +336,17 @@ def test_to_check_a_request_as_it_runs_gives_the_same_as_to_check_it_first(
     after, result, _ = apply_within(0, DICTIONARY, tally_of(before), command)
 
     assert (after.state, result) == apply_safely(DICTIONARY, before, command)
+
+
+def test_a_long_list_of_keys_is_parsed_like_a_short_one() -> None:
+    """The timeout follows the keys, however many there are."""
+    state, _ = DICTIONARY.apply(Map(), ("RPUSH", "9", "task"))
+
+    assert DICTIONARY.apply(state, ("BLPOP", *"0123456789", "1.5")) == (Map(), ("9", "task"))
+
+
+def test_only_a_publish_is_a_message() -> None:
+    """A value that happens to be that word is none."""
+    requests = [("SET", "a", "1"), ("SET", "a", "PUBLISH"), pipeline(("PUBLISH", "news", "hi"))]
+
+    assert [*messages_in(DICTIONARY, requests)] == [("news", "hi")]

@@ -61,6 +61,11 @@ class Timer(StrEnum):
         # As with the members, there is one object for each name.
         return _OTHER_TIMERS.setdefault(str(value), timer)
 
+    @override
+    def __reduce_ex__(self, protocol: object) -> tuple[type["Timer"], tuple[str]]:
+        """Copy a timer by its value. Python 3.11.2 would look for a member of that name."""
+        return Timer, (self.value,)
+
 
 _OTHER_TIMERS: dict[str, Timer] = {}
 
