@@ -65,9 +65,58 @@ TRIGGERS = frozenset(
 )
 """The events that make a server act. Everything up to its next trigger is an effect of this one."""
 
+OF_OTHERS = frozenset(
+    {"trace", "dropped", "duplicated", "wires", "disk", "clock rate", "wiped", "violated", "chosen"}
+)
+"""Kinds of events that come from outside a server, and are never effects."""
+EFFECTS_MAX = 1000
+"""Maximum effects of one event. Only a hostile trace has more."""
+
 BREAKS = frozenset({"crashed", "paused", "halted", "stopped"})
 ENDINGS = frozenset({"delivered", "dropped"})
 VIRTUAL_CLOCK = "virtual"
+
+
+class Causes:
+    """
+    Maps each event of a trace to its *trigger*, and each trigger to its effects.
+
+    A server handles one trigger at a time, so the effects follow their trigger and precede that
+    server's next one. Built once from the whole trace, and never changed.
+    """
+
+    def __init__(self, events: Sequence[TraceEvent]) -> None:
+        """Go through *events* once."""
+        self.events = events
+        self.trigger: dict[int, int] = {}
+        self._effects: dict[int, list[int]] = {}
+        latest: dict[str, int] = {}
+        for place, event in enumerate(events):
+            if event.kind in TRIGGERS:
+                latest[event.server] = place
+            elif event.kind not in OF_OTHERS and event.server in latest:
+                effects = self._effects.setdefault(latest[event.server], [])
+                if len(effects) < EFFECTS_MAX:
+                    self.trigger[place] = latest[event.server]
+                    effects.append(place)
+
+    def effects(self, place: int) -> Sequence[int]:
+        """Return the places of the effects of the event at *place*."""
+        return self._effects.get(place, ())
+
+    def kinds(self, place: int) -> set[str]:
+        """Return the kinds of the effects of the event at *place*."""
+        return {self.events[effect].kind for effect in self.effects(place)}
+
+    def refusal(self, place: int) -> int | None:
+        """Return the place at which the message that arrived at *place* is refused, if it is."""
+        message = self.events[place].fields["message"]
+        for effect in self.effects(place):
+            event = self.events[effect]
+            # The same trigger may also refuse a message that arrived early and was kept.
+            if event.kind == "refused" and event.fields["message"] == message:
+                return effect
+        return None
 
 
 class TraceIndex:
@@ -93,7 +142,7 @@ class TraceIndex:
             header.get("clock") == VIRTUAL_CLOCK for header in headers
         )
         self.origin = 0.0 if is_virtual else min(times, default=0.0)
-        self._effects = _effects(events)
+        self.causes = Causes(events)
         self._endings = list(accumulate(int(_is_step_of_a_round(event)) for event in events))
         self._breaks: dict[str, list[int]] = {}
         for place, event in enumerate(events):
@@ -107,10 +156,6 @@ class TraceIndex:
             if sent.sent is not None and (sent.ended is None or self.is_late(sent)):
                 self.leaving.setdefault(sent.sent, []).append(sent)
 
-    def effects(self, place: int) -> frozenset[str]:
-        """Return the kinds of the events that the event at *place* caused on its server."""
-        return self._effects.get(place, frozenset())
-
     def is_late(self, sent: Transmission) -> bool:
         """Return whether so much happened in the transit of *sent* that one row would mislead."""
         if sent.sent is None or sent.ended is None or sent.again:
@@ -121,7 +166,7 @@ class TraceIndex:
         overtaking = self._endings[sent.ended] - self._endings[sent.sent] - 1
         if overtaking >= len(self.servers) * (len(self.servers) - 1):
             return True
-        is_refused = sent.fate is Fate.DELIVERED and "refused" in self.effects(sent.ended)
+        is_refused = sent.fate is Fate.DELIVERED and "refused" in self.causes.kinds(sent.ended)
         return overtaking > 1 and (is_refused or self._breaks_between(sent))
 
     def _breaks_between(self, sent: Transmission) -> bool:
@@ -143,14 +188,3 @@ def _servers(headers: Sequence[Mapping[str, Any]], events: Sequence[TraceEvent])
         met |= {str(event.fields[end]) for end in ("sender", "receiver") if end in event.fields}
         met |= {event.server} if event.server else set()
     return (*named, *sorted(met - named.keys()))
-
-
-def _effects(events: Sequence[TraceEvent]) -> dict[int, frozenset[str]]:
-    last: dict[str, int] = {}
-    kinds: dict[int, set[str]] = {}
-    for place, event in enumerate(events):
-        if event.kind in TRIGGERS:
-            last[event.server] = place
-        elif event.server in last:
-            kinds.setdefault(last[event.server], set()).add(event.kind)
-    return {place: frozenset(followed) for place, followed in kinds.items()}

@@ -104,7 +104,7 @@ class _Stager:
     def _begin(self, place: int, event: TraceEvent) -> None:
         if event.kind in TRIGGERS:
             self._unmarked.pop(event.server, None)
-            if "saved" in self.index.effects(place):
+            if "saved" in self.index.causes.kinds(place):
                 self._unmarked[event.server] = place
         if event.kind in ("resolved", "learned"):
             instance = event.fields["instance"]
@@ -133,13 +133,13 @@ class _Stager:
             tag=self._tag(sent),
             again=sent.again,
             saved=not leaves and sent.fate is Fate.DELIVERED and self._mark(sent.receiver),
-            refused=not leaves and "refused" in self.index.effects(place),
+            refused=not leaves and "refused" in self.index.causes.kinds(place),
         )
 
     def _routine_of_message(self, sent: Transmission) -> str:
         if sent.ended is not None and sent.fate is Fate.DELIVERED:
             if sent.message["type"] in ("CatchUp", "Decided"):
-                helped = {"caught up", "learned"} & self.index.effects(sent.ended)
+                helped = {"caught up", "learned"} & self.index.causes.kinds(sent.ended)
                 return "" if helped else SYNC
             is_over = (sent.receiver, sent.instance) in self._over
             if is_over and sent.message["type"] in ("Promise", "Accepted", "Nack"):
@@ -240,7 +240,7 @@ class _Stager:
         trigger = self._unmarked.get(event.server)
         if trigger is None:
             return False
-        return not self.index.effects(trigger) & NOTED_LATER
+        return not self.index.causes.kinds(trigger) & NOTED_LATER
 
     def _routine_of_note(self, event: TraceEvent) -> str:
         fields = event.fields

@@ -8,6 +8,7 @@ the timer, and trust the lease for longer than it reported.
 from collections.abc import Sequence
 from dataclasses import replace
 
+from multipaxos.instruments.diagram.index import TRIGGERS
 from multipaxos.trace import TraceEvent
 
 CHECKED = ("chosen", "violated")
@@ -32,10 +33,6 @@ def votes_first(events: Sequence[TraceEvent]) -> list[TraceEvent]:
             verdicts = []
         ordered.append(event)
     return ordered + verdicts
-
-
-TRIGGERS = frozenset({"delivered", "timer fired", "called", "started"})
-"""Kinds of events that trigger a server."""
 
 
 def with_what_is_trusted(events: Sequence[TraceEvent]) -> list[TraceEvent]:

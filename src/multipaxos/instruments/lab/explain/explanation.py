@@ -1,15 +1,16 @@
 """A whole trace explained: its events, messages, decisions and violations."""
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypedDict
 
+from multipaxos.instruments.diagram.index import Causes
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.lab.explain.ballots import Ballot
 from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
-from multipaxos.instruments.lab.explain.context import Causes, EventContext, Why
+from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.folding import take
 from multipaxos.instruments.lab.explain.lens import Record, decision_of, proposal_of
 from multipaxos.instruments.lab.explain.rules import Rule
@@ -26,6 +27,16 @@ VIOLATIONS_MAX = 1000
 TEXT_LENGTH_MAX = 2000
 _WORD = re.compile(r"[^\s,;:()\"]*[^\s,;:()\".]")
 """A name or a number, without a trailing full stop."""
+
+RESULTS: Mapping[str, tuple[str, ...]] = {
+    "Prepare": ("promised",),
+    "Accept": ("accepted",),
+    "Decided": ("learned",),
+    "CatchUp": ("caught up",),
+    "SnapshotPart": ("caught up",),
+    "IAmAt": ("founded", "forgot", "rejoined", "waiting"),
+}
+"""The immediate effects of a message that explain its arrival."""
 
 
 class PlainExplanation(TypedDict):
@@ -86,7 +97,9 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
         take(past, event, place)
         if ballot is not None and is_new and ballot.asked == place:
             proposals.append(proposal_of(past, ballot))
-    _explain_arrivals(events, causes, reasons)
+    for place, event in enumerate(events):
+        if event.kind == "delivered" and (result := _result(causes, place)) is not None:
+            reasons[place] = reasons[result]
     used = dict.fromkeys(reason[0] for reason in reasons if reason is not None)
     copies = sorted(match_messages(events), key=lambda copy: (_began(copy), copy.again))
     return Explanation(
@@ -175,12 +188,12 @@ def _ballot_of(past: ClusterState, event: TraceEvent) -> Ballot | None:
     return None
 
 
-def _explain_arrivals(
-    events: Sequence[TraceEvent], causes: Causes, reasons: list[Why | None]
-) -> None:
-    """Explain each arrival by its visible effect on the receiver."""
-    for place, event in enumerate(events):
-        if event.kind == "delivered":
-            result = causes.result(place)
-            if result is not None:
-                reasons[place] = reasons[result]
+def _result(causes: Causes, place: int) -> int | None:
+    """Return the place of the visible result of the message that arrived at *place*."""
+    message = causes.events[place].fields["message"]
+    for effect in causes.effects(place):
+        event = causes.events[effect]
+        is_about_it = event.fields.get("proposal_id") in (None, message.get("proposal_id"))
+        if is_about_it and event.kind in RESULTS.get(message["type"], ()):
+            return effect
+    return causes.refusal(place)

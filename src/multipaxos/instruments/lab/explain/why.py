@@ -70,7 +70,7 @@ def _why(now: EventContext) -> Why | None:
         case "sent":
             return _why_message(now, "sent")
         case "delivered":
-            # An arrival with a visible effect is explained by that instead; see Causes.
+            # An arrival with a visible effect is explained by that instead.
             return _why_message(now, "arrived")
         case "violated":
             return _why_violated(now)

@@ -267,7 +267,7 @@ def why_caught_up(now: EventContext) -> Why:
 def why_called(now: EventContext) -> Why:
     """Explain what becomes of a client's request."""
     request, asked = str(now.fields["request"]), call(now.fields)
-    kinds, sent = {event.kind for event in now.effects}, now.sent
+    kinds, sent = now.causes.kinds(now.place), now.sent
     queued = f"{now.who} queues it until it is in a link of the chain. "
     if "forwarded" in kinds:
         goes = "It must not propose now, so it forwards the request to the leader"

@@ -224,7 +224,8 @@ def why_accept_sent(now: EventContext) -> Why:
 
 def _own_vote(now: EventContext) -> str:
     """Return what is special about the proposer's own vote: that it comes later."""
-    if now.causes.follows(now.place, "saved") and not now.causes.precedes(now.place, "saved"):
+    saved_before, saved_after = now.siblings("saved")
+    if saved_after and not saved_before:
         return (
             f" The request leaves while {now.who} still saves its own vote (group commit): it says "
             "what it wants, not what it has accepted, and its number can stand for nothing else."

@@ -1,12 +1,13 @@
 """Explain saves, and the messages that wait for them."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.lab.explain.ballots import rank
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.trace import TraceEvent
 from multipaxos.trace.words.values import NOTHING, acceptance, joined, links_in_words, name, number
 
 REVEALING = ("Prepare", "Promise", "Accept", "Accepted")
@@ -16,19 +17,24 @@ REVEALING = ("Prepare", "Promise", "Accept", "Accepted")
 def why_saved(now: EventContext) -> Why:
     """Explain a save: what is new in it, what waits for it, what did not wait."""
     new = _news(now)
-    early, waiting = _around(now)
+    sent_before, sent_after = map(_types, now.siblings("sent"))
+    waiting = [kind for kind in sent_after if kind in REVEALING]
     said = f"{now.who} saves what this event changed: {new}.{_taken_back(now)}"
     if waiting:
         said += (
             f" Only then may its {joined(waiting)} leave: after a crash it must still know what it "
             "told the others."
         )
-    if not early:
+    if "Accept" not in sent_before:
         return "save-before-send", said
     return "early-send", (
         f"{said} Its Accept was sent first: it says what {now.who} wants, not what it has "
         "accepted, and its number can stand for no other value in a later life."
     )
+
+
+def _types(sent: Sequence[TraceEvent]) -> list[str]:
+    return list(dict.fromkeys(event.fields["message"]["type"] for event in sent))
 
 
 def _news(now: EventContext) -> str:
@@ -62,21 +68,6 @@ def _taken_back(now: EventContext) -> str:
         f" Its disk had {number(before['promised'])} promised before, and a promise is never taken "
         f"back. {BROKEN}"
     )
-
-
-def _around(now: EventContext) -> tuple[bool, list[str]]:
-    """Return whether an Accept left before this save, and which messages leave after it."""
-    early, waiting = False, dict[str, None]()
-    for place in now.causes.siblings(now.place):
-        event = now.causes.events[place]
-        if event.kind == "sent":
-            message = event.fields["message"]
-            kind = message["type"]
-            if place < now.place:
-                early = early or kind == "Accept"
-            elif kind in REVEALING:
-                waiting[kind] = None
-    return early, list(waiting)
 
 
 def why_vote_leaves(now: EventContext) -> Why:

@@ -193,10 +193,12 @@ def why_promised(now: EventContext) -> Why:
     proposal_id, link = now.fields["proposal_id"], now.fields["instance"]
     own = proposer_of(proposal_id) == now.event.server
     asks = "As its own acceptor it asks itself first. " if own else ""
+    saved_before, _ = now.siblings("saved")
+    saves = "It saves the promise before the answer leaves." if saved_before else ""
     return "promise", (
         f"{asks}{_before_promise(now, link, proposal_id)} That binds it to refuse "
         f"everything below {number(proposal_id)} in link {link}. "
-        f"{_report(now, link)}{_saved_first(now, 'the promise')}"
+        f"{_report(now, link)}{saves}"
     )
 
 
@@ -236,12 +238,6 @@ def _report(now: EventContext, link: int) -> str:
         return "It reports that it has accepted nothing. "
     what = acceptance(reported, vote.value) if vote.accepted == reported else f"{number(reported)}"
     return f"It reports that it has accepted {what}: the proposer must take that into account. "
-
-
-def _saved_first(now: EventContext, what: str) -> str:
-    if now.causes.precedes(now.place, "saved"):
-        return f"It saves {what} before the answer leaves."
-    return ""
 
 
 def why_accepted(now: EventContext) -> Why:
