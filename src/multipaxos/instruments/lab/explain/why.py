@@ -2,7 +2,8 @@
 Explain each event: the rule that decided it, and how it applies.
 
 The function for an event is found among the topics by its name: ``why_round_lost`` for the kind
-``round lost``, and ``why_catch_up_sent`` or ``why_catch_up_arrived`` for the message CatchUp.
+``round lost``, and ``why_catch_up_sent`` or ``why_catch_up_arrived`` for the message CatchUp. A
+timer or a reason for refusal may have its own: ``why_backoff_set``, ``why_refused_too_far``.
 """
 
 from collections.abc import Callable, Mapping
@@ -74,9 +75,14 @@ def _why(now: EventContext) -> Why | None:
             return _why_message(now, "arrived")
         case "violated":
             return _why_violated(now)
+        case "refused":
+            names = [f"refused {now.fields['reason']}"]
+        case "timer set" | "timer fired" as kind:
+            names = [kind.replace("timer", now.fields["timer"]), kind]
         case kind:
-            explain = EXPLAINERS.get(kind.replace(" ", "_")) if kind in KINDS else None
-            return explain(now) if explain else None
+            names = [kind] if kind in KINDS else []
+    explainers = (EXPLAINERS.get(name.replace(" ", "_")) for name in names)
+    return next((explain(now) for explain in explainers if explain), None)
 
 
 def _why_message(now: EventContext, stage: str) -> Why | None:

@@ -202,7 +202,7 @@ def why_forwarded(now: EventContext) -> Why:
     )
 
 
-def why_lease_timer_set(now: EventContext) -> Why:
+def why_left_hourglass_set(now: EventContext) -> Why:
     """Explain the lease timer that starts with a bid."""
     lease = now.server.lease
     if lease is not None and lease["lease"] == now.fields["timer"]:
@@ -220,7 +220,7 @@ def why_lease_timer_set(now: EventContext) -> Why:
     )
 
 
-def why_lease_timer_fired(now: EventContext) -> Why:
+def why_left_hourglass_fired(now: EventContext) -> Why:
     """Explain the expiry of a lease timer."""
     if now.server.lease is not None and now.server.lease["lease"] == now.fields["timer"]:
         return "lease-ended", (
@@ -231,6 +231,10 @@ def why_lease_timer_fired(now: EventContext) -> Why:
         f"A bid's lease timer ran out before {now.who} found the bid in the chain. Even if the bid "
         "wins, its lease has already expired and will not count."
     )
+
+
+why_right_hourglass_set = why_left_hourglass_set
+why_right_hourglass_fired = why_left_hourglass_fired
 
 
 def why_foreign_lease_fired(now: EventContext) -> Why:
@@ -246,14 +250,17 @@ def why_foreign_lease_fired(now: EventContext) -> Why:
 
 def why_election_fired(now: EventContext) -> Why:
     """Explain a bid for mastership."""
-    if now.fields["timer"] == "renewal":
-        return "election", (
-            f"The lease of {now.who} ends soon. It renews it, with a link or a round of grants, "
-            "early enough that a lost message does not cost it the lease."
-        )
     return "election", (
         f"{now.who} respects nobody's lease now, and the random wait before a bid is over. It "
         "proposes a link that names itself master: the chain decides, as for any link."
+    )
+
+
+def why_renewal_fired(now: EventContext) -> Why:
+    """Explain when a master renews its lease."""
+    return "election", (
+        f"The lease of {now.who} ends soon. It renews it, with a link or a round of grants, early "
+        "enough that a lost message does not cost it the lease."
     )
 
 

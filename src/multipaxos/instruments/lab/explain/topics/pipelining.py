@@ -101,7 +101,7 @@ def why_promoted(now: EventContext) -> Why:
     )
 
 
-def why_condition_is_false(now: EventContext) -> Why:
+def why_refused_condition(now: EventContext) -> Why:
     """Explain the refusal of a request that was made for another history."""
     link = now.fields["instance"]
     return "refuse-condition", (

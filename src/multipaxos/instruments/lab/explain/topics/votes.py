@@ -12,10 +12,7 @@ from multipaxos.instruments.lab.explain.ballots import proposer_of, rank
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.lab.explain.topics.pipelining import (
-    why_condition_is_false,
-    why_promoted,
-)
+from multipaxos.instruments.lab.explain.topics.pipelining import why_promoted
 from multipaxos.trace.words.values import NOTHING, acceptance, joined, name, number, value
 
 _ACCEPTOR = "composable_paxos.paxos:Acceptor"
@@ -311,12 +308,6 @@ def _voters(now: EventContext) -> str:
 # --------------------------------------------------------------------------------------- refusals
 
 
-def why_refused(now: EventContext) -> Why | None:
-    """Explain a refusal by its reason."""
-    explain = _REFUSALS.get(now.fields["reason"])
-    return None if explain is None else explain(now)
-
-
 def _asked(now: EventContext) -> str:
     message = now.fields["message"]
     what = "accept" if message["type"] in ("Accept", "AcceptEarly") else "promise"
@@ -324,7 +315,8 @@ def _asked(now: EventContext) -> str:
     return f"{name(now.fields['sender'])} asks {now.who} to {what}{under}"
 
 
-def _promised(now: EventContext) -> Why:
+def why_refused_promised(now: EventContext) -> Why:
+    """Explain why a promise rules out a lower number."""
     promised, asked = now.fields["promised_id"], now.fields["message"]["proposal_id"]
     since = "" if proposer_of(promised) != now.event.server else ", its own number"
     return "refuse-promised", (
@@ -337,7 +329,8 @@ def _promised(now: EventContext) -> Why:
     )
 
 
-def _lease(now: EventContext) -> Why:
+def why_refused_lease(now: EventContext) -> Why:
+    """Explain why a master's rival gets no vote."""
     foreign, until = now.server.foreign, ""
     if foreign is not None and now.past.is_timed:
         until = f", for another {max(0.0, foreign['until'] - now.event.seconds):.2f} s"
@@ -349,7 +342,8 @@ def _lease(now: EventContext) -> Why:
     )
 
 
-def _number_one(now: EventContext) -> Why:
+def why_refused_number_one(now: EventContext) -> Why:
+    """Explain why only the master may use number 1."""
     master = now.fields["master"]
     owner = "the chain names no master yet" if master is None else f"it belongs to {name(master)}"
     return "refuse-number-one", (
@@ -360,7 +354,8 @@ def _number_one(now: EventContext) -> Why:
     )
 
 
-def _votes_from(now: EventContext) -> Why:
+def why_refused_votes_from(now: EventContext) -> Why:
+    """Explain why a server sits out a link."""
     first = now.fields["votes_from"]
     return "refuse-votes-from", (
         f"{_asked(now)} in link {now.fields['instance']}. {now.who} has lost its memory and may "
@@ -369,7 +364,8 @@ def _votes_from(now: EventContext) -> Why:
     )
 
 
-def _founders(now: EventContext) -> Why:
+def why_refused_founders(now: EventContext) -> Why:
+    """Explain why a server does not help to found a chain."""
     if now.past.quorums.tells_members:
         return "refuse-founders", (
             f"{_asked(now)} for the first link of a chain, and {name(now.fields['sender'])} founds "
@@ -383,7 +379,8 @@ def _founders(now: EventContext) -> Why:
     )
 
 
-def _no_memory(now: EventContext) -> Why:
+def why_refused_no_memory(now: EventContext) -> Why:
+    """Explain why a server without memory ignores a message."""
     kind = name(now.fields["message"]["type"])
     return "refuse-no-memory", (
         f"{now.who} has no memory yet, so it ignores the {kind}. It may have forgotten promises "
@@ -391,7 +388,8 @@ def _no_memory(now: EventContext) -> Why:
     )
 
 
-def _no_member(now: EventContext) -> Why:
+def why_refused_no_member(now: EventContext) -> Why:
+    """Explain why a server that is not a member casts no vote."""
     members = now.server.members
     who = "others" if members is None else joined(members)
     return "refuse-no-member", (
@@ -401,14 +399,16 @@ def _no_member(now: EventContext) -> Why:
     )
 
 
-def _unsure(now: EventContext) -> Why:
+def why_refused_unsure(now: EventContext) -> Why:
+    """Explain why a server that has just started casts no vote."""
     return "forgot", (
         f"{_asked(now)}. {now.who} has just started, and its disk may be an older copy. Until "
         "enough others have said that they know of no later vote, it casts none."
     )
 
 
-def _other_chain(now: EventContext) -> Why:
+def why_refused_other_chain(now: EventContext) -> Why:
+    """Explain why a message of another chain is ignored."""
     return "refuse-other-chain", (
         f"The message of {name(now.fields['sender'])} is about chain {name(now.fields['chain'])}, "
         f"and {now.who} keeps another one. Links of two chains have nothing to do with each other; "
@@ -416,14 +416,16 @@ def _other_chain(now: EventContext) -> Why:
     )
 
 
-def _no_strategy(now: EventContext) -> Why:
+def why_refused_no_strategy(now: EventContext) -> Why:
+    """Explain why a message of a missing strategy is ignored."""
     return "refuse-no-strategy", (
         f"{name(now.fields['sender'])} runs a strategy that {now.who} lacks, so {now.who} ignores "
         "its message. To the sender, that is no different from a lost message."
     )
 
 
-def _other_founding(now: EventContext) -> Why:
+def why_refused_other_founding(now: EventContext) -> Why:
+    """Explain why a history with another link 0 is refused."""
     return "refuse-other-founding", (
         f"What {name(now.fields['sender'])} sends is based on another link 0, that of chain "
         f"{name(now.fields['chain'])}. {now.who} knows its own chain's link 0, and accepts no "
@@ -431,14 +433,16 @@ def _other_founding(now: EventContext) -> Why:
     )
 
 
-def _too_far(now: EventContext) -> Why:
+def why_refused_too_far(now: EventContext) -> Why:
+    """Explain why an implausible jump is refused."""
     return "refuse-too-far", (
         f"{name(now.fields['sender'])} offers a jump over {now.fields['links']} links. No cluster "
         f"decides that many while {now.who} is away: it must be a forgery or an accident."
     )
 
 
-def _behind(now: EventContext) -> Why:
+def why_refused_behind(now: EventContext) -> Why:
+    """Explain why a closed link gets no vote."""
     asked = now.fields["asked"]
     return "refuse-behind", (
         f"{_asked(now)} in link {asked}. {now.who} knows what that link decided and is at link "
@@ -447,29 +451,11 @@ def _behind(now: EventContext) -> Why:
     )
 
 
-def _ahead(now: EventContext) -> Why:
+def why_refused_ahead(now: EventContext) -> Why:
+    """Explain why a later link gets no vote yet."""
     asked = now.fields["asked"]
     return "refuse-ahead", (
         f"{_asked(now)} in link {asked}. {now.who} is at link {now.fields['instance']} and does "
         "not know the earlier links yet, or even who the master is there. It casts no vote now, "
         "and asks for what it missed."
     )
-
-
-_REFUSALS = {
-    "promised": _promised,
-    "lease": _lease,
-    "number one": _number_one,
-    "votes from": _votes_from,
-    "founders": _founders,
-    "no memory": _no_memory,
-    "no member": _no_member,
-    "unsure": _unsure,
-    "no strategy": _no_strategy,
-    "other chain": _other_chain,
-    "other founding": _other_founding,
-    "too far": _too_far,
-    "condition": why_condition_is_false,
-    "behind": _behind,
-    "ahead": _ahead,
-}
