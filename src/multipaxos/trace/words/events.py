@@ -32,6 +32,7 @@ from multipaxos.trace.words.values import (
     state,
     text,
     value,
+    who_has,
 )
 
 REASON_LENGTH_MAX = 200
@@ -247,8 +248,7 @@ def _accepted_early(server: str, fields: Fields) -> str:
 
 def choice(fields: Fields, say: Callable[[Any], str] = decided, *, again: bool = False) -> str:
     """Describe what was chosen and by whom; *again* means that another value was chosen before."""
-    has = "has" if len(fields["acceptors"]) == 1 else "have"
-    by = f"{joined(sorted(fields['acceptors']))} {has} accepted {number(fields['proposal_id'])}"
+    by = f"{who_has(fields['acceptors'])} accepted {number(fields['proposal_id'])}"
     what = "chosen AGAIN, as" if again else "chosen:"
     return f"link {fields['instance']} is {what} {say(fields['value'])} ({by})"
 

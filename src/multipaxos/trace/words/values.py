@@ -207,6 +207,11 @@ def joined(uids: Collection[object]) -> str:
     return phrase(shown) if shown else "nobody"
 
 
+def who_has(uids: Collection[str]) -> str:
+    """Return names in order, as the subject of a sentence: ``A has``, ``A and B have``."""
+    return f"{joined(sorted(uids))} {'has' if len(uids) == 1 else 'have'}"
+
+
 def value(link: Any) -> str:  # noqa: PLR0911 - one case per kind
     """Describe a link, or a bare role's value: ``"x"``, ``A as master for 2 s``."""
     match link:

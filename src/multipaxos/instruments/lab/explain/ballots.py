@@ -22,8 +22,7 @@ def rank(proposal_id: str) -> ProposalID:
     return parse_proposal(proposal_id)
 
 
-def rank_of(ballot: "Ballot") -> ProposalID:
-    """Return the sort key of *ballot*."""
+def _rank_of(ballot: "Ballot") -> ProposalID:
     return rank(ballot.proposal_id)
 
 
@@ -110,7 +109,7 @@ class Ballots:
             ballot = Ballot(link, proposal_id)
             if len(ballots) < BALLOTS_MAX:
                 ballots[proposal_id] = ballot
-                insort(self._sorted.setdefault(link, []), ballot, key=rank_of)
+                insort(self._sorted.setdefault(link, []), ballot, key=_rank_of)
         return ballot
 
     def find(self, link: int, proposal_id: str) -> Ballot | None:
@@ -121,11 +120,10 @@ class Ballots:
         """Return all ballots of *link*."""
         return self._by_link.get(link, {})
 
-    def accepted_below(self, link: int, proposal_id: str) -> Ballot | None:
-        """Return the highest ballot below *proposal_id* that anybody has accepted."""
+    def below(self, link: int, proposal_id: str) -> list[Ballot]:
+        """Return the ballots of *link* below *proposal_id*, the highest first."""
         ballots = self._sorted.get(link, [])
-        below = bisect_left(ballots, rank(proposal_id), key=rank_of)
-        return next((ballots[at] for at in reversed(range(below)) if ballots[at].accepted), None)
+        return ballots[: bisect_left(ballots, rank(proposal_id), key=_rank_of)][::-1]
 
     def numbers(self, link: object) -> Collection[str]:
         """Return the numbers seen in *link*, or in all links if it is None."""

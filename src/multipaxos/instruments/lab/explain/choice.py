@@ -2,10 +2,19 @@
 
 from typing import Any
 
-from multipaxos.instruments.lab.explain.ballots import Ballot, rank, rank_of
+from multipaxos.instruments.lab.explain.ballots import Ballot
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.state import ClusterState
-from multipaxos.trace.words.values import NOTHING, acceptance, call, joined, name, number, value
+from multipaxos.trace.words.values import (
+    NOTHING,
+    acceptance,
+    call,
+    joined,
+    name,
+    number,
+    value,
+    who_has,
+)
 
 FREE, BOUND, NUMBER_ONE, UNKNOWN = "free", "bound", "number one", "unknown"
 BREAKS = "broken"
@@ -26,12 +35,6 @@ def choice_in_words(past: ClusterState, ballot: Ballot) -> str:
     return {FREE: _free, BOUND: _bound, NUMBER_ONE: _number_one, UNKNOWN: _unknown}[
         choice_of(past, ballot)
     ](past, ballot)
-
-
-def keeps_the_rule(ballot: Ballot) -> bool:
-    """Return whether the value of *ballot* is the one that the reports bind its proposer to."""
-    binding = ballot.binding
-    return binding is None or binding[1].value in (None, ballot.value)
 
 
 def _number_one(past: ClusterState, ballot: Ballot) -> str:
@@ -59,30 +62,18 @@ def _free(past: ClusterState, ballot: Ballot) -> str:
             f"{_promised(past, ballot)} {proposer} does not know what the others have accepted, "
             f"and {asks}."
         )
-    hidden = _kept_back(past, ballot)
-    if hidden is not None:
-        who = sorted({*hidden.accepted} & {*ballot.promised})
-        return (
-            f"{_promised(past, ballot)} None of them reports an acceptance, so {proposer} believes "
-            f"it is free, and {asks}. In fact {joined(who)} {'has' if len(who) == 1 else 'have'} "
-            f"accepted {acceptance(hidden.proposal_id, hidden.value)}."
-        )
+    for hidden in past.ballots.below(ballot.link, ballot.proposal_id) if past.sees_all else ():
+        if who := hidden.accepted.keys() & ballot.promised.keys():
+            return (
+                f"{_promised(past, ballot)} None of them reports an acceptance, so {proposer} "
+                f"believes it is free, and {asks}. In fact {who_has(who)} accepted "
+                f"{acceptance(hidden.proposal_id, hidden.value)}."
+            )
     return (
         f"{_promised(past, ballot)} None of them has accepted anything, so nothing below {n} is "
         f"chosen for link {ballot.link}, nor ever can be: every quorum includes one of them, and "
         f"that one now refuses anything lower. {proposer} is free to choose, and {asks}."
     )
-
-
-def _kept_back(past: ClusterState, ballot: Ballot) -> Ballot | None:
-    """Return the highest lower proposal that one of those who promised *ballot* has accepted."""
-    lower = [
-        other
-        for other in past.ballots.in_link(ballot.link).values()
-        if rank(other.proposal_id) < rank(ballot.proposal_id)
-        and not ballot.promised.keys().isdisjoint(other.accepted)
-    ]
-    return max(lower, key=rank_of, default=None) if past.sees_all else None
 
 
 def _bound(past: ClusterState, ballot: Ballot) -> str:
@@ -96,7 +87,7 @@ def _bound(past: ClusterState, ballot: Ballot) -> str:
     else:
         said += f"That binds {proposer}: "
     said += f"{bound} may be chosen already, and no other value can be. "
-    if not keeps_the_rule(ballot):
+    if highest.value not in (None, ballot.value):
         return said + f"Yet {proposer} asks for {value(ballot.value)}. {BROKEN}"
     return said + f"So {proposer} asks for {bound}{_own_value(past, ballot)}."
 
@@ -114,10 +105,9 @@ def _unknown(past: ClusterState, ballot: Ballot) -> str:
 def _promised(past: ClusterState, ballot: Ballot) -> str:
     proposer, n = name(ballot.proposer), number(ballot.proposal_id)
     count, size = len(ballot.promised), len(past.quorums.of(ballot.link).acceptors)
-    have = "have" if count > 1 else "has"
-    who = joined(sorted(ballot.promised)) if count else "Nobody"
+    who = who_has(ballot.promised) if count else "Nobody has"
     itself = f" ({proposer} itself is one of them)" if ballot.proposer in ballot.promised else ""
-    said = f"{who} {have} promised {n}{itself}"
+    said = f"{who} promised {n}{itself}"
     if not past.quorums.of(ballot.link).have_promised(ballot.promised):
         return f"{said}: that is not a quorum of {size}. {BROKEN}"
     return f"{said}: a quorum, {count} of {size}."

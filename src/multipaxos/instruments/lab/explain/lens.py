@@ -18,6 +18,7 @@ from multipaxos.trace.words.values import (
     joined,
     number,
     value,
+    who_has,
 )
 
 Record: TypeAlias = dict[str, Any]
@@ -39,7 +40,8 @@ def decision_of(past: ClusterState, choice: Choice) -> Record:
 def proposal_of(past: ClusterState, ballot: Ballot) -> Record:
     """Describe *ballot* at the moment of its first Accept: what its proposer knew, and chose."""
     said, meets, witness = choice_in_words(past, ballot), None, []
-    if below := past.ballots.accepted_below(ballot.link, ballot.proposal_id):
+    lower = past.ballots.below(ballot.link, ballot.proposal_id)
+    if below := next((other for other in lower if other.accepted), None):
         meets = {
             "proposal": below.proposal_id,
             "acceptors": sorted(below.accepted),
@@ -69,9 +71,8 @@ def proposal_of(past: ClusterState, ballot: Ballot) -> Record:
 
 def _meeting_in_words(ballot: Ballot, meets: Record, witness: list[str]) -> str:
     n, below = number(ballot.proposal_id), number(meets["proposal"])
-    have = "has" if len(meets["acceptors"]) == 1 else "have"
     was = "a quorum, so it was chosen" if meets["chosen"] else "no quorum, so it was not chosen yet"
-    said = f"{joined(meets['acceptors'])} {have} accepted {below} with {meets['value']}: {was}."
+    said = f"{who_has(meets['acceptors'])} accepted {below} with {meets['value']}: {was}."
     if witness:
         verb = "is" if len(witness) == 1 else "are"
         return f"{said} {joined(witness)} {verb} in that group and also promised {n}."

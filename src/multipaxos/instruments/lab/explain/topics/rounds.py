@@ -30,6 +30,7 @@ from multipaxos.trace.words.values import (
     name,
     number,
     value,
+    who_has,
 )
 
 _PROPOSER = "composable_paxos.paxos:Proposer"
@@ -163,7 +164,8 @@ def why_prepare_sent(now: EventContext) -> Why:
     server, link = now.server, now.fields["instance"]
     proposal_id = now.fields["message"]["proposal_id"]
     n = number(proposal_id)
-    seen = _highest_but(now, link, proposal_id)
+    lower = (other.proposal_id for other in now.past.ballots.below(link, proposal_id))
+    seen = next((other for other in lower if rank(other) <= rank(server.highest)), NOTHING)
     above = (
         f"The highest number it has seen in this link is {number(seen)}; {n} is above that"
         if seen != NOTHING
@@ -179,16 +181,6 @@ def why_prepare_sent(now: EventContext) -> Why:
 
 def _lowest(now: EventContext) -> str:
     return ", and number 1 belongs to the master" if now.past.has_masters else ""
-
-
-def _highest_but(now: EventContext, link: int, proposal_id: str) -> str:
-    """Return the highest number below the new one, which the proposer has already promised."""
-    below = [
-        other
-        for other in now.past.ballots.in_link(link)
-        if rank(other) < rank(proposal_id) and rank(other) <= rank(now.server.highest)
-    ]
-    return max(below, key=rank, default=NOTHING)
 
 
 def _repeated(now: EventContext) -> Why:
@@ -264,14 +256,14 @@ def why_promise_arrived(now: EventContext) -> Why | None:
         )
     promised = {*ballot.promised, message["acceptor"]}
     reports = acceptance(message["accepted_id"], message["accepted_value"])
-    have = f"{joined(sorted(promised))} {'has' if len(promised) == 1 else 'have'} promised {n}"
     enough = (
         f"that is a quorum, so {now.who} may ask for acceptance"
         if now.quorums.have_promised(promised)
         else f"a quorum is {now.promising_quorum()}, so {now.who} waits for more"
     )
     return "count-promise", (
-        f"{acceptor} promises {n} and reports that it has accepted {reports}. {have}: {enough}."
+        f"{acceptor} promises {n} and reports that it has accepted {reports}. {who_has(promised)} "
+        f"promised {n}: {enough}."
     )
 
 
@@ -299,7 +291,6 @@ def why_accepted_arrived(now: EventContext) -> Why:
             "messages: a duplicate counts once."
         )
     accepted = {*known, message["acceptor"]}
-    have = f"{joined(sorted(accepted))} {'has' if len(accepted) == 1 else 'have'} accepted {n}"
     enough = (
         f"That is a quorum: {n} is chosen for link {link}, and {now.who} knows it now."
         if now.quorums.have_accepted(accepted)
@@ -308,7 +299,10 @@ def why_accepted_arrived(now: EventContext) -> Why:
             "chosen."
         )
     )
-    return "count-acceptance", f"As far as {now.who} knows, {have}. {enough}"
+    return (
+        "count-acceptance",
+        f"As far as {now.who} knows, {who_has(accepted)} accepted {n}. {enough}",
+    )
 
 
 def why_nack_arrived(now: EventContext) -> Why:

@@ -13,7 +13,7 @@ from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.topics.pipelining import why_promoted
-from multipaxos.trace.words.values import NOTHING, acceptance, joined, name, number, value
+from multipaxos.trace.words.values import NOTHING, acceptance, joined, name, number, value, who_has
 
 _ACCEPTOR = "composable_paxos.paxos:Acceptor"
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
@@ -289,7 +289,7 @@ def _count(now: EventContext, link: int, proposal_id: str) -> str:
         )
     if now.past.quorums.tells_members and now.event.server not in now.quorums.acceptors:
         return f"But it has no vote on link {link}: {_voters(now)} there. {BROKEN}"
-    have = f"{joined(sorted(accepted))} {'has' if len(accepted) == 1 else 'have'} accepted it now"
+    have = f"{who_has(accepted)} accepted it now"
     if not now.quorums.have_accepted(accepted):
         return f"{have}; a quorum is {now.accepting_quorum()}, so it is not chosen yet."
     if len(accepted) == now.quorums.accept_size:
