@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.exposition import generate_latest
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
+from multipaxos.chain.links import Chosen, Refused
 from multipaxos.instruments.bench.machine import TICKS_PER_SECOND, Usage, file_system_of, usage_of
 from multipaxos.instruments.bench.metrics import Counts, read_counts
 from multipaxos.machines.dictionary import Dictionary
@@ -21,16 +21,9 @@ tmpfs /tmp tmpfs rw 0 0
 
 def test_the_metrics_of_our_servers_are_read() -> None:
     """Their names are those that a server gives them; refused requests are no answers."""
-    metrics = Metrics(seconds=lambda: 0.0, machine=Dictionary())
-    outcomes: tuple[Outcome, ...] = (
-        Chosen(link=1, result=True),
-        Chosen(link=2, result=True),
-        Refused(reason="no"),
-    )
-    for sequence, outcome in enumerate(outcomes):
-        request = RequestID(client="c", sequence=sequence + 1)
-        metrics.called(request, ("SET", "k", "v"))
-        metrics.returned(request, ("SET", "k", "v"), outcome)
+    metrics = Metrics(Dictionary())
+    for kind in (Chosen, Chosen, Refused):
+        metrics.served([("SET", "k", "v")], kind, 0.001)
 
     counts = read_counts(generate_latest(metrics.registry).decode())
 

@@ -1,6 +1,6 @@
 """A client port without sockets: its transport and its server are played by the test."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
@@ -13,7 +13,6 @@ from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.composition import compose, strategy_names
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import built_in_config
-from multipaxos.machines import pipelines
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import Slices
@@ -157,7 +156,7 @@ class Service:
             clock=self.clock,
             slices=Slices(self.clock),
             scripts=SimpleNamespace(cache=SourceCache()),
-            observer=self,
+            on_served=self._served,
             connections_max=connections_max,
         )
         self.master: Address | None = None
@@ -166,19 +165,10 @@ class Service:
         self.lacks_majority = False
         self.withdrawn: list[RequestID] = []
         self.at_once: Callable[[RequestID], Outcome] | None = None
-        self.observed: list[tuple[str, Command | Outcome]] = []
+        self.served: list[tuple[list[Command], type[Outcome], float]] = []
 
-    def called(self, request_id: RequestID, command: Command) -> None:
-        """Keep what a trace would tell of a call."""
-        self.observed.append((f"called {request_id}", command))
-
-    def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """Keep what a trace would tell of a return."""
-        assert all(
-            each[0] in ("SET", "GET", "CAS", "MGET", "FINGERPRINT", "READS", "DBSIZE")
-            for each in pipelines.commands_of(command)
-        )
-        self.observed.append((f"returned {request_id}", outcome))
+    def _served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
+        self.served.append(([*commands], kind, seconds))
 
     def read_stale(self, command: Command) -> Chosen:
         """Answer with the command's name."""

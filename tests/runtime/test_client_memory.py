@@ -132,7 +132,7 @@ def test_a_write_whose_result_was_lost_is_not_answered_with_err(
 ) -> None:
     """ERR promises that nothing changed."""
     service = Service()
-    service.port.observer = None
+    service.port.on_served = None
     connection, transport = service.connect()
 
     connection.dataReceived(asked)
@@ -233,7 +233,7 @@ def test_a_long_result_counts_no_more_once_it_is_read() -> None:
 def test_a_pipeline_is_cut_where_its_commands_cost_much() -> None:
     """The client must read the first replies before the next are computed."""
     service = Service()
-    service.port.observer = None
+    service.port.on_served = None
     connection, _ = service.connect()
 
     connection.dataReceived(request("GETRANGE", "long", "0", "-1") * 100)

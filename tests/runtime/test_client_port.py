@@ -314,21 +314,22 @@ def test_losing_the_majority_ends_waiting_requests() -> None:
     assert sorted(service.withdrawn) == sorted(asked[:2])
 
 
-def test_calls_and_returns_can_be_traced() -> None:
-    """An observer is told what a client asks, and then what it is told."""
+def test_a_request_is_measured_until_its_answer() -> None:
+    """The metrics learn what a client asked, how it ended, and how long that took."""
     service = Service()
     connection, _ = service.connect()
 
     propose = request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET")
     connection.dataReceived(request("PING") + propose)
+    service.clock.advance(2)
     service.answer(CHOSEN)
 
-    assert service.observed == [("called c/7", ("GET",)), ("returned c/7", CHOSEN)]
+    assert service.served == [([("GET",)], Chosen, 2)]
 
 
 @pytest.mark.parametrize("ends", ["the client leaves", "the server stops", "it takes too long"])
-def test_a_call_whose_connection_ends_is_traced_once_as_unknown(ends: str) -> None:
-    """The trace records this at once, and not again when the outcome arrives."""
+def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ends: str) -> None:
+    """The metrics count it at once, and not again when the outcome arrives."""
     service = Service()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
@@ -338,12 +339,12 @@ def test_a_call_whose_connection_ends_is_traced_once_as_unknown(ends: str) -> No
             service.port.close()
         case "it takes too long":
             service.clock.advance(client_connection.ANSWER_SECONDS_MAX)
-    unknown = [outcome for what, outcome in service.observed if what == "returned c/7"]
+    unknown = [kind for _, kind, _ in service.served]
     connection.connectionLost()
     service.answer(CHOSEN)
 
-    returned = [outcome for what, outcome in service.observed if what == "returned c/7"]
-    assert [type(outcome) for outcome in returned] == [Unknown]
+    returned = [kind for _, kind, _ in service.served]
+    assert returned == [Unknown]
     assert unknown == (returned if ends != "the client leaves" else [])
 
 
@@ -587,14 +588,15 @@ def test_a_large_request_before_authentication_is_not_read() -> None:
     assert transport.closed == "after writing"
 
 
-def test_the_password_is_in_no_trace() -> None:
-    """Requests are traced, but authentication is not."""
+def test_the_password_is_not_recorded() -> None:
+    """Requests are recorded, but authentication is not."""
     service = Service(password="sesame")
     connection, _ = service.connect()
 
     connection.dataReceived(request("AUTH", "sesame") + request("GET"))
+    service.answer(CHOSEN)
 
-    assert "sesame" not in repr(service.observed)
+    assert service.served == [([("GET",)], Chosen, 0)]
     assert "sesame" not in repr(connection.intake.session)
     assert "sesame" not in repr(service.port.rules)
 

@@ -25,6 +25,7 @@ from multipaxos.machines.register import Register
 from multipaxos.runtime.building import build_server
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.redis.commands.actions import ConnectionState
 from multipaxos.trace import Sink, TraceEvent
 
 INFINITE = float("inf")
@@ -63,7 +64,7 @@ def accepted_by(cluster: SimulatedCluster, uid: str) -> bool:
 
 def test_the_counters_agree_with_the_trace() -> None:
     """Every message, refusal and event of runs with all faults; each kind of them occurs."""
-    metrics = Metrics(seconds=lambda: 0.0, machine=Register())
+    metrics = Metrics(Register())
     told: Counter[str] = Counter()
     for seed in range(8):
         plan = RunPlan(seed=seed, master=seed % 2 == 0, faults="cruel", traced=True)
@@ -123,10 +124,10 @@ def test_a_request_is_counted_by_its_outcome_and_measured_if_it_was_chosen(
 ) -> None:
     """A refusal is quick: it would make a server that refuses everything look fast."""
     server = Watched()
-    server.metrics.called(RequestID("ann", 1), ("SET", "x"))
+    ended = server.port.record(ConnectionState(), ("SET", "x"))
     server.reactor.advance(0.25)
 
-    server.metrics.returned(RequestID("ann", 1), ("SET", "x"), outcome)
+    ended(outcome)
 
     shown = server.samples()
     is_chosen = label == "chosen"
@@ -140,9 +141,9 @@ def test_reads_are_measured_apart_from_writes() -> None:
     """A master answers them without a round."""
     server = Watched()
     for name, seconds in (("GET", 0.001), ("CAS", 0.5)):
-        server.metrics.called(RequestID("ann", 1), (name,))
+        ended = server.port.record(ConnectionState(), (name,))
         server.reactor.advance(seconds)
-        server.metrics.returned(RequestID("ann", 1), (name,), Chosen(link=4, result=None))
+        ended(Chosen(link=4, result=None))
 
     shown = server.samples()
 
@@ -153,14 +154,13 @@ def test_reads_are_measured_apart_from_writes() -> None:
 def test_a_request_repeated_while_pending_is_measured_each_time() -> None:
     """A client that has lost its connection asks the same on another one."""
     server = Watched()
-    asked = RequestID("ann", 1), ("GET",)
-    server.metrics.called(*asked)
+    first = server.port.record(ConnectionState(), ("GET",))
     server.reactor.advance(1)
-    server.metrics.called(*asked)
+    second = server.port.record(ConnectionState(), ("GET",))
     server.reactor.advance(1)
 
-    server.metrics.returned(*asked, Unknown(reason="the connection closed"))
-    server.metrics.returned(*asked, Chosen(link=4, result="x"))
+    first(Unknown(reason="the connection closed"))
+    second(Chosen(link=4, result="x"))
 
     shown = server.samples()
     assert shown["requests_total{GET,unknown}"] == shown["requests_total{GET,chosen}"] == 1
@@ -177,10 +177,10 @@ def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once()
         (reads, Chosen(link=4, result=("y", "y"))),
         (reads, Refused(reason="busy")),
     ]
-    for number, (command, outcome) in enumerate(ended):
-        server.metrics.called(RequestID("ann", number), command)
+    for command, outcome in ended:
+        record = server.port.record(ConnectionState(), command)
         server.reactor.advance(0.25)
-        server.metrics.returned(RequestID("ann", number), command, outcome)
+        record(outcome)
 
     shown = server.samples()
 
@@ -196,8 +196,7 @@ def test_unknown_commands_share_one_label() -> None:
     """Every label takes memory, here and in the monitoring system."""
     server = Watched()
     for number in range(3):
-        server.metrics.called(RequestID("ann", number), (f"X{number}",))
-        server.metrics.returned(RequestID("ann", number), (f"X{number}",), Refused(reason="none"))
+        server.port.record(ConnectionState(), (f"X{number}",))(Refused(reason="none"))
 
     shown = server.samples()
 

@@ -350,7 +350,7 @@ def test_a_failing_command_does_not_affect_the_others() -> None:
 
 
 def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
-    """The proposed pipeline continues, and is traced as unknown."""
+    """The proposed pipeline continues, and is counted as unknown."""
     service = Service()
     connection, transport = service.connect()
     connection.dataReceived(SET_A + GET + NAMED + SET_B)
@@ -362,9 +362,7 @@ def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
     assert service.asked == []
     assert not service.port.connections
     assert not service.clock.getDelayedCalls()
-    (_, called), (_, returned) = service.observed
-    assert called == ("PIPELINE", "2", "SET", "a", "1", "GET")
-    assert isinstance(returned, Unknown)
+    assert service.served == [([("SET", "a"), ("GET",)], Unknown, 0)]
 
 
 def test_each_request_of_a_pipeline_counts() -> None:

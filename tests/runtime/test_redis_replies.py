@@ -14,12 +14,11 @@ from pathlib import Path
 
 import hiredis
 from tests.runtime.clients import Service
-from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.client.wire import pack
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.state_machine import Command, apply_safely
+from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.redis.commands.request_reader import split_quoted
 
@@ -37,10 +36,6 @@ class LivingService(Service):
         super().__init__(value_bytes_max=2**20)
         self.state = self.machine.initial()
         self.at_once = self._apply
-
-    @override
-    def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """Keep nothing."""
 
     def _apply(self, request_id: RequestID) -> Outcome:
         command = dict(self.asked)[request_id]

@@ -78,7 +78,7 @@ class Watched:
         )
         self.clock = clock = BootTimeClock(self.reactor, seconds=self.reactor.seconds)
         self.options = ServerOptions(config=config, uid="A", directory=directory)
-        self.metrics = Metrics(seconds=clock.seconds, machine=self.replica.machine)
+        self.metrics = Metrics(self.replica.machine)
         self.watching = Observers(self.metrics)
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
         self.log = OperatorLog(self.replica, clock.seconds)
@@ -93,7 +93,7 @@ class Watched:
             clock=self.reactor,
             slices=Slices(self.reactor),
             scripts=None,
-            observer=self.metrics,
+            on_served=self.metrics.served,
         )
         self.driver = Driver(
             self.replica,

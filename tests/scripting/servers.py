@@ -133,7 +133,7 @@ class Server:
         self.transaction_learned = self.scripts.learn
         self.change_log = ChangeLog(self.replica.instance)
         self.port = ClientPort(
-            itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, observer=None
+            itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, on_served=None
         )
         self.requests = Requests(
             self.replica, reactor, self.port.slices, self.change_log, is_plain=False

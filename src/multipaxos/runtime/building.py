@@ -66,7 +66,7 @@ def build_server(
                 options,
                 replica=replica,
                 storage=storage,
-                metrics=_make_metrics(options, clock, replica.machine),
+                metrics=_make_metrics(options, replica.machine),
                 certificate=certificate,
                 observer=TraceObserver(options.uid, clock.seconds, sinks),
                 clock=clock,
@@ -148,14 +148,12 @@ def _open_storage(
     )
 
 
-def _make_metrics(
-    options: ServerOptions, clock: BootTimeClock, machine: StateMachine
-) -> "Metrics | None":
+def _make_metrics(options: ServerOptions, machine: StateMachine) -> "Metrics | None":
     if options.metrics_address is None:
         return None
     from multipaxos.runtime.monitoring.metrics import Metrics  # noqa: PLC0415 - slow import
 
-    return Metrics(seconds=clock.seconds, machine=machine)
+    return Metrics(machine)
 
 
 def _make_replica(

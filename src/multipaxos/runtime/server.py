@@ -63,7 +63,7 @@ class Server(Node):
             clock=self.reactor,
             slices=self.slices,
             scripts=Scripts(self),
-            observer=metrics,
+            on_served=metrics.served if metrics else None,
             connections_max=make_room_for(CONNECTIONS_MAX),
         )
         self._tcp: Any = None
@@ -83,8 +83,7 @@ class Server(Node):
             self._serve_metrics(self.metrics)
         is_open_to_epoll = hasattr(select, "epoll") and self.certificate is None
         if is_open_to_epoll and self.options.owns_process and not self.is_plain:
-            served = self.metrics.served if self.metrics else None
-            self.port.io_worker = IoWorker(self.port, on_served=served)
+            self.port.io_worker = IoWorker(self.port, on_served=self.port.on_served)
 
     def cautions(self) -> Iterator[str]:
         """Yield warnings about settings that may be unintended, for whoever starts the server."""

@@ -8,7 +8,7 @@ because the library's counters take a lock each time, which slows down every wri
 import time
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import accumulate, product
 from math import inf
 from operator import itemgetter
@@ -22,10 +22,9 @@ from prometheus_client.utils import floatToGoString
 from typing_extensions import override
 
 from multipaxos.chain.events import Event, EventKind, Reason
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import MESSAGES
-from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, StateMachine
 
 COUNTED = {
@@ -83,16 +82,13 @@ class Metrics(Collector):
     """
     Counts what a driver and a client port do, as an observer of both.
 
-    State: the counts, which *registry* collects; when each pending request arrived; and why the
-    server has stopped, once it has.
+    State: the counts, which *registry* collects; and why the server has stopped, once it has.
     """
 
-    def __init__(self, *, seconds: Callable[[], float], machine: StateMachine) -> None:
-        """Begin at zero; *seconds* is the server's clock, *machine* knows its commands."""
-        self._seconds = seconds
+    def __init__(self, machine: StateMachine) -> None:
+        """Begin at zero; *machine* knows the server's commands."""
         self._machine = machine
         self._created = time.time()
-        self._called: dict[RequestID, list[float]] = {}
         self._happened: Counter[EventKind] = Counter()
         self._refused: Counter[object] = Counter()
         self._sent: Counter[type] = Counter(dict.fromkeys(MESSAGES.values(), 0))
@@ -151,18 +147,6 @@ class Metrics(Collector):
         self.stopped_because = reason
 
     # -- clients -----------------------------------------------------------------------------------
-
-    def called(self, request_id: RequestID, command: Command) -> None:  # noqa: ARG002 - an observer
-        """Record when the request arrived; a retry may arrive while it is pending."""
-        self._called.setdefault(request_id, []).append(self._seconds())
-
-    def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """Count and measure the request."""
-        calls = self._called[request_id]
-        seconds = self._seconds() - calls.pop(0)
-        if not calls:
-            del self._called[request_id]
-        self.served(commands_of(command), type(outcome), seconds)
 
     def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
         """Count *commands* that ended together; measure their time once, if they were chosen."""

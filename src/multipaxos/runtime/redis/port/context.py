@@ -3,10 +3,11 @@
 import typing
 from abc import ABCMeta, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sized
+from collections.abc import Callable, Collection, Iterable, Mapping, Sized
 from typing import Any, TypeAlias
 
-from multipaxos.chain.links import Outcome, RequestID
+from multipaxos.chain.links import Outcome
+from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.units import inner
 from multipaxos.machines.walks import Steps
@@ -23,16 +24,8 @@ from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
 Info: TypeAlias = Mapping[str, Mapping[str, object]]
 """The content of an INFO reply: sections by title, each with its fields."""
-
-
-class CallObserver(typing.Protocol):
-    """Observes client requests and replies without changing anything, as a trace writer does."""
-
-    def called(self, request_id: RequestID, command: Command) -> None:
-        """Report that a client requested *command*."""
-
-    def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """Report the *outcome* that a client received, or that it will never receive one."""
+OnServed: TypeAlias = Callable[[Collection[Command], type[Outcome], float], None]
+"""Is told of commands that have ended together: how, and after how many seconds."""
 
 
 class BatchServer(typing.Protocol):
@@ -74,13 +67,13 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
         clock: Scheduler,
         slices: Slices,
         scripts: Scripts,
-        observer: CallObserver | None,
+        on_served: OnServed | None,
         connections_max: int,
     ) -> None:
         """Serve clients of *service*, at most *connections_max* at a time."""
         self.service = service
         self.clock = clock
-        self.observer = observer
+        self.on_served = on_served
         self.rules = Rules(
             machine=inner(service.machine),
             value_bytes_max=service.value_bytes_max,
@@ -130,16 +123,13 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
     def info(self) -> Info:
         """Return the INFO sections on the server, its clients and their requests."""
 
-    def record(
-        self, session: ConnectionState, command: Command, request_id: RequestID
-    ) -> Callable[[Outcome], None]:
-        """Show a request to the metrics and the audit log; return what gets its outcome."""
-        if self.observer is not None:
-            self.observer.called(request_id, command)
+    def record(self, session: ConnectionState, command: Command) -> Callable[[Outcome], None]:
+        """Time a request; return what shows its outcome to the metrics and the audit log."""
+        began = self.clock.seconds()
 
         def ended(outcome: Outcome) -> None:
-            if self.observer is not None:
-                self.observer.returned(request_id, command, outcome)
+            if self.on_served is not None:
+                self.on_served(commands_of(command), type(outcome), self.clock.seconds() - began)
             if self.recorder.is_auditing:
                 self.recorder.ended([(session, command)], outcome)
 

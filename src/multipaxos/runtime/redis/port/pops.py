@@ -23,8 +23,7 @@ from multipaxos.runtime.redis.scripting.notes import note
 RETRY_SECONDS = 1.0
 """How often a server tries again, if it is too busy or too full to put an element back."""
 
-Record: TypeAlias = Callable[[RequestID], Callable[[Outcome], None]]
-"""Is told of a request, and returns what is told of its outcome."""
+OnOutcome: TypeAlias = Callable[[Outcome], None]
 
 _NOTHING = note("multipaxos:withdrawn", "")
 
@@ -36,7 +35,7 @@ class Pop:
     request_id: RequestID
     command: Command
     since: int
-    on_outcome: Callable[[Outcome], None] | None
+    on_outcome: OnOutcome | None
     is_answered: bool = False
 
 
@@ -52,16 +51,13 @@ class Pops:
         self._server, self._clock = server, clock
         self._free_ids: list[RequestID] = []
 
-    def submit(
-        self, command: Command, record: Record, on_outcome: Callable[[Outcome], None]
-    ) -> Pop:
-        """Propose the pop *command*, and call *on_outcome* later."""
+    def submit(self, command: Command, record: OnOutcome, on_outcome: OnOutcome) -> Pop:
+        """Propose the pop *command*. *record* gets its outcome even if the caller has left."""
         pop = Pop(self._next_id(), command, self._server.instance, on_outcome)
-        recorded = record(pop.request_id)
 
         def answered(outcome: Outcome) -> None:
             pop.is_answered = True
-            recorded(outcome)
+            record(outcome)
             # The rest of the reactor's turn may show that the caller has left.
             self._clock.callLater(0, partial(self._end, pop, outcome))
 

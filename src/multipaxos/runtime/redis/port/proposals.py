@@ -27,7 +27,7 @@ OnReply: TypeAlias = Callable[[resp.Reply | resp.Pieces, Result], None]
 """Takes a reply, and the result that its pieces are made from."""
 
 SCRIPTS: Command = ("EVALSHA",)
-"""How a job appears in the metrics."""
+"""How a job appears in the metrics. In the audit log, it reports its own writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,13 +36,15 @@ class Asked:
     A request to the protocol: one *command* with one id, covering one or more *proposes*.
 
     *reply_to*, if given, builds a custom reply. A request with a *job* runs scripts instead.
+    *record* gets its outcome, if the server has metrics or an audit log.
     """
 
     request_id: RequestID
     command: Command
     proposes: Sequence[Propose]
-    reply_to: ReplyTo | None = None
-    job: Job | None = None
+    reply_to: ReplyTo | None
+    job: Job | None
+    record: Callable[[Outcome], None] | None
 
 
 class Proposals:
@@ -107,11 +109,8 @@ class Proposals:
         if asked is None:
             return
         self._withdraw(asked)
-        unknown = Unknown(reason="the connection closed before the answer came")
-        if self._port.observer is not None:
-            self._port.observer.returned(asked.request_id, asked.command, unknown)
-        if self._port.recorder.is_auditing:
-            self._audit(asked, unknown)
+        if asked.record is not None:
+            asked.record(Unknown(reason="the connection closed before the answer came"))
 
     def _submit(
         self,
@@ -125,10 +124,10 @@ class Proposals:
         if request_id is None:
             self._sequence += 1
             request_id = RequestID(self._client, self._sequence)
-        self.pending = Asked(request_id, command, proposes, reply_to, job)
-        port = self._port
-        if port.observer is not None:
-            port.observer.called(request_id, command)
+        port, record = self._port, None
+        if port.on_served is not None or port.recorder.is_auditing:
+            record = port.record(self._intake.session, command)
+        self.pending = Asked(request_id, command, proposes, reply_to, job, record)
         if command[0] in MAY_ACT and not ACTS.isdisjoint(command):
             port.recorder.acts_in(self._intake.session, pipelines.commands_of(command))
         if not is_named and port.has_lost_majority and port.service.lacks_majority:
@@ -142,10 +141,8 @@ class Proposals:
     def _answer(self, outcome: Outcome) -> None:
         asked, self.pending = self.pending, None
         assert asked is not None, "every answer has a request"
-        if self._port.observer is not None:
-            self._port.observer.returned(asked.request_id, asked.command, outcome)
-        if self._port.recorder.is_auditing:
-            self._audit(asked, outcome)
+        if asked.record is not None:
+            asked.record(outcome)
         if PUBLISH in asked.command and self._port.channels and isinstance(outcome, Chosen):
             outcome = self._with_receivers(asked.command, outcome)
         if asked.reply_to is not None:
@@ -166,10 +163,6 @@ class Proposals:
             return self._port.channels.receivers(command[1]) if is_sent else result
 
         return Chosen(link=outcome.link, result=counted(request, outcome.result))
-
-    def _audit(self, asked: Asked, outcome: Outcome) -> None:
-        if asked.job is None:  # A job reports its own writes, even if its client has left.
-            self._port.recorder.ended([(self._intake.session, asked.command)], outcome)
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:

@@ -24,7 +24,7 @@ from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.long_reads import LOOK, Submitter
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
-from multipaxos.runtime.redis.port.pops import Pop, Pops, Record
+from multipaxos.runtime.redis.port.pops import OnOutcome, Pop, Pops
 
 POPS_TOGETHER = 128
 """So many waiters of a server have a pop under way. More would fill the protocol's queue."""
@@ -35,14 +35,14 @@ class Waiter:
     """
     A client whose *command* has this *wait*. *on_outcome* gets its end: None if nothing was found.
 
-    *record* is told of each of its pops. State: its *pop*, if one is under way; whether this
+    *record* begins to record one of its pops. State: its *pop*, if one is under way; whether this
     server's state *is_current*, that is no older than the wait; and whether its time *is_up*.
     """
 
     command: Command
     wait: Wait
     on_outcome: Callable[[Outcome | None], None]
-    record: Record
+    record: Callable[[], OnOutcome]
     pop: Pop | None = None
     is_current: bool = False
     is_up: bool = False
@@ -148,7 +148,8 @@ class Waiters:
         self.stir(())
 
     def _pop(self, waiter: Waiter) -> None:
-        waiter.pop = self._pops.submit(waiter.command, waiter.record, partial(self._popped, waiter))
+        popped = partial(self._popped, waiter)
+        waiter.pop = self._pops.submit(waiter.command, waiter.record(), popped)
         self._popping.add(waiter)
         self._new.pop(waiter, None)
 
