@@ -80,7 +80,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "Client and metrics ports": [
         (
-            "Client connections: <runtime.redis.port.port.CONNECTIONS_MAX>, if the open-file "
+            "Client connections: <runtime.redis.port.context.CONNECTIONS_MAX>, if the open-file "
             "limit allows. Idle ones close after <runtime.redis.port.connection.IDLE_SECONDS_MAX> "
             "s."
         ),

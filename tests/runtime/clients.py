@@ -145,7 +145,8 @@ class Service:
     ) -> None:
         """Begin without requests."""
         self.value_bytes_max = value_bytes_max
-        self.clock = Clock()
+        self.clock = self.reactor = Clock()
+        self.slices = Slices(self.clock)
         server: Any = self
         self.log = KeptLog()
         self.logins = Logins(
@@ -153,8 +154,6 @@ class Service:
         )
         self.port = ClientPort(
             server,
-            clock=self.clock,
-            slices=Slices(self.clock),
             scripts=SimpleNamespace(cache=SourceCache()),
             on_served=self._served,
             connections_max=connections_max,

@@ -44,8 +44,7 @@ from multipaxos.runtime.redis.commands.actions import (
 )
 from multipaxos.runtime.redis.commands.command_table import shown, values
 from multipaxos.runtime.redis.commands.interpreter import interpret
-from multipaxos.runtime.redis.port.context import Info
-from multipaxos.runtime.redis.port.replies import info_text, role_reply, welcome
+from multipaxos.runtime.redis.port.replies import Info, info_text, role_reply, welcome
 
 RULES = Rules(machine=Register(), value_bytes_max=100)
 DICTIONARY = replace(RULES, machine=Dictionary())

@@ -13,6 +13,7 @@ from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.redis.commands import resp, transactions
 from multipaxos.runtime.redis.port.connection import ClientConnection
+from multipaxos.runtime.redis.port.replies import info_of
 from multipaxos.system.memory import Headroom, is_out_of_memory, memory_bytes
 
 LARGE = "x" * 100_000
@@ -165,7 +166,7 @@ def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) ->
 
     assert its_transport.closed == "at once"
     assert other_transport.is_open()
-    assert with_replica(service).port.info()["Stats"]["evicted_clients"] == 1
+    assert info_of(with_replica(service).port)["Stats"]["evicted_clients"] == 1
 
 
 def test_a_closed_connection_releases_its_buffers() -> None:

@@ -15,7 +15,6 @@ from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines.register import Register
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.observers import Observers
@@ -90,8 +89,6 @@ class Watched:
         self.change_log = ChangeLog(0)
         self.port = ClientPort(
             server,
-            clock=self.reactor,
-            slices=Slices(self.reactor),
             scripts=None,
             on_served=self.metrics.served,
         )

@@ -132,11 +132,10 @@ class Server:
         self.scripts = Scripts(itself, LocalWorker)
         self.transaction_learned = self.scripts.learn
         self.change_log = ChangeLog(self.replica.instance)
-        self.port = ClientPort(
-            itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, on_served=None
-        )
+        self.slices = Slices(reactor)
+        self.port = ClientPort(itself, scripts=self.scripts, on_served=None)
         self.requests = Requests(
-            self.replica, reactor, self.port.slices, self.change_log, is_plain=False
+            self.replica, reactor, self.slices, self.change_log, is_plain=False
         )
         self.submit, self.forget = self.requests.submit, self.requests.forget
         self.withdraw, self.affordable = self.requests.withdraw, self.requests.affordable

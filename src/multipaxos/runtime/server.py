@@ -19,8 +19,9 @@ from multipaxos.runtime.peers.messenger import ListenError, why_not_listening
 from multipaxos.runtime.peers.resolver import look_up_own
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.io_worker import IoWorker
+from multipaxos.runtime.redis.port.context import CONNECTIONS_MAX
 from multipaxos.runtime.redis.port.file_limit import make_room_for
-from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX, ClientPort
+from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.trace import TraceObserver
 
@@ -60,8 +61,6 @@ class Server(Node):
             self.driver.host = replace(self.driver.host, on_saved=on_saved)
         self.port = ClientPort(
             self,
-            clock=self.reactor,
-            slices=self.slices,
             scripts=Scripts(self),
             on_served=metrics.served if metrics else None,
             connections_max=make_room_for(CONNECTIONS_MAX),
@@ -95,8 +94,8 @@ class Server(Node):
             if name in options.without:
                 yield f"{name} stays on: without it, this server would fall behind the others"
         yield from differences(options.config, self.replica.snapshot.charter)
-        if self.port.connections_max < CONNECTIONS_MAX:
-            limit = f"{self.port.connections_max} clients at a time, not {CONNECTIONS_MAX}"
+        if (allowed := self.port.rules.connections_max) < CONNECTIONS_MAX:
+            limit = f"{allowed} clients at a time, not {CONNECTIONS_MAX}"
             yield f"the limit of open files allows only {limit}"
 
     @override

@@ -11,9 +11,14 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.pages import key_count
 from multipaxos.machines.state_machine import State
+from multipaxos.machines.syntax import SYNTAX
 from multipaxos.runtime.loop.reactor import Timeout
+from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.output import Output
+from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.storage.backup_file import (
     FORMAT,
@@ -36,80 +41,80 @@ BACKUP_SECONDS_MAX = 300.0
 TOO_MANY_BACKUPS = resp.error(f"REFUSED busy: {BACKUPS_MAX} backups are being taken")
 
 
-class OutgoingBackup:
-    """
-    The state after *link* or a later one, for one client.
-
-    The server may not have reached that link yet. Once it has, its current state is pinned, which
-    costs memory only for entries that change later. *is_stale* means that no majority has confirmed
-    the link. State: the remaining parts, once started.
-    """
-
-    def __init__(self, replica: BaseReplicatedValue, link: int, *, is_stale: bool = False) -> None:
-        """Start without a pinned state."""
-        self._replica = replica
-        self._link = link
-        self._is_stale = is_stale
-        self._parts: Iterator[bytes] | None = None
-
-    def next_part(self) -> bytes | None:
-        """Return the file's next lines: empty at the end, None while the server is behind."""
-        if self._parts is None:
-            if self._replica.instance <= self._link:
-                return None
-            self._parts = parts_of(self._replica, is_stale=self._is_stale)
-        return next(self._parts, b"")
-
-
 class BackupSender:
     """
     Answers one connection's BACKUP requests.
 
-    State: the *backup* in progress, if any, and the timer that drops it.
+    A backup pins one state, which costs memory only for entries that change later.
+
+    State: the remaining *parts* of the backup in progress, if any, and the timer that drops it.
     """
 
-    def __init__(self, port: PortContext) -> None:
+    def __init__(self, port: PortContext, intake: Intake, proposals: Proposals) -> None:
         """Begin without a backup."""
-        self.backup: OutgoingBackup | None = None
-        self._port = port
+        self._port, self._intake, self._proposals = port, intake, proposals
+        self._parts: Iterator[bytes | None] | None = None
         self._dropping = Timeout()
 
-    def begin(self, outcome: Outcome) -> resp.Reply:
-        """Begin a backup, given the *outcome* of a :data:`LOOK`; return the reply."""
+    def serve(self, words: tuple[str, ...], output: Output) -> None:
+        """Reply with a link that a new backup covers, or with the next part."""
+        option = words[0].upper() if words else None
+        if option == "NEXT":
+            output.send(self._next_part())
+            return
+        self._port.recorder.act(self._intake.session, ("MULTIPAXOS BACKUP", *words))
+        if option not in (None, "STALE"):
+            output.send(resp.error(SYNTAX))
+        elif len(self._port.backups) >= BACKUPS_MAX:
+            output.send(TOO_MANY_BACKUPS)
+        elif option == "STALE":
+            output.send(self._begin_stale())
+        else:
+            self._proposals.submit(LOOK, self._begin)
+
+    def drop(self) -> None:
+        """Release the backup's state."""
+        self._parts = None
+        self._port.backups.discard(self)
+        self._dropping.cancel()
+
+    def _begin(self, outcome: Outcome, *, is_stale: bool = False) -> resp.Reply:
+        """Begin a backup after the link of *outcome*, which no majority confirms if it is stale."""
         if not isinstance(outcome, Chosen):
             return not_done(outcome)
         # Others may have begun theirs while this client waited.
-        if self.backup is None and self._port.backups >= BACKUPS_MAX:
+        if self._parts is None and len(self._port.backups) >= BACKUPS_MAX:
             return TOO_MANY_BACKUPS
-        self._keep(OutgoingBackup(self._port.service.replica, outcome.link))
+        self._parts = _parts_after(outcome.link, self._port.service.replica, is_stale=is_stale)
+        self._port.backups.add(self)
+        self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
         return resp.integer(outcome.link)
 
-    def begin_stale(self) -> resp.Reply:
+    def _begin_stale(self) -> resp.Reply:
         """Begin a backup of whatever this server has, without asking the others."""
         replica = self._port.service.replica
         if not replica.chain_id:
             return resp.error("REFUSED this server has no state")
-        self._keep(OutgoingBackup(replica, replica.instance - 1, is_stale=True))
-        return resp.integer(replica.instance - 1)
+        return self._begin(Chosen(link=replica.instance - 1, result=None), is_stale=True)
 
-    def next_part(self, encoding: resp.Encoding) -> resp.Reply:
-        """Return the reply to ``BACKUP NEXT``."""
-        if self.backup is None:
+    def _next_part(self) -> resp.Reply:
+        """Return the file's next lines: empty at the end, and nil while the server is behind."""
+        if self._parts is None:
             return resp.error("ERR no backup was begun on this connection")
-        part = self.backup.next_part()
-        self._keep(None if part == b"" else self.backup)
-        return encoding.null if part is None else resp.bulk(part)
+        part = next(self._parts, b"")
+        self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
+        if part == b"":
+            self.drop()
+        return self._intake.session.encoding.null if part is None else resp.bulk(part)
 
-    def drop(self) -> None:
-        """Release the backup's state."""
-        self._keep(None)
 
-    def _keep(self, backup: OutgoingBackup | None) -> None:
-        """Keep *backup* until the client asks for the next part or times out."""
-        self.backup = backup
-        self._dropping.cancel()
-        if backup is not None:
-            self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
+def _parts_after(
+    link: int, replica: BaseReplicatedValue, *, is_stale: bool
+) -> Iterator[bytes | None]:
+    """Yield None until *replica* has reached *link*, and then a backup of its state."""
+    while replica.instance <= link:
+        yield None
+    yield from parts_of(replica, is_stale=is_stale)
 
 
 def parts_of(

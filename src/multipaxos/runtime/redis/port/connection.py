@@ -11,7 +11,7 @@ from zope.interface import implementer  # type: ignore[import-untyped]
 
 from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import Result
-from multipaxos.runtime.loop.reactor import DelayedCall, TcpTransport, is_drained
+from multipaxos.runtime.loop.reactor import DelayedCall, TcpTransport, discard_unsent, is_drained
 from multipaxos.runtime.loop.slices import SLICE_SECONDS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -93,13 +93,13 @@ class ClientConnection(Protocol):
         self.tcp = cast("TcpTransport", self.transport)
         self.tcp.setTcpNoDelay(True)
         self.tcp.setTcpKeepAlive(True)
-        self.output = Output(self.tcp, self.port.slices, self._long_reply_ended)
+        self.output = Output(self.tcp, self.port.service.slices, self._long_reply_ended)
         self.client = Client(
             port=self.port,
             intake=self.intake,
             proposals=self.proposals,
             output=self.output,
-            backups=BackupSender(self.port),
+            backups=BackupSender(self.port, self.intake, self.proposals),
             subscriber=Subscriber(
                 self.port.channels,
                 self.intake,
@@ -113,8 +113,10 @@ class ClientConnection(Protocol):
         )
         # As a producer, we are paused when the client stops reading its replies.
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
+        self.port.connections.add(self)
+        self.port.opened += 1
         session = self.intake.session._replace(
-            number=self.port.opened(self),
+            number=self.port.opened,
             peer=_address_text(self.tcp.getPeer()),
             own=_address_text(self.tcp.getHost()),
         )
@@ -153,7 +155,9 @@ class ClientConnection(Protocol):
         self._is_closing = True
         if self._silence.active():
             self._silence.cancel()
-        self.port.closed(self)
+        self.port.connections.discard(self)
+        self.port.budget.forget(self)
+        self._release()
         self.client.backups.drop()
         self._dispatcher.end_feeds()
         self._give_up()
@@ -249,6 +253,14 @@ class ClientConnection(Protocol):
         self.tcp.pauseProducing()
         # Defer it: the driver may be in the middle of an event.
         self.port.clock.callLater(0, self.abort)
+        self._release()
+
+    def _release(self) -> None:
+        """Free what it holds now: it is in reference cycles, which are rarely collected."""
+        self.intake.clear()
+        self.intake.become(self.intake.session.without_transaction())
+        self.output.stop()
+        discard_unsent(self.tcp)
 
     @property
     def _is_free(self) -> bool:

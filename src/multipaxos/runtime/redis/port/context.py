@@ -1,17 +1,19 @@
 """What all connections of the client port share."""
 
 import typing
-from abc import ABCMeta, abstractmethod
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping, Sized
+from collections.abc import Callable, Collection, Iterable, Sized
+from operator import methodcaller
 from typing import Any, TypeAlias
 
+from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Outcome
+from multipaxos.machines.messages import can_publish, messages_in
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.units import inner
 from multipaxos.machines.walks import Steps
-from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
@@ -22,8 +24,10 @@ from multipaxos.runtime.redis.port.waiters import Waiters
 from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
-Info: TypeAlias = Mapping[str, Mapping[str, object]]
-"""The content of an INFO reply: sections by title, each with its fields."""
+CONNECTIONS_MAX = 10_000
+CUT_OFF_SECONDS_MAX = 5
+"""Once a server has known for this long that it is cut off, its waiters and subscribers must go."""
+
 OnServed: TypeAlias = Callable[[Collection[Command], type[Outcome], float], None]
 """Is told of commands that have ended together: how, and after how many seconds."""
 
@@ -51,28 +55,27 @@ class BatchServer(typing.Protocol):
         """Stop serving."""
 
 
-class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter that class.
+class PortContext:
     """
-    The client port, as its connections see it. :class:`ClientPort` adds the connections.
+    The client port, as its connections see it. :class:`ClientPort` opens and ends them.
 
-    State: the *budget* for the clients' memory; the queue of watchers to notify; the subscribers'
-    *channels*; the *waiters* of blocking pops; the number of *requests*; and
-    *has_lost_majority*: true if that ever happened, so that requests must check.
+    State: the open *connections*; the *budget* for their memory; the *backups* in progress; the
+    queue of watchers to notify; the subscribers' *channels*; the *waiters* of blocking pops; the
+    timer of :meth:`watch_contact`; counters for INFO; and *has_lost_majority*: true if that ever
+    happened, so that requests must check.
     """
 
     def __init__(
         self,
         service: Node,
         *,
-        clock: Scheduler,
-        slices: Slices,
         scripts: Scripts,
         on_served: OnServed | None,
-        connections_max: int,
+        connections_max: int = CONNECTIONS_MAX,
     ) -> None:
         """Serve clients of *service*, at most *connections_max* at a time."""
         self.service = service
-        self.clock = clock
+        self.clock: Scheduler = service.reactor
         self.on_served = on_served
         self.rules = Rules(
             machine=inner(service.machine),
@@ -82,46 +85,29 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
         self.recorder = Recorder(
             service.log, self.rules.machine, service.uid, service.config.audit_file
         )
-        self.slices = slices
         self.scripts = scripts
         # Scheduled separately, so that notifications never wait behind a scan of all keys.
-        self._telling = Slices(clock)
+        self._telling = Slices(self.clock)
         self._to_be_told: deque[Callable[[], None]] = deque()
-        self.budget: Budget[Any] = Budget(int(CLIENTS_SHARE * memory_bytes()), self.evict)
-        self.channels = Channels(service, clock, self.tell_soon)
-        self.waiters = Waiters(service, clock)
+        self.connections: set[Any] = set()
+        self.backups: set[object] = set()
+        self.budget: Budget[Any] = Budget(
+            int(CLIENTS_SHARE * memory_bytes()), methodcaller("evict")
+        )
+        self.channels = Channels(service, self.clock, self.tell_soon)
+        self.waiters = Waiters(service, self.clock)
         self.io_worker: BatchServer | None = None
-        self.requests = 0
+        self.requests = self.opened = self.turned_away = 0
         self.has_lost_majority = False
+        self._contact: Timeout | None = None
 
-    @abstractmethod
-    def opened(self, connection: Any) -> int:
-        """Register *connection* and return its number."""
-
-    @abstractmethod
-    def closed(self, connection: Any) -> None:
-        """Unregister *connection*."""
-
-    @abstractmethod
-    def evict(self, connection: Any) -> None:
-        """Disconnect the client that holds the most memory."""
-
-    @abstractmethod
-    def watch_contact(self) -> None:
-        """From now on, tell waiters and subscribers of links; end them if the server is cut off."""
-
-    @property
-    @abstractmethod
-    def backups(self) -> int:
-        """The number of backups in progress."""
-
-    @abstractmethod
     def sessions(self) -> Iterable[ConnectionState]:
         """Return the session of each connection."""
+        return (connection.intake.session for connection in self.connections)
 
-    @abstractmethod
-    def info(self) -> Info:
-        """Return the INFO sections on the server, its clients and their requests."""
+    def subscribers(self) -> int:
+        """Return how many clients have a subscription."""
+        return sum(bool(session.subscriptions) for session in self.sessions())
 
     def record(self, session: ConnectionState, command: Command) -> Callable[[Outcome], None]:
         """Time a request; return what shows its outcome to the metrics and the audit log."""
@@ -146,3 +132,28 @@ class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter tha
             self._to_be_told[0]()
             self._to_be_told.popleft()
             yield
+
+    def watch_contact(self) -> None:
+        """From now on, tell waiters and subscribers of links; end them if the server is cut off."""
+        if self._contact is None:
+            self._contact = Timeout()
+            self.service.change_log.on_news = self._hear
+            self._check_contact(self._contact, 0)
+
+    def _hear(self, news: Changes | Applied, keys: Collection[str] | None) -> None:
+        """Tell waiters and subscribers of a link that names *keys*, or of a jump past some."""
+        self.waiters.stir(keys)
+        if isinstance(news, Changes):
+            if self.channels and can_publish(self.service.replica.machine):
+                self.channels.interrupt()
+        elif self.channels:
+            for channel, text in messages_in(news.machine, news.commands):
+                self.channels.publish(channel, text)
+
+    def _check_contact(self, timer: Timeout, seconds_without: int) -> None:
+        if seconds_without > CUT_OFF_SECONDS_MAX:
+            self.waiters.interrupt()
+            self.channels.interrupt()
+        is_cut_off = self.service.lacks_majority or self.service.replica.is_outsider
+        seconds_without = seconds_without + 1 if is_cut_off else 0
+        timer.set(self.clock, 1, lambda: self._check_contact(timer, seconds_without))

@@ -9,7 +9,7 @@ from multipaxos.machines.blocking import wait_of
 from multipaxos.machines.syntax import SYNTAX
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.logins import Attempt, Login
-from multipaxos.runtime.node.long_reads import LOOK, MAY_WALK
+from multipaxos.runtime.node.long_reads import MAY_WALK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     NO_MAJORITY,
@@ -31,7 +31,6 @@ from multipaxos.runtime.redis.commands.actions import (
     WatchKeys,
     Welcome,
 )
-from multipaxos.runtime.redis.port.backups import BACKUPS_MAX, TOO_MANY_BACKUPS
 from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.evaluation import evaluate
 from multipaxos.runtime.redis.port.execution import (
@@ -100,7 +99,7 @@ class Dispatcher:
             case Ask("MULTIPAXOS|HELLO", words):
                 self._greet(words)
             case Ask("MULTIPAXOS|BACKUP", words):
-                self._back_up(words)
+                self._client.backups.serve(words, self._output)
             case Evaluate():
                 evaluate(self._client, self._intake.gather_scripts(action))
             case Watch():
@@ -150,28 +149,12 @@ class Dispatcher:
         self.end_waiting = partial(logins.withdraw, attempt)
         logins.check(attempt)
 
-    def _back_up(self, words: tuple[str, ...]) -> None:
-        """Reply with a link that a new backup covers, or with the next part."""
-        if [*map(str.upper, words)] != ["NEXT"]:
-            self._port.recorder.act(self._intake.session, ("MULTIPAXOS BACKUP", *words))
-        option = words[0].upper() if words else None
-        if option not in (None, "STALE", "NEXT"):
-            self._output.send(resp.error(SYNTAX))
-        elif option == "NEXT":
-            self._output.send(self._client.backups.next_part(self._intake.session.encoding))
-        elif self._port.backups >= BACKUPS_MAX:
-            self._output.send(TOO_MANY_BACKUPS)
-        elif option == "STALE":
-            self._output.send(self._client.backups.begin_stale())
-        else:
-            self._proposals.submit(LOOK, self._client.backups.begin)
-
     def _reply_to(self, question: Question) -> None:
         service = self._port.service
         if not isinstance(question, ReadStale):
             self._output.send(reply_at_once(question, self._port, self._intake.session))
         elif question.command[0] in MAY_WALK and (steps := service.stale_steps(question.command)):
-            self.end_waiting = self._port.slices.begin(steps, self._read_ended)
+            self.end_waiting = service.slices.begin(steps, self._read_ended)
         else:
             self._read_ended(service.read_stale(question.command))
 

@@ -9,9 +9,10 @@ import os
 import re
 import resource
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
+from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -38,11 +39,14 @@ from multipaxos.runtime.redis.commands.actions import (
 from multipaxos.runtime.redis.commands.command_table import integer
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
-from multipaxos.runtime.redis.port.context import Info, PortContext
+from multipaxos.runtime.redis.port.context import PortContext
 
 HISTORY_COUNT_MAX = 100_000
 ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})
 """The questions that are logged as administrative acts."""
+
+Info: TypeAlias = Mapping[str, Mapping[str, object]]
+"""The content of an INFO reply: sections by title, each with its fields."""
 
 _NUMBER = re.compile("-?[0-9]{1,18}")
 
@@ -84,7 +88,7 @@ def _answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
         case "MULTIPAXOS|HISTORY":
             return resp.bulk(service.history(integer(words[0], "count", HISTORY_COUNT_MAX)))
         case "INFO":
-            return session.encoding.verbatim(info_text(port.info(), words))
+            return session.encoding.verbatim(info_text(info_of(port), words))
         case "ROLE":
             return role_reply(service.role())
         case "CLIENT|LIST":
@@ -155,11 +159,13 @@ def stale_reply(read: Chosen | None, *, is_packed: bool) -> resp.Reply | resp.Pi
 # ---------------------------------------------------------------------------------- in Redis' terms
 
 
-def info_of(server: Node, *, cached_scripts: int) -> Info:
-    """Return the sections of INFO that are about *server*."""
+def info_of(port: PortContext) -> Info:
+    """Return the sections of INFO: on the server, its clients and their requests."""
+    server, cached_scripts = port.service, len(port.scripts.cache)
     replica, role = server.replica, server.role()
-    value = replica.snapshot.value
-    keys = key_count(value)
+    keys = key_count(replica.snapshot.value)
+    blocked = sum(each.proposals.pending is not None for each in port.connections)
+    blocked += len(port.waiters) + (0 if port.io_worker is None else len(port.io_worker.waiting))
     return {
         "Server": {
             "redis_version": REDIS_VERSION,
@@ -186,6 +192,21 @@ def info_of(server: Node, *, cached_scripts: int) -> Info:
             "queue_length": len(replica.queue),
             "quota_used_bytes": replica.snapshot.tally().bytes,
             "quota_bytes": MIB * quota_mib_of(replica.snapshot.charter),
+        },
+        "Clients": {
+            "connected_clients": len(port.connections),
+            "maxclients": port.rules.connections_max,
+            "blocked_clients": blocked,
+            "pubsub_clients": port.subscribers(),
+        },
+        "Stats": {
+            "total_connections_received": port.opened,
+            "rejected_connections": port.turned_away,
+            "evicted_clients": port.budget.evicted,
+            "pubsub_channels": len(port.channels.by_channel),
+            "pubsub_patterns": len(port.channels.by_pattern),
+            "acl_access_denied_auth": server.logins.wrong,
+            "total_commands_processed": port.requests,
         },
     }
 
