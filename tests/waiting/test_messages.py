@@ -156,7 +156,7 @@ def test_no_message_follows_the_end_of_its_subscription(cluster: Cluster) -> Non
     """In RESP2, the client would take it for the reply to its next command."""
     client = cluster.connect("A", "SUBSCRIBE news")
     cluster.connect("A", "PUBLISH news last")
-    cluster.run_until(lambda: client.connection.client.subscriber.backlog_bytes)
+    cluster.run_until(lambda: client.connection.subscriber.backlog_bytes)
 
     client.send(("UNSUBSCRIBE",), ("PING",))
     cluster.ask("PUBLISH news late", "A")

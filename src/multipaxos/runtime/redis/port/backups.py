@@ -15,8 +15,6 @@ from multipaxos.machines.syntax import SYNTAX
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.interpreter import Intake
-from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.replies import not_done
@@ -50,25 +48,26 @@ class BackupSender:
     State: the remaining *parts* of the backup in progress, if any, and the timer that drops it.
     """
 
-    def __init__(self, port: PortContext, intake: Intake, proposals: Proposals) -> None:
+    def __init__(self, proposals: Proposals, output: Output) -> None:
         """Begin without a backup."""
-        self._port, self._intake, self._proposals = port, intake, proposals
+        self._port, self._intake = proposals.port, proposals.intake
+        self._proposals, self._output = proposals, output
         self._parts: Iterator[bytes | None] | None = None
         self._dropping = Timeout()
 
-    def serve(self, words: tuple[str, ...], output: Output) -> None:
+    def serve(self, words: tuple[str, ...]) -> None:
         """Reply with a link that a new backup covers, or with the next part."""
         option = words[0].upper() if words else None
         if option == "NEXT":
-            output.send(self._next_part())
+            self._output.send(self._next_part())
             return
         self._port.recorder.act(self._intake.session, ("MULTIPAXOS BACKUP", *words))
         if option not in (None, "STALE"):
-            output.send(resp.error(SYNTAX))
+            self._output.send(resp.error(SYNTAX))
         elif len(self._port.backups) >= BACKUPS_MAX:
-            output.send(TOO_MANY_BACKUPS)
+            self._output.send(TOO_MANY_BACKUPS)
         elif option == "STALE":
-            output.send(self._begin_stale())
+            self._output.send(self._begin_stale())
         else:
             self._proposals.submit(LOOK, self._begin)
 

@@ -21,12 +21,8 @@ from multipaxos.runtime.redis.commands.actions import (
     Propose,
 )
 from multipaxos.runtime.redis.commands.interpreter import Intake
-from multipaxos.runtime.redis.port.backups import (
-    BackupSender,
-)
 from multipaxos.runtime.redis.port.budget import FREE_BYTES
 from multipaxos.runtime.redis.port.channels import BACKLOG_BYTES_MAX, Subscriber
-from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.dispatch import Dispatcher
 from multipaxos.runtime.redis.port.output import Output
@@ -61,8 +57,11 @@ class ClientConnection(Protocol):
     It controls the flow: when to read, when to serve the next request, and when to close. The
     :class:`Dispatcher` does the serving.
 
-    State: the *client*; whether the input has ended; since when the client has been silent; and
-    while the I/O worker has the socket, the timer that recalls it.
+    State: the *intake*, with the unserved bytes and the session; the *proposals*, with the pending
+    request; the *output*, with the unsent replies; the *subscriber*; whether the input has ended;
+    since when the client has been silent; and while the I/O worker has the socket, the timer that
+    recalls it.
+
     One request or pipeline is served at a time, which keeps the replies in order.
     """
 
@@ -74,7 +73,7 @@ class ClientConnection(Protocol):
         login = port.service.logins.without_password()
         self.intake = Intake(port.rules, ConnectionState(login=login, first_login=login))
         self.proposals = Proposals(port, self.intake, self._reply)
-        self.client: Client
+        self.subscriber: Subscriber
         self._dispatcher: Dispatcher
         self._input_is_stopped = self._input_has_ended = False
         self._is_serving = False
@@ -94,22 +93,19 @@ class ClientConnection(Protocol):
         self.tcp.setTcpNoDelay(True)
         self.tcp.setTcpKeepAlive(True)
         self.output = Output(self.tcp, self.port.service.slices, self._long_reply_ended)
-        self.client = Client(
-            port=self.port,
-            intake=self.intake,
-            proposals=self.proposals,
-            output=self.output,
-            backups=BackupSender(self.port, self.intake, self.proposals),
-            subscriber=Subscriber(
-                self.port.channels,
-                self.intake,
-                self.output,
-                on_turn=self._push_messages,
-                close=self.close,
-            ),
+        self.subscriber = Subscriber(
+            self.port.channels,
+            self.intake,
+            self.output,
+            on_turn=self._push_messages,
+            close=self.close,
         )
         self._dispatcher = Dispatcher(
-            self.client, on_reply=self._reply, on_push=self._begin_silence, close=self.close
+            self.proposals,
+            self.output,
+            self.subscriber,
+            on_push=self._begin_silence,
+            close=self.close,
         )
         # As a producer, we are paused when the client stops reading its replies.
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
@@ -158,7 +154,6 @@ class ClientConnection(Protocol):
         self.port.connections.discard(self)
         self.port.budget.forget(self)
         self._release()
-        self.client.backups.drop()
         self._dispatcher.end_feeds()
         self._give_up()
 
@@ -175,7 +170,7 @@ class ClientConnection(Protocol):
         self._begin_silence()
         if self._dispatcher.feed is not None:
             self._dispatcher.feed.resume()
-        self.client.subscriber.flush()
+        self.subscriber.flush()
         self._serve()
 
     def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
@@ -198,8 +193,8 @@ class ClientConnection(Protocol):
 
     def _replied(self) -> None:
         self._begin_silence()
-        if self.client.subscriber.backlog_bytes:
-            self.client.subscriber.flush()
+        if self.subscriber.backlog_bytes:
+            self.subscriber.flush()
         if self._is_serving:
             return
         if self._served_bytes > FREE_BYTES or self.output.is_full:
@@ -231,7 +226,7 @@ class ClientConnection(Protocol):
         """Close after flushing the output."""
         self._is_closing = True
         self.output.flush()
-        self.client.subscriber.flush()
+        self.subscriber.flush()
         self._dispatcher.end_feeds()
         self._dispatcher.stop_waiting()
         self.tcp.unregisterProducer()
@@ -249,7 +244,7 @@ class ClientConnection(Protocol):
         if self._is_free:
             self.output.send(EVICTED)
         self._is_closing = True
-        self.client.subscriber.stop()
+        self.subscriber.stop()
         self.tcp.pauseProducing()
         # Defer it: the driver may be in the middle of an event.
         self.port.clock.callLater(0, self.abort)
@@ -288,8 +283,8 @@ class ClientConnection(Protocol):
                 self.port.requests += 1
                 if self.port.io_worker is not None:
                     self._count_simple(action)
-                if self.client.subscriber.backlog_bytes:
-                    self.client.subscriber.flush()  # No message may follow an UNSUBSCRIBE.
+                if self.subscriber.backlog_bytes:
+                    self.subscriber.flush()  # No message may follow an UNSUBSCRIBE.
                 self._dispatcher.perform(action)
                 self._served_bytes = unserved_bytes - (left_bytes := len(self.intake))
                 if left_bytes and self._is_free:
@@ -312,7 +307,7 @@ class ClientConnection(Protocol):
 
     def _push_messages(self) -> None:
         if self.proposals.pending is None:  # As in Redis, a reply precedes the messages it causes.
-            self.client.subscriber.flush()
+            self.subscriber.flush()
         self._count_memory()
 
     def _give_up(self) -> None:
@@ -325,11 +320,10 @@ class ClientConnection(Protocol):
         """Tell the port's budget what this client holds, its pending request included."""
         if self.proposals.pending is None and self._dispatcher.waiter is None:
             self._served_bytes = 0
-        subscriber = self.client.subscriber
         held = len(self.intake) + self.intake.session.transaction_bytes + self.output.held_bytes
-        held += self._served_bytes + subscriber.held_bytes
+        held += self._served_bytes + self.subscriber.held_bytes
         self.port.budget.hold(self, 0 if self._is_closing else held)
-        if subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
+        if self.subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
             self.port.budget.evict(self)
 
     def _regulate_input(self) -> None:

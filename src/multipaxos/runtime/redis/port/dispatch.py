@@ -31,7 +31,8 @@ from multipaxos.runtime.redis.commands.actions import (
     WatchKeys,
     Welcome,
 )
-from multipaxos.runtime.redis.port.client import Client
+from multipaxos.runtime.redis.port.backups import BackupSender
+from multipaxos.runtime.redis.port.channels import Subscriber
 from multipaxos.runtime.redis.port.evaluation import evaluate
 from multipaxos.runtime.redis.port.execution import (
     execute,
@@ -40,7 +41,8 @@ from multipaxos.runtime.redis.port.execution import (
     propose_beside_watch,
     watch_keys,
 )
-from multipaxos.runtime.redis.port.proposals import OnReply, replies_to
+from multipaxos.runtime.redis.port.output import Output
+from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
 from multipaxos.runtime.redis.port.replies import reply_at_once, stale_reply, welcome
 from multipaxos.runtime.redis.port.waiters import Waiter
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
@@ -58,17 +60,22 @@ class Dispatcher:
 
     def __init__(
         self,
-        client: Client,
+        proposals: Proposals,
+        output: Output,
+        subscriber: Subscriber,
         *,
-        on_reply: OnReply,
         on_push: Callable[[], None],
         close: Callable[[], None],
     ) -> None:
-        """*on_reply* gets each reply that had to wait, and *on_push* hears of each push."""
-        self._client = client
-        self._port, self._intake = client.port, client.intake
-        self._proposals, self._output = client.proposals, client.output
-        self._on_reply, self._on_push, self._close = on_reply, on_push, close
+        """*on_push* hears of each push."""
+        self._port, self._intake, self._on_reply = (
+            proposals.port,
+            proposals.intake,
+            proposals.on_reply,
+        )
+        self._proposals, self._output, self._subscriber = proposals, output, subscriber
+        self._on_push, self._close = on_push, close
+        self._backups = BackupSender(proposals, output)
         self.feed: WatchFeed | None = None
         self.waiter: Waiter | None = None
         self.end_waiting: Callable[[], object] | None = None
@@ -84,7 +91,7 @@ class Dispatcher:
             case Become():
                 self._become(action.session, action.reply)
             case Execute():
-                execute(self._client, action)
+                execute(self._proposals, action)
             case Block(propose):
                 self._block(propose)
             case Subscribe():
@@ -95,13 +102,13 @@ class Dispatcher:
             case LogIn():
                 self._log_in(action)
             case WatchKeys(keys=keys):
-                watch_keys(self._client, keys)
+                watch_keys(self._proposals, keys)
             case Ask("MULTIPAXOS|HELLO", words):
                 self._greet(words)
             case Ask("MULTIPAXOS|BACKUP", words):
-                self._client.backups.serve(words, self._output)
+                self._backups.serve(words)
             case Evaluate():
-                evaluate(self._client, self._intake.gather_scripts(action))
+                evaluate(self._proposals, self._intake.gather_scripts(action))
             case Watch():
                 self._watch(action)
             case Quit(reply=reply):
@@ -112,7 +119,7 @@ class Dispatcher:
 
     def end_feeds(self) -> None:
         """Push nothing more to the client."""
-        self._client.subscriber.stop()
+        self._subscriber.stop()
         self._end_watch()
 
     def stop_waiting(self) -> None:
@@ -124,6 +131,7 @@ class Dispatcher:
     def give_up(self) -> None:
         """Cancel what the client waits for. A request that is already proposed continues."""
         self.stop_waiting()
+        self._backups.drop()
         self._output.stop()
         self._proposals.give_up()
 
@@ -133,7 +141,7 @@ class Dispatcher:
             self._output.kept += reply
         else:
             if self._intake.session.subscriptions and not session.subscriptions:
-                self._client.subscriber.stop()
+                self._subscriber.stop()
             self._output.send(reply)
         self._intake.become(session)
 
@@ -180,7 +188,7 @@ class Dispatcher:
     def _propose(self, first: Propose) -> None:
         if self._intake.session.watched and first.encoding is not None:
             # The next request depends on this result, so do not read ahead.
-            propose_beside_watch(self._client, first)
+            propose_beside_watch(self._proposals, first)
         elif len(self._intake):
             self._proposals.submit_together(
                 self._intake.gather(first, self._port.service.affordable)
@@ -194,7 +202,7 @@ class Dispatcher:
 
         def ended(outcome: Outcome | None) -> None:
             self.end_waiting = self.waiter = None
-            note_pop(self._client, wait.keys, were_empty=outcome is None)
+            note_pop(self._proposals, wait.keys, were_empty=outcome is None)
             reply = no_array(session) if outcome is None else replies_to([propose], outcome)
             self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
@@ -208,7 +216,7 @@ class Dispatcher:
 
     def _subscribe(self, action: Subscribe) -> None:
         try:
-            self._output.send(self._client.subscriber.change(action))
+            self._output.send(self._subscriber.change(action))
         except RefusedError as error:
             self._output.send(resp.error(str(error)))
         self._port.watch_contact()

@@ -11,7 +11,7 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Evaluate, Propose
 from multipaxos.runtime.redis.commands.script_messages import Apply, Call, Compile, Task
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
-from multipaxos.runtime.redis.port.client import Client
+from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.redis.scripting.lane import Job
 from multipaxos.runtime.redis.scripting.scripts import announcement
@@ -44,9 +44,9 @@ def error_of(outcome: Outcome) -> resp.Reply | None:
     return resp.error(outcome.result.text) if isinstance(outcome.result, Failure) else None
 
 
-def evaluate(client: Client, scripts: Sequence[Evaluate]) -> None:
+def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
     """Run the pipelined *scripts* as one job, which shares a link, and reply to each."""
-    intake, proposals = client.intake, client.proposals
+    intake = proposals.intake
     job = job_of(scripts, intake.session)
     job.may_be_slow = len(scripts) == 1
 

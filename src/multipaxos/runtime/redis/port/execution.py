@@ -19,10 +19,9 @@ from multipaxos.runtime.redis.commands.actions import (
     Say,
 )
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
-from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.evaluation import error_of, job_of
-from multipaxos.runtime.redis.port.proposals import replies_to
+from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
 from multipaxos.runtime.redis.port.replies import not_done, reply_at_once
 from multipaxos.system.clock import wall_milliseconds
 
@@ -32,31 +31,31 @@ _SEEING_MORE = frozenset({*lines.COMMANDS, *pipelines.NAMES})
 # ------------------------------------------------------------------------------------- watched keys
 
 
-def watch_keys(client: Client, keys: Sequence[str]) -> None:
+def watch_keys(proposals: Proposals, keys: Sequence[str]) -> None:
     """Look at *keys*, and record the conditions that they are unchanged."""
-    session, look = client.intake.session, _look_at(client, keys)
+    session, look = proposals.intake.session, _look_at(proposals, keys)
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         if not isinstance(outcome, Chosen):
             return not_done(outcome)
         if isinstance(outcome.result, Failure):
             return session.encoding.result(outcome.result)
-        client.intake.become(_noted(session, look, outcome.result))
+        proposals.intake.become(_noted(session, look, outcome.result))
         return resp.OK
 
-    client.proposals.submit(look, reply_to)
+    proposals.submit(look, reply_to)
 
 
-def propose_beside_watch(client: Client, propose: Propose) -> None:
+def propose_beside_watch(proposals: Proposals, propose: Propose) -> None:
     """Propose one request, and check in the same step whether a watched key that it sees is new."""
-    session, machine = client.intake.session, client.port.rules.machine
+    session, machine = proposals.intake.session, proposals.port.rules.machine
     watched, named = session.watched or Map(), machine.keys(propose.command)
     sees_all = not named or propose.command[0] in _SEEING_MORE
     keys = [key for key in (watched if sees_all else named) if key in watched]
     if not keys:
-        client.proposals.submit_together([propose])
+        proposals.submit_together([propose])
         return
-    look = _look_at(client, keys)
+    look = _look_at(proposals, keys)
     # A pop shows what was there before it, and may leave the key as it was at WATCH.
     before = [] if machine.is_read(propose.command) else [look]
 
@@ -66,24 +65,24 @@ def propose_beside_watch(client: Client, propose: Propose) -> None:
             *earlier, result, later = outcome.result
             seen = later if earlier in ([], [later]) else None
             outcome = Chosen(link=outcome.link, result=result)
-        client.intake.become(_noted(session, look, seen))
+        proposals.intake.become(_noted(session, look, seen))
         return replies_to([propose], outcome)
 
-    client.proposals.submit(client.proposals.pack([*before, propose.command, look]), reply_to)
+    proposals.submit(proposals.pack([*before, propose.command, look]), reply_to)
 
 
-def note_pop(client: Client, keys: Sequence[str], *, were_empty: bool) -> None:
+def note_pop(proposals: Proposals, keys: Sequence[str], *, were_empty: bool) -> None:
     """Record what a blocking pop has shown of those of its *keys* that are watched."""
-    session = client.intake.session
+    session = proposals.intake.session
     if watched := {key for key in keys if key in (session.watched or ())}:
         seen = (None,) * len(watched) if were_empty else None
-        client.intake.become(_noted(session, _look_at(client, [*watched]), seen))
+        proposals.intake.become(_noted(session, _look_at(proposals, [*watched]), seen))
 
 
-def _look_at(client: Client, keys: Sequence[str]) -> Command:
+def _look_at(proposals: Proposals, keys: Sequence[str]) -> Command:
     """Return the command that looks at *keys*."""
     # Until all members are upgraded, the chain can only compare values.
-    machine = client.port.service.replica.machine
+    machine = proposals.port.service.replica.machine
     name = "FINGERPRINT" if pipelines.knows_fingerprints(machine) else "MGET"
     return (name, *dict.fromkeys(keys))
 
@@ -109,10 +108,10 @@ def _condition(name: str, key: str, result: Result) -> Command:
 # --------------------------------------------------------------------------------------------- EXEC
 
 
-def execute(client: Client, transaction: Execute) -> None:
+def execute(proposals: Proposals, transaction: Execute) -> None:
     """Propose the commands of *transaction* as one, if there are any, and reply to EXEC."""
-    session, port, actions = client.intake.session, client.port, transaction.actions
-    client.intake.become(session.without_transaction())
+    session, port, actions = proposals.intake.session, proposals.port, transaction.actions
+    proposals.intake.become(session.without_transaction())
     port.requests += len(actions)
     # Time stands still in a transaction, and that time is now.
     dated, now = port.rules.machine.dated, wall_milliseconds()
@@ -128,10 +127,10 @@ def execute(client: Client, transaction: Execute) -> None:
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
 
     if session.watched is not None and any(isinstance(action, Evaluate) for action in actions):
-        _execute_scripts(client, actions, session)
+        _execute_scripts(proposals, actions, session)
         return
     if session.watched is None or not (session.watched or commands):
-        client.output.send(reply_with(None if session.watched is None else ()))
+        proposals.on_reply(reply_with(None if session.watched is None else ()), None)
         return
     machine = port.service.replica.machine
     # At the quota, a pipeline may be applied in part, but a transaction never is.
@@ -139,11 +138,13 @@ def execute(client: Client, transaction: Execute) -> None:
     if session.watched or may_exceed:
         command = pipelines.pack_conditional(session.watched.values(), commands)
     else:
-        command = client.proposals.pack(commands)
-    client.proposals.submit(command, reply_to)
+        command = proposals.pack(commands)
+    proposals.submit(command, reply_to)
 
 
-def _execute_scripts(client: Client, actions: Sequence[Action], session: ConnectionState) -> None:
+def _execute_scripts(
+    proposals: Proposals, actions: Sequence[Action], session: ConnectionState
+) -> None:
     """Have a transaction that holds scripts run by their worker, with its other commands."""
     job = job_of([each for each in actions if isinstance(each, Propose | Evaluate)], session)
 
@@ -152,9 +153,9 @@ def _execute_scripts(client: Client, actions: Sequence[Action], session: Connect
         if error is not None or job.replies is None:
             return error or no_array(session)
         replies = iter(job.replies)
-        return _replies(actions, lambda _: [next(replies)], client.port, session)
+        return _replies(actions, lambda _: [next(replies)], proposals.port, session)
 
-    client.proposals.run(job, reply_to)
+    proposals.run(job, reply_to)
 
 
 def no_array(session: ConnectionState) -> resp.Reply:

@@ -57,16 +57,16 @@ class Proposals:
     def __init__(self, port: PortContext, intake: Intake, on_reply: OnReply) -> None:
         """Submit to the server of *port* for the client of *intake*; *on_reply* gets each reply."""
         self.pending: Asked | None = None
-        self._port = port
-        self._intake = intake
-        self._on_reply = on_reply
+        self.port = port
+        self.intake = intake
+        self.on_reply = on_reply
         # Requests without an id are sequential, so the connection can act as their client.
         self._client = f"tcp-{secrets.token_hex(8)}"
         self._sequence = 0
 
     def pack(self, commands: Sequence[Command]) -> Command:
         """Return *commands* as one pipeline."""
-        is_read = self._port.rules.machine.is_read
+        is_read = self.port.rules.machine.is_read
         return pipelines.pack(commands, reads=all(map(is_read, commands)))
 
     def submit_together(self, proposes: Sequence[Propose]) -> None:
@@ -74,7 +74,7 @@ class Proposals:
         command = proposes[0].command
         if len(proposes) > 1:
             command = self.pack([each.command for each in proposes])
-        self._port.requests += len(pipelines.commands_of(command)) - 1
+        self.port.requests += len(pipelines.commands_of(command)) - 1
         self._submit(command, proposes, None)
 
     def submit(self, command: Command, reply_to: ReplyTo) -> None:
@@ -83,10 +83,10 @@ class Proposals:
 
     def run(self, job: Job, reply_to: ReplyTo) -> None:
         """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
-        session, recorder = self._intake.session, self._port.recorder
+        session, recorder = self.intake.session, self.port.recorder
         job.task.is_audited = recorder.is_auditing
         job.on_writes = partial(recorder.script_wrote, session)
-        job.receivers = self._port.channels.receivers
+        job.receivers = self.port.channels.receivers
         self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
 
     def majority_lost(self) -> None:
@@ -100,7 +100,7 @@ class Proposals:
         if asked is not None and asked.proposes[0].request_id is None:
             self._withdraw(asked)
             commands = pipelines.commands_of(asked.command)
-            is_read = all(map(self._port.rules.machine.is_read, commands))
+            is_read = all(map(self.port.rules.machine.is_read, commands))
             self._answer(Refused(reason=NO_MAJORITY) if is_read else Unknown(reason=NO_MAJORITY))
 
     def give_up(self) -> None:
@@ -124,12 +124,12 @@ class Proposals:
         if request_id is None:
             self._sequence += 1
             request_id = RequestID(self._client, self._sequence)
-        port, record = self._port, None
+        port, record = self.port, None
         if port.on_served is not None or port.recorder.is_auditing:
-            record = port.record(self._intake.session, command)
+            record = port.record(self.intake.session, command)
         self.pending = Asked(request_id, command, proposes, reply_to, job, record)
         if command[0] in MAY_ACT and not ACTS.isdisjoint(command):
-            port.recorder.acts_in(self._intake.session, pipelines.commands_of(command))
+            port.recorder.acts_in(self.intake.session, pipelines.commands_of(command))
         if not is_named and port.has_lost_majority and port.service.lacks_majority:
             self._answer(Refused(reason=NO_MAJORITY))
         elif job is not None:
@@ -143,15 +143,15 @@ class Proposals:
         assert asked is not None, "every answer has a request"
         if asked.record is not None:
             asked.record(outcome)
-        if PUBLISH in asked.command and self._port.channels and isinstance(outcome, Chosen):
+        if PUBLISH in asked.command and self.port.channels and isinstance(outcome, Chosen):
             outcome = self._with_receivers(asked.command, outcome)
         if asked.reply_to is not None:
             reply = asked.reply_to(outcome)
         elif isinstance(outcome, Chosen) or asked.proposes[0].request_id is None:
             reply = replies_to(asked.proposes, outcome)
         else:
-            reply = not_done(outcome, with_code=self._intake.session.wants_codes)
-        self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
+            reply = not_done(outcome, with_code=self.intake.session.wants_codes)
+        self.on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
     def _with_receivers(self, request: Command, outcome: Chosen) -> Chosen:
         """Return *outcome* with this server's subscribers as the result of each PUBLISH."""
@@ -159,19 +159,19 @@ class Proposals:
         def counted(command: Command, result: Result) -> Result:
             if command[0] in pipelines.NAMES and isinstance(result, tuple):
                 return tuple(map(counted, pipelines.commands_of(command), result))
-            is_sent = result == 0 and is_message(self._port.rules.machine, command)
-            return self._port.channels.receivers(command[1]) if is_sent else result
+            is_sent = result == 0 and is_message(self.port.rules.machine, command)
+            return self.port.channels.receivers(command[1]) if is_sent else result
 
         return Chosen(link=outcome.link, result=counted(request, outcome.result))
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:
-            self._port.scripts.withdraw(asked.job)
+            self.port.scripts.withdraw(asked.job)
             return
-        self._port.service.forget(asked.request_id, self._answer)
+        self.port.service.forget(asked.request_id, self._answer)
         if asked.proposes[0].request_id is None:
             # Only a request with a client-supplied id can be retried.
-            self._port.service.withdraw(asked.request_id)
+            self.port.service.withdraw(asked.request_id)
 
 
 def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply | resp.Pieces:
