@@ -133,7 +133,7 @@ class Subscriber:
     One connection's part in the *channels*.
 
     State: its channels and patterns, and the memory that they take; the messages that wait for its
-    turn, or for its client to read, and their size, *backlog_bytes*; whether its turn is scheduled.
+    turn, or for its client to read, and their size, *backlog_bytes*.
     """
 
     def __init__(
@@ -151,7 +151,6 @@ class Subscriber:
         self._on_turn, self.close = on_turn, close
         self._names: tuple[dict[str, None], dict[str, None]] = {}, {}
         self._backlog: list[resp.Reply] = []
-        self._is_due = False
 
     @property
     def rights(self) -> Rights:
@@ -192,9 +191,7 @@ class Subscriber:
         """Queue the message that *push* encodes."""
         self._backlog.append(push(self._intake.session.encoding))
         self.backlog_bytes += len(self._backlog[-1])
-        if not self._is_due:
-            self._is_due = True
-            self._channels.soon(self._take_turn)
+        self._channels.soon(self._on_turn)
 
     def flush(self) -> None:
         """Write the messages that wait, unless the client is not reading or a reply is half out."""
@@ -208,10 +205,6 @@ class Subscriber:
         for is_pattern in (False, True):
             for name in [*self._names[is_pattern]]:
                 self._remove(name, is_pattern=is_pattern)
-
-    def _take_turn(self) -> None:
-        self._is_due = False
-        self._on_turn()
 
     def _add(self, name: str, *, is_pattern: bool) -> None:
         if name not in self._names[is_pattern]:

@@ -1,7 +1,7 @@
 """What all connections of the client port share."""
 
 import typing
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Sized
 from operator import methodcaller
 from typing import Any, TypeAlias
@@ -88,7 +88,7 @@ class PortContext:
         self.scripts = scripts
         # Scheduled separately, so that notifications never wait behind a scan of all keys.
         self._telling = Slices(self.clock)
-        self._to_be_told: deque[Callable[[], None]] = deque()
+        self._to_be_told: OrderedDict[Callable[[], None], None] = OrderedDict()
         self.connections: set[Any] = set()
         self.backups: set[object] = set()
         self.budget: Budget[Any] = Budget(
@@ -122,15 +122,15 @@ class PortContext:
         return ended
 
     def tell_soon(self, tell: Callable[[], None]) -> None:
-        """Queue a call to *tell*: thousands of clients may be watching a busy key."""
+        """Queue a call to *tell*, unless one is queued: thousands may be watching a busy key."""
         if not self._to_be_told:
             self._telling.begin(self._tell_each(), lambda _: None)
-        self._to_be_told.append(tell)
+        self._to_be_told[tell] = None
 
     def _tell_each(self) -> Steps[None]:
         while self._to_be_told:
-            self._to_be_told[0]()
-            self._to_be_told.popleft()
+            tell, _ = self._to_be_told.popitem(last=False)
+            tell()
             yield
 
     def watch_contact(self) -> None:

@@ -29,7 +29,7 @@ class WatchFeed:
 
     Nothing is written while the feed is paused. Missed changes wait in the *log*; if they are
     evicted, the watch ends with a gap. State: the number of the next change, maintained only while
-    the watcher lags; and whether the feed is scheduled, paused or over.
+    the watcher lags; and whether the feed is paused or over.
 
     Invariant: a heartbeat follows all changes below the link that it names. The watcher relies on
     that, and skips those links.
@@ -45,13 +45,13 @@ class WatchFeed:
         encoding: resp.Encoding,
         write: Callable[[resp.Reply], object],
         on_gap: Callable[[], None],
-        soon: Callable[[Callable[[], None]], None] = lambda action: action(),
+        soon: Callable[[Callable[[], None]], None],
     ) -> None:
         """
         Find the starting point; raise ChangesMissingError if it is no longer in the log.
 
         *write* sends to the watcher, and *on_gap* is called after a gap has been reported. *soon*
-        schedules a call for this watcher's turn.
+        schedules a call for this watcher's turn, unless it is scheduled already.
         """
         self._log = log
         self._watch = watch
@@ -63,7 +63,7 @@ class WatchFeed:
         self._position = watch.position
         self._number = log.number_after(watch.position)
         self._soon = soon
-        self._has_all = self._is_paused = self._is_over = self._is_due = False
+        self._has_all = self._is_paused = self._is_over = False
         self._beat = Timeout()
 
     def start(self) -> None:
@@ -93,13 +93,8 @@ class WatchFeed:
         self._lag_from(first)
         if watchers <= AT_ONCE_MAX:
             self._tell()
-        elif not self._is_due:
-            self._is_due = True
-            self._soon(self._take_turn)
-
-    def _take_turn(self) -> None:
-        self._is_due = False
-        self._tell()
+        else:
+            self._soon(self._tell)
 
     def _lag_from(self, number: int) -> None:
         if self._has_all:
