@@ -12,9 +12,11 @@ HIGHEST = 3000
 class System:
     """An operating system, which lets nobody have more than HIGHEST files, whatever it says."""
 
-    def __init__(self, soft: int, hard: int) -> None:
-        """Begin with these limits."""
+    def __init__(self, soft: int, hard: int, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Take the place of the real one, with these limits."""
         self.limits = (soft, hard)
+        monkeypatch.setattr("resource.getrlimit", self.getrlimit)
+        monkeypatch.setattr("resource.setrlimit", self.setrlimit)
 
     def getrlimit(self, resource: int) -> tuple[int, int]:
         """Return the limits."""
@@ -42,18 +44,18 @@ class System:
     ],
 )
 def test_the_file_limit_is_raised_as_far_as_allowed(
-    soft: int, hard: int, connections: int, after: int
+    soft: int, hard: int, connections: int, after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thousand clients where that is possible, else as many as there can be."""
-    system = System(soft, hard)
+    system = System(soft, hard, monkeypatch)
 
-    assert make_room_for(1000, system=system) == connections
+    assert make_room_for(1000) == connections
     assert system.limits == (after, hard)
 
 
-def test_a_refused_increase_lowers_the_connection_limit() -> None:
+def test_a_refused_increase_lowers_the_connection_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some systems have an undisclosed limit below the hard one."""
-    system = System(1024, RLIM_INFINITY)
+    system = System(1024, RLIM_INFINITY, monkeypatch)
 
-    assert make_room_for(5000, system=system) == 1024 - RESERVED_FILES
+    assert make_room_for(5000) == 1024 - RESERVED_FILES
     assert system.limits == (1024, RLIM_INFINITY)

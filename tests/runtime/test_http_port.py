@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from typing import Any, cast
 
 import pytest
 from hypothesis import given
@@ -48,7 +49,7 @@ class Stage(Asker):
         """Begin without connections."""
         self.subject = Subject()
         self.clock = Clock()
-        super().__init__(HttpPort(self.subject, reactor=self.clock))
+        super().__init__(HttpPort(cast("Any", self.subject), reactor=self.clock))
 
     def ask(self, path: str, *, method: str = "GET", headers: str = "") -> Answer:
         """Return the reply for *path*."""

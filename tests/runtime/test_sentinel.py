@@ -10,7 +10,7 @@ from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
 from multipaxos.runtime.redis.commands.resp import Encoding
-from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
+from multipaxos.runtime.redis.port.sentinel import sentinel_reply
 
 A, B, C = (Address(host=f"10.0.0.{number}", port=7001) for number in (1, 2, 3))
 CLIENT = ConnectionState(own="10.0.0.1:7001")
@@ -36,7 +36,7 @@ class Source:
         return {"A": A, "B": B, "C": C}
 
 
-def told(*words: str, source: Source, session: ConnectionState = CLIENT) -> Any:
+def told(*words: str, source: Any, session: ConnectionState = CLIENT) -> Any:
     """Return what a client reads that asks *words*."""
     asked = ask("SENTINEL", *words)
     assert isinstance(asked, Ask)

@@ -117,7 +117,8 @@ def test_a_connection_beyond_the_limit_gets_an_error(
 def test_metrics_need_no_client_certificate(authority: Authority, context: ssl.SSLContext) -> None:
     """Health checks cannot present one. A request without TLS gets an error."""
     port = Port(files_of(authority, client_ca_file=authority.file))
-    http: Any = HttpPort(Subject(), reactor=port.clock)
+    subject: Any = Subject()
+    http: Any = HttpPort(subject, reactor=port.clock)
     port.tls = TlsConnections(
         http, port.certificate, clock=port.clock, to_others=WITHOUT_TLS, is_for_anybody=True
     )

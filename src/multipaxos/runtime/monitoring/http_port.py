@@ -3,13 +3,13 @@
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Any
-from typing import Protocol as Interface
 
 from twisted.web.resource import Resource
 from twisted.web.server import Request
 from typing_extensions import override
 
 from multipaxos.runtime.monitoring.bounded_http import BoundedConnections, Bounds, respond
+from multipaxos.runtime.monitoring.readings import Readings
 
 CONNECTIONS_MAX = 50
 IDLE_SECONDS_MAX = 120
@@ -37,27 +37,10 @@ WITHOUT_TLS = (
 """The reply to a plain HTTP request where TLS is required."""
 
 
-class Subject(Interface):
-    """The server that the port reports on."""
-
-    @property
-    def title(self) -> str:
-        """Which server this is."""
-
-    def render(self, accept: str) -> tuple[bytes, str]:
-        """Return the metrics and their content type, chosen by the *accept* header."""
-
-    def why_not_healthy(self) -> str | None:
-        """Return a reason; None if it serves."""
-
-    def why_not_ready(self) -> str | None:
-        """Return a reason; None if it can decide with the others."""
-
-
 class HttpPort(BoundedConnections):
     """Serves GET and HEAD."""
 
-    def __init__(self, subject: Subject, *, reactor: Any) -> None:
+    def __init__(self, subject: Readings, *, reactor: Any) -> None:
         """Report on *subject*."""
         super().__init__(_Pages(subject), reactor=reactor, bounds=BOUNDS)
 
@@ -65,7 +48,7 @@ class HttpPort(BoundedConnections):
 class _Pages(Resource):
     """All pages, by their path."""
 
-    def __init__(self, subject: Subject) -> None:
+    def __init__(self, subject: Readings) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self.isLeaf = True  # This resource handles every path.
         self._subject = subject

@@ -21,7 +21,6 @@ from multipaxos.runtime.redis.commands import (
     redis_commands,
     resp,
     script_commands,
-    sentinel,
     subscriptions,
     transactions,
 )
@@ -48,10 +47,10 @@ from multipaxos.runtime.redis.commands.request_reader import (
 from multipaxos.runtime.redis.commands.script_messages import Call
 from multipaxos.runtime.redis.commands.transactions import AT_ONCE, queue
 
-_LATER = script_commands.COMMANDS | sentinel.COMMANDS | subscriptions.COMMANDS
+_LATER = script_commands.COMMANDS | subscriptions.COMMANDS
 TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_commands.COMMANDS)
 """The commands available with every state machine. They take precedence over the machine's."""
-YIELDING = frozenset({"TIME", "UNWATCH", "WATCH", *_LATER})
+YIELDING = frozenset({"SENTINEL", "TIME", "UNWATCH", "WATCH", *_LATER})
 """Commands added after the first release: a custom machine's command of the same name wins."""
 
 _UNKNOWN = "", 0, False, False

@@ -34,6 +34,15 @@ _INTEGER = re.compile(rb"-?[0-9]{1,18}")
 COMMANDS = Table()
 COMMANDS.serves("CLIENT LIST [TYPE type | ID id ...]", needs=ADMIN)(ask)
 COMMANDS.serves("INFO [section ...]", "ROLE", needs=LOGIN)(ask)
+COMMANDS.serves(
+    "SENTINEL GET-MASTER-ADDR-BY-NAME cluster",
+    "SENTINEL MASTER cluster",
+    "SENTINEL MASTERS",
+    "SENTINEL REPLICAS cluster",
+    "SENTINEL SENTINELS cluster",
+    "SENTINEL SLAVES cluster",
+    needs=LOGIN,
+)(ask)
 
 
 # ----------------------------------------------------------------------------------- basic commands

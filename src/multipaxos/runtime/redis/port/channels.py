@@ -14,12 +14,13 @@ from multipaxos.machines.messages import OF_SENTINEL, REPLICA, SWITCH
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.texts import spelled
 from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Ask, RefusedError, Subscribe
 from multipaxos.runtime.redis.commands.interpreter import Intake
-from multipaxos.runtime.redis.commands.sentinel import Source, followed_by, own_address
 from multipaxos.runtime.redis.port.output import Output
+from multipaxos.runtime.redis.port.sentinel import followed_by, own_address
 
 PATTERNS_MAX = 1024
 """The limit on a server's distinct patterns: each message is matched against all of them."""
@@ -42,14 +43,14 @@ class Channels:
     """
 
     def __init__(
-        self, source: Source, clock: Scheduler, soon: Callable[[Callable[[], None]], None]
+        self, server: Node, clock: Scheduler, soon: Callable[[Callable[[], None]], None]
     ) -> None:
-        """Announce the masters of *source*; *soon* schedules a call for a subscriber's turn."""
+        """Announce the masters of *server*; *soon* schedules a call for a subscriber's turn."""
         self.soon = soon
         self.by_channel: dict[str, Audience] = {}
         self.by_pattern: dict[str, Audience] = {}
         self._matchers: dict[str, Callable[[str], object]] = {}
-        self._source, self._clock = source, clock
+        self._server, self._clock = server, clock
         self._is_looking = False
         self._master: Address | None = None
 
@@ -63,7 +64,7 @@ class Channels:
         if is_pattern and name not in self._matchers:
             self._matchers[name] = matcher(spelled(name))
         if not self._is_looking:
-            self._is_looking, self._master = True, followed_by(self._source)
+            self._is_looking, self._master = True, followed_by(self._server)
             self._clock.callLater(LOOK_SECONDS, self._look)
 
     def remove(self, subscriber: "Subscriber", name: str, *, is_pattern: bool) -> None:
@@ -116,12 +117,12 @@ class Channels:
 
     def _look(self) -> None:
         """Announce a new master in Sentinel's format."""
-        before, self._master = self._master, followed_by(self._source)
+        before, self._master = self._master, followed_by(self._server)
         for channel in OF_SENTINEL if before != self._master else ():
             for pattern, audience in self._audiences(channel):
                 for subscriber in audience:
                     old, new = before or subscriber.address, self._master or subscriber.address
-                    text = _announcements(self._source.cluster, old, new)[channel]
+                    text = _announcements(self._server.cluster, old, new)[channel]
                     subscriber.hear(_message(pattern, channel, text))
         self._is_looking = bool(self)
         if self._is_looking:

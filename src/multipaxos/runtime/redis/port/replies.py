@@ -38,8 +38,8 @@ from multipaxos.runtime.redis.commands.actions import (
 )
 from multipaxos.runtime.redis.commands.command_table import integer
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
-from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.sentinel import sentinel_reply
 
 HISTORY_COUNT_MAX = 100_000
 ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})

@@ -6,62 +6,30 @@ as the service name.
 """
 
 from functools import partial
-from typing import Protocol
 
 from multipaxos.configuration.address import Address
-from multipaxos.runtime.node.rights import LOGIN
-from multipaxos.runtime.node.role import Role
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
-from multipaxos.runtime.redis.commands.command_table import Table, ask
-
-COMMANDS = Table()
-COMMANDS.serves(
-    "SENTINEL GET-MASTER-ADDR-BY-NAME cluster",
-    "SENTINEL MASTER cluster",
-    "SENTINEL MASTERS",
-    "SENTINEL REPLICAS cluster",
-    "SENTINEL SENTINELS cluster",
-    "SENTINEL SLAVES cluster",
-    needs=LOGIN,
-)(ask)
 
 
-class Source(Protocol):
-    """Provides information about the cluster."""
-
-    @property
-    def cluster(self) -> str:
-        """The cluster's name."""
-
-    @property
-    def lacks_majority(self) -> bool:
-        """Whether this server knows that it can decide nothing now."""
-
-    def role(self) -> Role:
-        """Return this server's role."""
-
-    def client_addresses(self) -> dict[str, Address]:
-        """Return each server's client address."""
-
-
-def sentinel_reply(asked: Ask, source: Source, session: ConnectionState) -> resp.Reply:
+def sentinel_reply(asked: Ask, server: Node, session: ConnectionState) -> resp.Reply:
     """Return the reply to a SENTINEL subcommand."""
     own = own_address(session)
-    master = followed_by(source) or own
+    master = followed_by(server) or own
     encoding, question = session.encoding, asked.name.removeprefix("SENTINEL|")
-    if asked.words not in ((), (source.cluster,)):
+    if asked.words not in ((), (server.cluster,)):
         is_address = question == "GET-MASTER-ADDR-BY-NAME"
         return encoding.null if is_address else resp.error("ERR No such master with that name")
-    others = [address for address in source.client_addresses().values() if address != own]
+    others = [address for address in server.client_addresses().values() if address != own]
     replicas = [address for address in (own, *others) if address != master]
-    state = partial(_state, encoding=encoding, source=source, others=len(others))
+    state = partial(_state, encoding=encoding, server=server, others=len(others))
     # A server that is cut off sends clients on to the next one, which may know a working master.
-    flags = "s_down,master" if source.lacks_majority else "master"
+    flags = "s_down,master" if server.lacks_majority else "master"
     match question:
         case "GET-MASTER-ADDR-BY-NAME":
             place = resp.array([resp.bulk(master.host), resp.bulk(str(master.port))])
-            return encoding.null if source.lacks_majority else place
+            return encoding.null if server.lacks_majority else place
         case "MASTER":
             return state(master, flags=flags)
         case "MASTERS":
@@ -72,17 +40,17 @@ def sentinel_reply(asked: Ask, source: Source, session: ConnectionState) -> resp
             return resp.array([state(address, flags="slave") for address in replicas])
 
 
-def followed_by(source: Source) -> Address | None:
-    """Return the master that *source* follows; None if clients should write to *source* itself."""
-    role = source.role()
+def followed_by(server: Node) -> Address | None:
+    """Return the master that *server* follows; None if clients should write to *server* itself."""
+    role = server.role()
     return role.master if role.is_followed else None
 
 
 def _state(
-    address: Address, *, flags: str, encoding: resp.Encoding, source: Source, others: int
+    address: Address, *, flags: str, encoding: resp.Encoding, server: Node, others: int
 ) -> resp.Reply:
     told = {
-        "name": source.cluster if flags.endswith("master") else f"{address.host}:{address.port}",
+        "name": server.cluster if flags.endswith("master") else f"{address.host}:{address.port}",
         "ip": address.host,
         "port": address.port,
         "runid": f"{address.host}:{address.port}",
