@@ -11,7 +11,7 @@ and the connection stays open.
 
 import re
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import hiredis
@@ -194,6 +194,7 @@ class RequestReader:
         return words
 
 
+@dataclass(slots=True)
 class _Headers:
     """
     Walks one request's headers as its bytes arrive, skipping the payloads.
@@ -203,15 +204,12 @@ class _Headers:
     the arguments so far, or the *excess*, which describes the exceeded limit.
     """
 
-    __slots__ = ("_forgotten", "_passed", "_place", "arguments", "excess", "spans")
-
-    def __init__(self) -> None:
-        self.arguments: int | None = None
-        self.excess: str | None = None
-        self.spans: list[tuple[int, int]] = []
-        self._passed = 0
-        self._place = 0
-        self._forgotten = 0
+    arguments: int | None = None
+    excess: str | None = None
+    spans: list[tuple[int, int]] = field(default_factory=list)
+    _passed: int = 0
+    _place: int = 0
+    _forgotten: int = 0
 
     def follow(self, stream: bytearray, begin: int, limits: Limits) -> int | None:
         """Return the end of the request that starts at *begin*, or None while it is incomplete."""
@@ -285,15 +283,14 @@ def _read_header(stream: bytearray, place: int, mark: bytes) -> tuple[int, int] 
 
 # -- quotes in inline commands ---------------------------------------------------------------------
 
-_PART = re.compile(
+_WORD = re.compile(
     rb"""
-    (?P<bare>[^\s"']+)
-    | "(?P<double>(?:\\.|[^"\\])*)"(?=\s|\Z)
-    | '(?P<single>(?:[^'\\]|\\'|\\(?!'))*)'(?=\s|\Z)
+    (?P<bare>[^\s"']*+)
+    (?: "(?P<double>(?:\\.|[^"\\])*)" | '(?P<single>(?:[^'\\]|\\'|\\(?!'))*)' )?
+    (?:\s+|\Z)
     """,
     re.VERBOSE | re.DOTALL,
 )
-_BLANKS = re.compile(rb"\s*")
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
@@ -304,32 +301,15 @@ def split_quoted(line: bytes) -> list[bytes] | None:
 
     Between double quotes a backslash introduces ``\n``, ``\xff`` and the like.
     """
-    words: list[bytes] = []
-    place, goes_on = _after_blanks(line, 0), False
+    line, words, place = line.lstrip(), [], 0
     while place < len(line):
-        part = _PART.match(line, place)
-        if part is None:
+        word = _WORD.match(line, place)
+        if word is None:
             return None
-        words.append(words.pop() + _unquoted(part) if goes_on else _unquoted(part))
-        place = _after_blanks(line, part.end())
-        goes_on = place == part.end()
+        bare, double, single = word.groups(b"")
+        words.append(bare + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
+        place = word.end()
     return words
-
-
-def _after_blanks(line: bytes, place: int) -> int:
-    blanks = _BLANKS.match(line, place)
-    assert blanks is not None, "the pattern matches zero blanks"
-    return blanks.end()
-
-
-def _unquoted(part: re.Match[bytes]) -> bytes:
-    match part.lastgroup:
-        case "double":
-            return _ESCAPE.sub(_unescaped, part["double"])
-        case "single":
-            return part["single"].replace(b"\\'", b"'")
-        case _:
-            return part["bare"]
 
 
 def _unescaped(escape: re.Match[bytes]) -> bytes:
