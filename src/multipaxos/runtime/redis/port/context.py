@@ -109,14 +109,17 @@ class PortContext:
         """Return how many clients have a subscription."""
         return sum(bool(session.subscriptions) for session in self.sessions())
 
-    def record(self, session: ConnectionState, command: Command) -> Callable[[Outcome], None]:
+    def record(
+        self, session: ConnectionState, command: Command, *, is_job: bool = False
+    ) -> Callable[[Outcome], None]:
         """Time a request; return what shows its outcome to the metrics and the audit log."""
         began = self.clock.seconds()
 
         def ended(outcome: Outcome) -> None:
             if self.on_served is not None:
                 self.on_served(commands_of(command), type(outcome), self.clock.seconds() - began)
-            if self.recorder.is_auditing:
+            # A job reports its own writes, even if its client has left.
+            if self.recorder.is_auditing and not is_job:
                 self.recorder.ended([(session, command)], outcome)
 
         return ended

@@ -27,7 +27,7 @@ OnReply: TypeAlias = Callable[[resp.Reply | resp.Pieces, Result], None]
 """Takes a reply, and the result that its pieces are made from."""
 
 SCRIPTS: Command = ("EVALSHA",)
-"""How a job appears in the metrics. In the audit log, it reports its own writes."""
+"""How a job appears in the metrics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +126,7 @@ class Proposals:
             request_id = RequestID(self._client, self._sequence)
         port, record = self.port, None
         if port.on_served is not None or port.recorder.is_auditing:
-            record = port.record(self.intake.session, command)
+            record = port.record(self.intake.session, command, is_job=job is not None)
         self.pending = Asked(request_id, command, proposes, reply_to, job, record)
         if command[0] in MAY_ACT and not ACTS.isdisjoint(command):
             port.recorder.acts_in(self.intake.session, pipelines.commands_of(command))
