@@ -5,8 +5,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
-from composable_paxos import LOWEST
-from multipaxos.instruments.lab.story.history import History, round_of
+from multipaxos.instruments.lab.story.history import History
 from multipaxos.instruments.lab.story.scene import Scene
 from multipaxos.instruments.lab.story.words import VALUES, word_of
 from multipaxos.trace import TraceEvent
@@ -174,15 +173,13 @@ def _voting(change: Change) -> Iterator[tuple[str, str]]:
 
 def _reasoned(proposed: str, change: Change, sent: Mapping[str, Any]) -> str:
     """Add why the value of the Accept in *sent* was *proposed*."""
-    promises = change.past.grounds[round_of(sent)]
-    if not promises:
+    ballot = change.past.cluster.ballots.of(sent["instance"], sent["message"]["proposal_id"])
+    if ballot.promised.keys() <= {ballot.proposer}:
         return f"{proposed}, without asking for promises"
-    votes = [[one["accepted_id"], word_of(one["accepted_value"])] for one in promises]
-    votes.append(change.before["servers"][sent["sender"]].get("accepted", votes[0]))
-    number, word = max(votes, key=lambda vote: (len(vote[0]), vote[0]))
-    if number == str(LOWEST):
+    if ballot.binding is None:
         return f"had enough promises, none with a vote, and so {proposed}"
-    so = "so it" if word == word_of(sent["message"]["value"]) else "but"
+    number, word = ballot.binding[1].accepted, word_of(ballot.binding[1].value)
+    so = "so it" if word == word_of(ballot.value) else "but"
     return f"saw that the highest vote was for {_name(word)}, under {number}, {so} {proposed}"
 
 

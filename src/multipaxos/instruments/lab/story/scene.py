@@ -52,7 +52,7 @@ class Onlooker:
             "under_way": self._under_way(),
         }
         found = {
-            "asked": [*self.past.asked.get(1, ())] if self.one_ticket else [],
+            "asked": [*self.past.cluster.ballots.in_link(1)] if self.one_ticket else [],
             "walls": self._walls(),
             "has_slots": not self.one_ticket,
         }
@@ -63,8 +63,8 @@ class Onlooker:
 
     def _watch(self) -> None:
         events = self._stage.events
-        for event in events[self._events :]:
-            self.past.see(event)
+        for place in range(self._events, len(events)):
+            self.past.see(events[place], place)
         self._events = len(events)
 
     def _server(self, server: SimulatedServer) -> dict[str, Any]:
@@ -116,7 +116,7 @@ class Onlooker:
                 order["stale"] = value == "read"
         elif call.answered:
             order["told"] = "nothing"
-        elif self.past.waits.get(request) != uid or not self._stage.cluster.servers[uid].up:
+        elif request not in self.past.cluster.server(uid).requests:
             order["orphaned"] = True
         return order
 
