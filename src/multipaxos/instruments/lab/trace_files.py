@@ -22,6 +22,7 @@ TOO_LONG = (
     "stopped earlier. `multipaxos diagram TRACE --from SECONDS --until SECONDS` draws a part of a "
     "long one, and `multipaxos conform` checks all of it."
 )
+LAST_STEP = "the last step breaks it, and no shorter explored run does"
 
 
 class CheckedTrace(NamedTuple):
@@ -48,18 +49,9 @@ def read_and_check(paths: Sequence[Path]) -> CheckedTrace:
     first server that counted them. A partial last line, left by a killed process, is dropped with a
     remark.
 
-    Raises TraceError for an invalid or overlong trace, and BadTracesError for traces that do not
-    belong together.
+    Raises TraceError for an unreadable, invalid or overlong trace, and BadTracesError for traces
+    that do not belong together.
     """
-    try:
-        return _read_and_check(paths)
-    except OSError as error:
-        # An I/O error during a read carries no file name.
-        where = error.filename or ", ".join(map(str, paths))
-        raise TraceError(f"{where} cannot be read: {error.strerror}.") from error
-
-
-def _read_and_check(paths: Sequence[Path]) -> CheckedTrace:
     sources = [read_source(path, lines) for path, lines in _read_lines(paths)]
     header = sources[0].lines[0].event.fields
     events = [line.event for line in sources[0].lines]
@@ -67,8 +59,9 @@ def _read_and_check(paths: Sequence[Path]) -> CheckedTrace:
         if sources[0].is_cut:
             raise TraceError(f"{paths[0]} is cut off: the last state of the exploration is missing")
         # Its states were checked while they were explored.
-        events = _with_its_end(list(with_choices(events)))
-        return CheckedTrace(events, _title(paths, header), (), ())
+        broken = header["about"].get("broken")
+        violation = InvariantViolation(broken, None, LAST_STEP) if broken in NAMES else None
+        return CheckedTrace(with_findings(events, violation), _title(paths, header), (), ())
     verdict = check_sources(checked(sources))
     if verdict.undecided is not None:
         verdict.remarks.append(f"{LINEARIZABLE}: {verdict.undecided}.")
@@ -79,23 +72,15 @@ def _read_and_check(paths: Sequence[Path]) -> CheckedTrace:
     return CheckedTrace(events, _title(paths, header), verdict.judged, tuple(verdict.remarks))
 
 
-def with_findings(events: Sequence[TraceEvent], violation: InvariantViolation) -> list[TraceEvent]:
+def with_findings(
+    events: Sequence[TraceEvent], violation: InvariantViolation | None
+) -> list[TraceEvent]:
     """Add the instants of choice to an exploration's *events*, and the *violation* it found."""
     shown = list(with_choices(events))
-    if any(event.kind == "violated" and event.fields["name"] == violation.name for event in shown):
+    reported = {event.fields["name"] for event in shown if event.kind == "violated"}
+    if violation is None or violation.name in reported:
         return shown
     return [*shown, _told(violation, seconds=shown[-1].seconds)]
-
-
-def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
-    """Append the violation that the exploration found in its last state."""
-    about = events[0].fields["about"]
-    broken = about.get("broken")
-    if broken not in NAMES or any(event.kind == "violated" for event in events):
-        return events
-    explanation = "the last step breaks it, and no shorter explored run does"
-    violation = InvariantViolation(broken, None, explanation)
-    return [*events, _told(violation, seconds=events[-1].seconds)]
 
 
 def _told(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
@@ -117,6 +102,8 @@ def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
                     raise TraceError(f"There are more than {EVENTS_MAX:,} events: {TOO_LONG}")
                 if characters > LENGTH_MAX:
                     raise TraceError(f"There are more than {LENGTH_MAX:,} characters: {TOO_LONG}")
+        except OSError as error:
+            raise TraceError(f"{path} cannot be read: {error.strerror}.") from error
         except TextFileError as error:
             raise TraceError(f"{path}, {error}") from error
         yield path, lines
