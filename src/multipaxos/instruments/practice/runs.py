@@ -13,12 +13,14 @@ from multipaxos.instruments.practice.exercise import Run
 from multipaxos.instruments.practice.solution import SolutionError
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of
-from multipaxos.instruments.simulation.stage import BadCommandError, Stage, Step
+from multipaxos.instruments.simulation.stage import BadCommandError, Stage
+from multipaxos.instruments.simulation.stage.cut import cut
 from multipaxos.trace import TraceEvent
 
 EXPECT = "expect"
 EVENTS_MAX = 5_000
-SHOWN_STEPS = 30
+SHOWN_EVENTS = 100
+"""So much of an endless command is shown."""
 ENDLESS = "the servers never come to rest, and flood each other with messages"
 
 
@@ -70,7 +72,7 @@ def _play(head: Sequence[str], run: Run) -> Harm | None:
         if not command:
             performed.append(line)  # The lab shows a comment as the next command's caption.
             continue
-        known = len(stage.cluster.violations) if stage.begun else 0
+        began = len(stage.events) if stage.begun else 0
         is_endless = False
         try:
             stage.perform(command)
@@ -83,13 +85,14 @@ def _play(head: Sequence[str], run: Run) -> Harm | None:
         except BadCommandError:
             if not command.startswith(EXPECT):
                 raise
-            return harm or _harm(run, run.otherwise, performed, stage.events)
-        if stage.begun and len(stage.cluster.violations) > known:
+            return harm or _harm(run, run.otherwise, performed, stage, len(stage.events))
+        kinds = [event.kind for event in stage.events] if stage.begun else []
+        if "violated" in kinds[began:]:
             # One violation may lead to another that is more telling.
-            parts, events = _until_broken(stage, command)
-            harm = _harm(run, broken_on(stage), [*performed, parts], stage.events[:events])
+            broken_at = kinds.index("violated", began)
+            harm = _harm(run, broken_on(stage), performed, stage, broken_at + 1)
         if is_endless:
-            return harm or _harm(run, ENDLESS, *_beginning(stage, performed))
+            return harm or _harm(run, ENDLESS, performed, stage, began + SHOWN_EVENTS)
         performed.append(command)
     return harm
 
@@ -103,43 +106,9 @@ def _check_length(stage: Stage) -> None:
         raise _EndlessError
 
 
-def _harm(run: Run, what: str, commands: Sequence[str], events: Sequence[TraceEvent]) -> Harm:
+def _harm(run: Run, what: str, performed: Sequence[str], stage: Stage, events: int) -> Harm:
+    """Return the lines *performed*, and as much of the next command as leads to *events* events."""
+    beginning = cut(stage, events)
+    commands = [*performed, *beginning.commands[len(stage.performed) - 1 :]]
     kept = [command for command in commands if not command.startswith(EXPECT)]
-    return Harm(what=what, hint=run.hint, commands=kept, events=tuple(events))
-
-
-def _beginning(
-    stage: Stage, performed: Sequence[str]
-) -> tuple[Sequence[str], Sequence[TraceEvent]]:
-    """Return the commands *performed*, followed by the first steps of the endless one."""
-    last = stage.steps_taken[-1].line
-    steps = [step for step in stage.steps_taken if step.line == last][:SHOWN_STEPS]
-    return [*performed, _joined(steps)], stage.events[: steps[-1].events]
-
-
-def _until_broken(stage: Stage, command: str) -> tuple[str, int]:
-    """
-    Shorten the last *command* to the part that breaks an invariant.
-
-    Also return the number of events at that point.
-    """
-    last = stage.steps_taken[-1].line
-    began = next((step.events for step in reversed(stage.steps_taken) if step.line < last), 0)
-    broken_at = next(
-        number
-        for number, event in enumerate(stage.events)
-        if number >= began and event.kind == "violated"
-    )
-    parts = [step for step in stage.steps_taken if step.line == last and not step.whole]
-    needed = sum(part.events <= broken_at for part in parts) + 1
-    if needed >= len(parts):
-        return command, len(stage.events)
-    return _joined(parts[:needed]), parts[needed - 1].events
-
-
-def _joined(parts: Sequence[Step]) -> str:
-    """Join the *parts* of a command into one."""
-    verb = parts[0].command.partition(" ")[0]
-    if verb == "steps":
-        return f"steps {len(parts)}"
-    return f"{verb} {', '.join(part.command.removeprefix(f'{verb} ') for part in parts)}"
+    return Harm(what=what, hint=run.hint, commands=kept, events=stage.events[: beginning.events])
