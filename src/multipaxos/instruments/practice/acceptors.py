@@ -1,10 +1,21 @@
-"""Every state of an acceptor over a few numbers and values, for the exercises about acceptors."""
+"""For the exercises about acceptors: every state over a few numbers and values, and cases."""
 
 from collections.abc import Iterator
 from itertools import combinations_with_replacement
 
-from composable_paxos import LOWEST, AcceptorState, ProposalID
-from multipaxos.instruments.practice.exercise import FALSY_VALUES
+from composable_paxos import (
+    LOWEST,
+    Accept,
+    Accepted,
+    Acceptor,
+    AcceptorState,
+    Nack,
+    Prepare,
+    Promise,
+    ProposalID,
+)
+from multipaxos.instruments.practice.exercise import FALSY_VALUES, Case
+from multipaxos.instruments.practice.solution import Solution
 from multipaxos.instruments.practice.words import in_words
 
 NUMBERS = (ProposalID(1, "C"), ProposalID(2, "A"), ProposalID(2, "C"), ProposalID(10, "A"))
@@ -26,3 +37,19 @@ def describe_acceptor(uid: str, state: AcceptorState) -> str:
         return f"{uid} has promised {promised}."
     accepted = f"{in_words(state.accepted_value)} under {state.accepted_id}"
     return f"{uid} has promised {promised}, and has accepted {accepted}."
+
+
+def acceptor_case(
+    situation: str, state: AcceptorState, message: Prepare | Accept, hint: str, *, uid: str = "B"
+) -> Case:
+    """Return the case that an acceptor in *state* gets *message*, and acts as the real one does."""
+    function = f"receive_{type(message).__name__.lower()}"
+    vote = Promise if isinstance(message, Prepare) else Accepted
+
+    def ask(solution: Solution) -> object:
+        acceptor = Acceptor(uid, state)
+        return solution.ask(function, acceptor, message, gives=(vote, Nack)), acceptor.state
+
+    right = Acceptor(uid, state)
+    answer = getattr(right, function)(message), right.state
+    return Case(situation=situation, ask=ask, answer=answer, hint=hint)

@@ -5,19 +5,11 @@ from itertools import product
 
 from typing_extensions import override
 
-from composable_paxos import (
-    Accept,
-    Accepted,
-    Acceptor,
-    AcceptorState,
-    Nack,
-    PaxosInstance,
-    ProposalID,
-    Value,
-)
+from composable_paxos import Accept, Accepted, AcceptorState, Nack, PaxosInstance, ProposalID
 from multipaxos.instruments.practice.acceptors import (
     NUMBERS,
     VALUES,
+    acceptor_case,
     acceptor_states,
     describe_acceptor,
 )
@@ -61,39 +53,17 @@ def receive_accept(acceptor: Acceptor, message: Accept) -> Accepted | Nack:
 A2, B2, C3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "C")
 
 
-def _case(
-    situation: str,
-    state: AcceptorState,
-    asked: ProposalID,
-    hint: str,
-    *,
-    uid: str = "B",
-    value: Value = "y",
-) -> Case:
-    accept = Accept(proposal_id=asked, value=value)
-
-    def ask(solution: Solution) -> object:
-        acceptor = Acceptor(uid, state)
-        reply = solution.ask("receive_accept", acceptor, accept, gives=(Accepted, Nack))
-        return reply, acceptor.state
-
-    right = Acceptor(uid, state)
-    answer = right.receive_accept(accept), right.state
-    return Case(situation=situation, ask=ask, answer=answer, hint=hint)
-
-
 def _variations() -> Iterator[Case]:
     for state, asked, value in product(acceptor_states(), NUMBERS, VALUES):
         if asked == state.accepted_id and value != state.accepted_value:
             continue  # A number has one value.
-        yield _case(
+        yield acceptor_case(
             f"{describe_acceptor('D', state)} {asked.uid} asks it to accept {in_words(value)} "
             f"under {asked}.",
             state,
-            asked,
+            Accept(proposal_id=asked, value=value),
             "Only the promised number decides, whatever the values are.",
             uid="D",
-            value=value,
         )
 
 
@@ -117,41 +87,41 @@ EXERCISE = Exercise(
     skeleton=SKELETON,
     functions=("receive_accept",),
     cases=(
-        _case(
+        acceptor_case(
             "B has promised 2.A. A asks it to accept y under 2.A.",
             AcceptorState(promised_id=A2),
-            A2,
+            Accept(proposal_id=A2, value="y"),
             "What is accepted is remembered: its number, and its value.",
         ),
-        _case(
+        acceptor_case(
             "B has promised 3.C. A asks it to accept y under 2.A.",
             AcceptorState(promised_id=C3),
-            A2,
+            Accept(proposal_id=A2, value="y"),
             "B has promised C to accept nothing below 3.C.",
         ),
-        _case(
+        acceptor_case(
             "B has promised nothing: A's Prepare was lost. A asks it to accept y under 2.A.",
             AcceptorState(),
-            A2,
+            Accept(proposal_id=A2, value="y"),
             "Accepting 2.A also promises it: otherwise a lower number could follow.",
         ),
-        _case(
+        acceptor_case(
             "B has accepted x under 2.A. C asks it to accept y under 3.C.",
             AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="x"),
-            C3,
+            Accept(proposal_id=C3, value="y"),
             "An acceptor may accept many times. It is the proposers' job not to lose a chosen "
             "value.",
         ),
-        _case(
+        acceptor_case(
             "B has accepted y under 2.A, and A asks for that once more.",
             AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="y"),
-            A2,
+            Accept(proposal_id=A2, value="y"),
             "The first answer may have been lost, so the same request gets the same answer.",
         ),
-        _case(
+        acceptor_case(
             "B has accepted x under 2.B. A asks it to accept y under 2.A.",
             AcceptorState(promised_id=B2, accepted_id=B2, accepted_value="x"),
-            A2,
+            Accept(proposal_id=A2, value="y"),
             "Numbers are compared first, then names: 2.A is lower than 2.B.",
         ),
     ),

@@ -5,17 +5,10 @@ from itertools import product
 
 from typing_extensions import override
 
-from composable_paxos import (
-    Acceptor,
-    AcceptorState,
-    Nack,
-    PaxosInstance,
-    Prepare,
-    Promise,
-    ProposalID,
-)
+from composable_paxos import AcceptorState, Nack, PaxosInstance, Prepare, Promise, ProposalID
 from multipaxos.instruments.practice.acceptors import (
     NUMBERS,
+    acceptor_case,
     acceptor_states,
     describe_acceptor,
 )
@@ -60,27 +53,12 @@ def receive_prepare(acceptor: Acceptor, message: Prepare) -> Promise | Nack:
 A2, A3, B2, C3 = ProposalID(2, "A"), ProposalID(3, "A"), ProposalID(2, "B"), ProposalID(3, "C")
 
 
-def _case(
-    situation: str, state: AcceptorState, asked: ProposalID, hint: str, *, uid: str = "B"
-) -> Case:
-    prepare = Prepare(proposal_id=asked)
-
-    def ask(solution: Solution) -> object:
-        acceptor = Acceptor(uid, state)
-        reply = solution.ask("receive_prepare", acceptor, prepare, gives=(Promise, Nack))
-        return reply, acceptor.state
-
-    right = Acceptor(uid, state)
-    answer = right.receive_prepare(prepare), right.state
-    return Case(situation=situation, ask=ask, answer=answer, hint=hint)
-
-
 def _variations() -> Iterator[Case]:
     for state, asked in product(acceptor_states(), NUMBERS):
-        yield _case(
+        yield acceptor_case(
             f"{describe_acceptor('D', state)} {asked.uid} asks for a promise to {asked}.",
             state,
-            asked,
+            Prepare(proposal_id=asked),
             "Only the promised number decides. Whatever was accepted is kept and reported.",
             uid="D",
         )
@@ -106,40 +84,40 @@ EXERCISE = Exercise(
     skeleton=SKELETON,
     functions=("receive_prepare",),
     cases=(
-        _case(
+        acceptor_case(
             "B has promised nothing yet. A asks for a promise to 2.A.",
             AcceptorState(),
-            A2,
+            Prepare(proposal_id=A2),
             "The promise must be remembered, too: put a new AcceptorState into acceptor.state.",
         ),
-        _case(
+        acceptor_case(
             "B has promised 3.C. A asks for a promise to 2.A.",
             AcceptorState(promised_id=C3),
-            A2,
+            Prepare(proposal_id=A2),
             "2.A is lower than what was promised already.",
         ),
-        _case(
+        acceptor_case(
             "B has promised 2.A. C asks for a promise to 3.C.",
             AcceptorState(promised_id=A2),
-            C3,
+            Prepare(proposal_id=C3),
             "A higher number gets its own promise. And B has accepted nothing yet.",
         ),
-        _case(
+        acceptor_case(
             "B has promised 2.A, and A asks for that once more.",
             AcceptorState(promised_id=A2),
-            A2,
+            Prepare(proposal_id=A2),
             "The first answer may have been lost, so the same request gets the same answer.",
         ),
-        _case(
+        acceptor_case(
             "B has accepted x under 2.A. C asks for a promise to 3.C.",
             AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="x"),
-            C3,
+            Prepare(proposal_id=C3),
             "C must hear of x, or it proposes a value of its own; and B must not forget it.",
         ),
-        _case(
+        acceptor_case(
             "B has accepted x under 2.B, and has promised 3.A since. C asks for a promise to 3.C.",
             AcceptorState(promised_id=A3, accepted_id=B2, accepted_value="x"),
-            C3,
+            Prepare(proposal_id=C3),
             "What was accepted and what was promised are two numbers: report the accepted one.",
         ),
     ),
