@@ -9,6 +9,7 @@ The solver's work is limited, not its time, so the result does not depend on the
 import sys
 from collections.abc import Iterator, Sequence
 from functools import cache
+from itertools import product
 from typing import Any
 
 import z3
@@ -74,6 +75,8 @@ OTHERWISE = {
     "agreement only_the_master_proposes agreement' chosen_was_asked_for'",
 }
 """The steps that keep an invariant for another reason."""
+FROM_PARENTS = {("decide", "terms_end_with_a_link")}
+"""Here the solver is told for which links to use the invariant. It gets lost among all of them."""
 
 LEMMAS = ("chosen_was_asked_for", "one_child", "renewals_keep_rivals_out", "renewed_tenure")
 THEOREMS = ("one_reader", "reads_are_fresh")
@@ -127,6 +130,15 @@ class Specification:
             found.append(self.say(name[:-1]) if name.endswith("'") else self.before[name])
         return found
 
+    def narrowed(self, before: Formula, after: Formula) -> tuple[Formula, Formula]:
+        """Return *after* for any two links, and *before* only for those and their parents."""
+        links = [self.logic.any("Link", f"any link {n}") for n in range(2)]
+        rows = product(*((link.term, link.parent.term) for link in links))
+        return (
+            z3.And([z3.substitute_vars(before.body(), *row) for row in rows]),
+            z3.substitute_vars(after.body(), *(link.term for link in links)),
+        )
+
 
 # -- the proof -------------------------------------------------------------------------------------
 
@@ -143,6 +155,8 @@ def obligations() -> Iterator[tuple[str, list[Formula]]]:
             before, after = spec.before[name], spec.say(name)
             if not after.eq(before):  # Otherwise the step changes nothing that it speaks of.
                 facts = spec.facts(OTHERWISE.get((step, name), ARGUMENT[name]), name)
+                if (step, name) in FROM_PARENTS:
+                    before, after = spec.narrowed(before, after)
                 yield f"{name} after {step}", [*facts, before, *spec.conditions(), z3.Not(after)]
     for name in (*LEMMAS, *THEOREMS, *CLOCKS):
         claim = spec.suppose(name)
@@ -197,17 +211,25 @@ def rules_of(step: str) -> list[str]:
     return [rule for rule, _ in logic.conditions if rule is not None]
 
 
+@cache
+def claims_after(step: str, sizes: tuple[int, int, int]) -> tuple[dict[str, Formula], list[Any]]:
+    """Return what *step* must not break in a small world, and the conditions of its rules."""
+    spec = small_world(*sizes)
+    if step in CLAIMED_OF:
+        claims = {CLAIMED_OF[step]: spec.suppose(CLAIMED_OF[step])}
+    else:
+        spec.take(step)
+        claims = {name: spec.say(name) for name in INVARIANTS}
+    return claims, spec.logic.conditions
+
+
 def broken_without(rule: str, step: str) -> str | None:
     """Return a claim that *step* breaks in some small world, if it need not obey *rule*."""
     for sizes in SMALL_WORLDS:
-        spec = small_world(*sizes)
-        if step in CLAIMED_OF:
-            claims = {CLAIMED_OF[step]: spec.suppose(CLAIMED_OF[step])}
-        else:
-            spec.take(step)
-            claims = {name: spec.say(name) for name in INVARIANTS}
-        known = [fact for name, fact in spec.before.items() if name != rule]
-        model = solve([*known, *spec.conditions(rule), z3.Not(z3.And([*claims.values()]))], SEARCH)
+        claims, conditions = claims_after(step, sizes)
+        facts = [*small_world(*sizes).before.items(), *conditions]
+        known = [fact for name, fact in facts if name != rule]
+        model = solve([*known, z3.Not(z3.And([*claims.values()]))], SEARCH)
         if model is not None:
             values = (
                 (name, model.eval(claim, model_completion=True)) for name, claim in claims.items()
