@@ -171,6 +171,7 @@ def test_only_a_waiter_for_a_held_lock_can_wait(
     assert MACHINE.can_wait(Map(state), command) is can_wait
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("first", ["", "x:1 "], ids=["all gone", "gone behind one that waits"])
 def test_a_command_searches_only_a_part_of_an_overlong_line(first: str) -> None:
     """It drops the names that it has looked at. Version 4 looked at all, however long that took."""

@@ -300,6 +300,44 @@ def test_drawn_commands_meet_collections_of_their_own_kind_and_of_others() -> No
         assert any(one and not isinstance(one, Failure) for one in results), name
 
 
+# ------------------------------------------------------------------------------------ bad arguments
+
+
+@pytest.mark.parametrize(
+    "command, error",
+    [
+        ("ZADD z one m", "not a valid float"),
+        ("ZADD z 1e999 m", "not a valid float"),
+        ("ZADD z NX CH 1", "syntax error"),
+        ("ZADD z NX XX 1 m", "XX and NX options at the same time"),
+        ("ZADD z GT LT 1 m", "GT, LT, and/or NX options at the same time"),
+        ("ZADD z INCR 1 m 2 n", "a single increment-element pair"),
+        ("ZUNIONSTORE z 0 s", "at least 1 input key is needed for 'zunionstore'"),
+        ("LPOS l m RANK 0", "RANK can't be zero"),
+        (f"LREM l {-(2**63)} m", "value is out of range"),
+    ],
+)
+def test_a_bad_argument_is_named_and_changes_nothing(command: str, error: str) -> None:
+    """The words are those of Redis."""
+    run = Machine()
+    before = run.state
+
+    result = run(command)
+
+    assert error in result.text
+    assert run.state == before
+
+
+def test_a_command_whose_condition_fails_changes_nothing() -> None:
+    """An increment of a member that must exist; a move out of a set that does not."""
+    run = Machine()
+    before = run.state
+
+    results = run("ZADD z XX INCR 1 stranger"), run("SMOVE missing s stranger")
+
+    assert (results, run.state) == ((None, 0), before)
+
+
 # -------------------------------------------------------------------------------- a user's machine
 
 

@@ -41,6 +41,28 @@ def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
     assert run(store, script) == [b"new"]
 
 
+def test_a_script_that_passes_on_a_time_to_live_counts_it_from_its_own_time() -> None:
+    """Its link names that time. Counted from the link's, the time to live would grow."""
+    store = Store()
+    store.send([(b"SET", b"old", b"1", b"EX", b"900")])
+
+    run(store, "redis.call('set', 'new', 1, 'px', redis.call('pttl', 'old'))")
+
+    assert "AT" in store.links[-1].updates[0].command
+    old, new = store.send([(b"PTTL", b"old"), (b"PTTL", b"new")])
+    assert new <= old + 1
+
+
+def test_a_script_that_reads_a_stamp_depends_on_it() -> None:
+    """Its link checks the stamp again."""
+    store = Store()
+    store.send([(b"SET", b"k", b"1")])
+
+    run(store, "redis.call('getstamp', 'k') redis.call('incr', 'n')")
+
+    assert "GETSTAMP" in store.links[-1].updates[0].command
+
+
 def test_beside_the_second_release_a_script_compares_values_and_lists_nothing() -> None:
     """Its servers know no other condition."""
     store = Store()

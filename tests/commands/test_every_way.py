@@ -127,6 +127,7 @@ def within_the_quota(store: Store, groups: Iterator[list[Words]]) -> Iterator[li
         yield group
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
 def test_all_ways_give_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The same replies, entries, size and notifications; and so does a replay of the links."""
@@ -223,6 +224,7 @@ if left > 0 then redis.call('set', KEYS[2], 'moved', 'px', left) end
 """Gives a key the time to live of another, or its own."""
 
 
+@pytest.mark.uncounted
 def test_a_slow_script_prolongs_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unless it asks for a new time to live, each end after it was an end before it."""
     monkeypatch.setattr(servers, "HOP_SECONDS", 0.05)
@@ -243,6 +245,7 @@ def test_a_slow_script_prolongs_nothing(monkeypatch: pytest.MonkeyPatch) -> None
         assert all(any(abs(new - old) <= 500 for old in before) for new in ends()), commands
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("uid", ["master", "follower"])
 @pytest.mark.parametrize("seconds", [0.004, 0.05, 0.5])
 def test_nobody_sees_a_shorter_time_to_live_before_a_script_has_acted_on_it(
@@ -291,6 +294,7 @@ def test_what_a_script_reads_ahead_of_time_is_checked_when_the_time_has_come(
     assert runner.replies == [1 if is_renewed else None]
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("name", [name for name, one in SERVED.items() if one.tells_time])
 @pytest.mark.parametrize("also", ["", "redis.call('incr', 'n')"])
 def test_a_script_reads_no_stale_time(
@@ -324,6 +328,7 @@ STATES = [
 ]
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("name", SERVED)
 def test_a_command_does_what_is_declared(name: str) -> None:
     """It changes only its keys, and none if it reads or fails. Its record and fields are true."""

@@ -65,6 +65,7 @@ def run(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tuple[Any,
     return MACHINE.at(time).apply_all(state, [tuple(line.split()) for line in lines])
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("line", CHANGES)
 def test_a_change_among_many_touches_a_few_pages(line: str) -> None:
     """Its work is at most twice that among ten, and a checkpoint has little to write."""

@@ -44,6 +44,7 @@ def _with_careless_commands(monkeypatch: pytest.MonkeyPatch) -> None:
             monkeypatch.setitem(machine.forms, name, declared.form)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("limit", [5000, VALUE_BYTES_DEFAULT, 3 * 2**20])
 def test_a_careless_command_keeps_the_limit_of_its_server(

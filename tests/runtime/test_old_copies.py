@@ -82,6 +82,7 @@ class Witness:
         self.heard = max(self.heard, self._sent.get(id(envelope), (None, 0))[1])
 
 
+@pytest.mark.uncounted
 @STACKS
 def test_a_copy_is_caught_exactly_if_a_live_peer_has_heard_of_a_later_save(
     strategies: tuple[str, ...],
@@ -115,6 +116,7 @@ def test_a_copy_is_caught_exactly_if_a_live_peer_has_heard_of_a_later_save(
     assert verdicts == {False, True}
 
 
+@pytest.mark.uncounted
 @STACKS
 @pytest.mark.parametrize("cut", Cut)
 def test_no_crash_raises_the_alarm(strategies: tuple[str, ...], cut: Cut) -> None:

@@ -384,6 +384,7 @@ def test_a_follower_that_is_cut_off_from_the_master_alone_is_served(cut: str) ->
     assert cluster.trusting() == [master]
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("cut", ["both", "to the master", "from the master"])
 def test_the_detour_is_taken_at_once_until_the_master_answers(cut: str) -> None:
     """Only the first update waits to find out, though the master itself may still be heard."""

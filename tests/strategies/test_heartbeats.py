@@ -333,6 +333,7 @@ def test_a_cluster_at_rest_writes_nothing(servers: str, down: int) -> None:
     assert traced(cluster, "saved", since=since) == traced(cluster, "lease ended") == []
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("is_restarted", [False, True])
 @pytest.mark.parametrize("seconds_apart", [0.0, 0.3])
 def test_a_recording_of_a_dead_master_holds_up_no_election(
@@ -367,6 +368,7 @@ def test_a_recording_of_a_dead_master_holds_up_no_election(
     assert result_of(write) is True
 
 
+@pytest.mark.uncounted
 def test_under_load_no_link_renews_the_lease() -> None:
     """So no write waits behind one, and the master stays on the express lane."""
     cluster, uid = running_with_master()

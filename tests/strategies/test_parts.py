@@ -475,6 +475,7 @@ def has_all(cluster: SimulatedCluster, uid: str = "C", keys: int = 60) -> bool:
     return len(cluster.servers[uid].replica.snapshot.value) >= keys
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 def test_a_server_that_was_away_for_long_fetches_a_large_state(
     master: bool, monkeypatch: pytest.MonkeyPatch

@@ -219,6 +219,7 @@ def slowest(calls: list[ClientCall]) -> float:
     return max((call.returned_at or 1e9) - call.called_at for call in calls)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("round_trip", [0.004, 0.04, 0.2])
 def test_every_write_takes_one_round_trip_and_a_little(round_trip: float) -> None:
     """Neither the link before it nor a renewal holds it up, and the default lease never lapses."""
@@ -298,6 +299,7 @@ def test_a_window_is_closed_until_a_distance_was_measured() -> None:
         assert vars(follower(strategy).value)["has_open_window"] is False
 
 
+@pytest.mark.uncounted
 def test_updates_gather_while_the_work_for_a_link_outweighs_the_distance() -> None:
     """Here the time goes into a network that has become slow. One quick link ends the waiting."""
     cluster, master = distant()
@@ -507,6 +509,7 @@ def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None
     assert result_of(read) == "3"
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("servers", ["ABC", "ABCDE"])
 def test_the_survivors_learn_a_whole_window_from_each_other(servers: str) -> None:
     """A round for each link would add seconds to a failover between distant servers."""

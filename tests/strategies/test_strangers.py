@@ -39,6 +39,7 @@ def lose_disk(cluster: SimulatedCluster) -> None:
     cluster.start("A")
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("strategies", [TEXTBOOK, PLAIN, MASTER])
 def test_founder_that_lost_its_disk_rejoins_the_grown_cluster(strategies: tuple[str, ...]) -> None:
     """Even if the others have nothing to decide."""
