@@ -13,7 +13,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.exploration.chain.clock import LEASE_TIMERS
-from multipaxos.instruments.exploration.roles.bounds import BoundsError
+from multipaxos.instruments.exploration.roles.bounds import BoundsError, bound, check_ranges
 from multipaxos.instruments.simulation.workloads.commands import AnyCommands, NoCommandError
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import MULTIPAXOS
@@ -27,13 +27,6 @@ _LOG = getLogger("multipaxos")
 NAMES = "ABCDEFGHI"
 KEY = "k"
 """The only key in use, so that all commands conflict."""
-
-SERVERS_MAX = 5
-LINKS_MAX = 9
-ROUNDS_MAX = 9
-CALLS_MAX = 9
-CRASHES_MAX = 15
-FIRINGS_MAX = 99
 
 UNCOUNTED = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
 """Timers that end a lease or finish deferred work. They do not count as *firings*."""
@@ -63,31 +56,28 @@ class ChainBounds:
     *state* names the state machine. The clients of a user's machine take its commands in turn.
     """
 
-    servers: int = 2
-    proposers: int = 0
-    links: int = 2
-    rounds: int = 1
-    writes: int = 0
-    reads: int = 0
-    swaps: int = 0
-    retries: int = 0
-    sessions: int | None = None
-    crashes: int = 0
-    elected: int = 0
-    firings: int | None = None
-    joins: int = 0
-    leaves: int = 0
-    losses: int = 0
-    handovers: int = 0
+    servers: int = bound(2, least=1, most=5)
+    proposers: int = bound(0, most=lambda bounds: bounds.servers)
+    links: int = bound(2, least=1, most=9)
+    rounds: int = bound(1, least=1, most=9)
+    writes: int = bound(0, most=9)
+    reads: int = bound(0, most=9)
+    swaps: int = bound(0, most=9)
+    retries: int = bound(0, most=9)
+    sessions: int | None = bound(None, least=1, most=9)
+    crashes: int = bound(0, most=15)
+    elected: int = bound(0, most=1)
+    firings: int | None = bound(None, most=99)
+    joins: int = bound(0, most=lambda bounds: bounds.servers - 1)
+    leaves: int = bound(0, most=1)
+    losses: int = bound(0, most=15)
+    handovers: int = bound(0, most=9)
     master: bool = False
     state: str = Register.kind
 
     def __post_init__(self) -> None:
         """Raise BoundsError if the bounds cannot be explored."""
-        for name, (least, most) in self._limits().items():
-            number = getattr(self, name)
-            if number is not None and not least <= number <= most:
-                raise BoundsError(f"{name} must be from {least} to {most} here, not {number}")
+        check_ranges(self)
         if self.retries and self.servers == 1:
             raise BoundsError("a client asks again through another server, and there is none")
         if self.leaves and self.servers == 1:
@@ -100,26 +90,6 @@ class ChainBounds:
             raise BoundsError("the election takes the first link: links must be 2 or more")
         if self.swaps and self.state not in (Register.kind, Dictionary.kind):
             raise BoundsError("only the built-in state machines have swaps: use writes")
-
-    def _limits(self) -> dict[str, tuple[int, int]]:
-        return {
-            "servers": (1, SERVERS_MAX),
-            "proposers": (0, self.servers),
-            "links": (1, LINKS_MAX),
-            "rounds": (1, ROUNDS_MAX),
-            "writes": (0, CALLS_MAX),
-            "reads": (0, CALLS_MAX),
-            "swaps": (0, CALLS_MAX),
-            "retries": (0, CALLS_MAX),
-            "sessions": (1, CALLS_MAX),
-            "crashes": (0, CRASHES_MAX),
-            "elected": (0, 1),
-            "firings": (0, FIRINGS_MAX),
-            "joins": (0, self.servers - 1),
-            "leaves": (0, 1),
-            "losses": (0, CRASHES_MAX),
-            "handovers": (0, CALLS_MAX),
-        }
 
     @property
     def settings(self) -> Settings:

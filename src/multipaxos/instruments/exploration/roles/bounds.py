@@ -1,11 +1,11 @@
 """The bounds of the roles model."""
 
-from dataclasses import asdict, dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field, fields
+from typing import Any
 
 SERVERS = "ABCDEFG"
 VALUES = "xyzuvw"
-ROUNDS_MAX = 9
-CRASHES_MAX = 15
 
 ROUNDS_QUICK = 2
 SERVERS_QUICK = 3
@@ -13,6 +13,21 @@ SERVERS_QUICK = 3
 
 class BoundsError(ValueError):
     """The bounds of an exploration are invalid."""
+
+
+def bound(default: int | None, *, least: int = 0, most: int | Callable[[Any], int]) -> Any:
+    """Declare a field that goes from *least* to *most*, which may depend on earlier fields."""
+    return field(default=default, metadata={"range": (least, most)})
+
+
+def check_ranges(bounds: Any) -> None:
+    """Raise BoundsError if a field of *bounds* is outside its range."""
+    for each in fields(bounds):
+        if each.metadata and (number := getattr(bounds, each.name)) is not None:
+            least, most = each.metadata["range"]
+            most = most(bounds) if callable(most) else most
+            if not least <= number <= most:
+                raise BoundsError(f"{each.name} must be from {least} to {most} here, not {number}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,25 +39,15 @@ class RoleBounds:
     *rounds* rounds, counted across restarts. *crashes* is the total, and each includes a restart.
     """
 
-    servers: int = 3
-    proposers: int = 2
-    values: int = 2
-    rounds: int = 1
-    crashes: int = 1
+    servers: int = bound(3, least=1, most=len(SERVERS))
+    proposers: int = bound(2, least=1, most=lambda bounds: bounds.servers)
+    values: int = bound(2, least=1, most=len(VALUES))
+    rounds: int = bound(1, least=1, most=9)
+    crashes: int = bound(1, most=15)
 
     def __post_init__(self) -> None:
         """Raise BoundsError if the bounds cannot be explored."""
-        limits = {
-            "servers": (1, len(SERVERS)),
-            "proposers": (1, self.servers),
-            "values": (1, len(VALUES)),
-            "rounds": (1, ROUNDS_MAX),
-            "crashes": (0, CRASHES_MAX),
-        }
-        for name, number in asdict(self).items():
-            lowest, highest = limits[name]
-            if not lowest <= number <= highest:
-                raise BoundsError(f"{name} must be from {lowest} to {highest} here, not {number}")
+        check_ranges(self)
 
     @property
     def warning(self) -> str:
