@@ -8,12 +8,11 @@ import pytest
 from composable_paxos import AcceptorState, PaxosInstance, PeerID, Quorums
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Model
-from multipaxos.instruments.exploration.contents import copy_of
+from multipaxos.instruments.exploration.contents import content_of, copy_of
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.roles.bounds import BoundsError, RoleBounds
 from multipaxos.instruments.exploration.roles.case import role_case
 from multipaxos.instruments.exploration.roles.model import RolesModel
-from multipaxos.instruments.exploration.roles.snapshots import frozen
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     NAMES,
@@ -172,14 +171,14 @@ def test_learners_in_place_never_break_the_roles_of_three_servers() -> None:
 def test_a_copy_shares_nothing_mutable() -> None:
     """Two explored states that shared a set would hide what happens in either of them."""
     original = PaxosInstance("A", Quorums.majority("ABC"), AcceptorState())
-    before = frozen(original)
+    before = content_of(original)
 
     copy = copy_of(original)
     copy.promised_by.add("B")
     copy.prepare()
 
-    assert frozen(original) == before
-    assert frozen(copy) != before
+    assert content_of(original) == before
+    assert content_of(copy) != before
 
 
 @pytest.mark.parametrize(

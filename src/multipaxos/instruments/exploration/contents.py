@@ -98,6 +98,10 @@ class Contents:
         kind: type = type(value)
         return kind, *self.of_each([getattr(value, name) for name in _field_names(kind)])
 
+    def of_items(self, value: Mapping[Any, Any]) -> Hashable:
+        """Return what a mapping holds, in its order."""
+        return tuple([(key, self.of(item)) for key, item in value.items()])
+
     def of_each(self, values: Iterable[Any]) -> list[Hashable]:
         """Return the content of each of *values*."""
         ways = _WAYS
@@ -115,6 +119,17 @@ class WholeContents(Contents):
 
 
 WHOLE = WholeContents()
+
+
+class _UnorderedContents(WholeContents):
+    @override
+    def of_items(self, value: Mapping[Any, Any]) -> Hashable:
+        return frozenset([(key, self.of(item)) for key, item in value.items()])
+
+
+def content_of(roles: PaxosInstance) -> Hashable:
+    """Return a key for all attributes of *roles*. No role depends on the order of a dictionary."""
+    return _UnorderedContents().of(vars(roles))
 
 
 def is_frozen(kind: type) -> bool:
@@ -150,9 +165,7 @@ def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
     if issubclass(kind, BaseReplicatedValue | PaxosInstance):
         return _of_attributes
     if issubclass(kind, Mapping):
-        return lambda value, contents: (
-            tuple([(k, contents.of(v)) for k, v in value.items()]) if value else ()
-        )
+        return lambda value, contents: contents.of_items(value) if value else ()
     if kind in (tuple, list, deque):
         return lambda value, contents: tuple(contents.of_each(value)) if value else ()
     if kind in (set, frozenset):
@@ -175,21 +188,16 @@ def _itself(value: Any, _contents: Contents | None = None) -> Any:
 def _of_attributes(value: Any, contents: Contents) -> Hashable:
     attributes = vars(value)
     names = _relevant(tuple(attributes))
-    try:
-        return names, *contents.of_each(map(attributes.__getitem__, names))
-    except UncopiableError as error:
-        if error.attribute:
-            raise
-        raise UncopiableError(str(error), _first_uncopiable(attributes, contents)) from error
-
-
-def _first_uncopiable(attributes: Mapping[str, Any], contents: Contents) -> str:
-    for name in _relevant(tuple(attributes)):
+    parts: list[Hashable] = [names]
+    for name in names:
+        part = attributes[name]
         try:
-            contents.of(attributes[name])
-        except UncopiableError:
-            return name
-    raise AssertionError("one of them could not be told from others")
+            parts.append(part if (way := _WAYS[type(part)]) is _itself else way(part, contents))
+        except UncopiableError as error:
+            if error.attribute:
+                raise
+            raise UncopiableError(str(error), name) from error
+    return tuple(parts)
 
 
 @cache

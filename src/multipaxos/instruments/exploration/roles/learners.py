@@ -5,8 +5,7 @@ from functools import cache
 from typing import NamedTuple
 
 from composable_paxos import Accepted, Learner, PaxosInstance, ProposalID, Quorums, Value
-from multipaxos.instruments.exploration.contents import Numbering, copy_of
-from multipaxos.instruments.exploration.roles.snapshots import frozen
+from multipaxos.instruments.exploration.contents import Numbering, content_of, copy_of
 
 
 class Belief(NamedTuple):
@@ -29,7 +28,7 @@ class Learners:
         # The learner's attributes. Learning must change no others.
         self.own = frozenset(vars(Learner(quorums)))
         self.instances = [new_instance()]
-        self._contents = Numbering(frozen(self.instances[0]))
+        self._contents = Numbering(content_of(self.instances[0]))
         self._step = cache(self._play)
 
     def beliefs(self, acceptances: Iterable[Accepted]) -> list[Belief]:
@@ -54,10 +53,10 @@ class Learners:
     def _play(self, number: int, message: Accepted) -> int:
         instance = copy_of(self.instances[number])
         instance.receive_accepted(message)
-        content, before = frozen(instance), dict(self._contents.listed[number])
-        moved = {name for name, now in content if now != before[name]}
+        before = vars(self.instances[number])
+        moved = {name for name, now in vars(instance).items() if now != before[name]}
         assert moved <= self.own, f"to learn changes {moved}: explore with learners in place"
-        after = self._contents[content]
+        after = self._contents[content_of(instance)]
         if after == len(self.instances):
             self.instances.append(instance)
         return after

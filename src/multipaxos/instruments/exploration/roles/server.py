@@ -24,8 +24,7 @@ from composable_paxos import (
     Resolution,
 )
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.exploration.contents import copy_of
-from multipaxos.instruments.exploration.roles.snapshots import frozen
+from multipaxos.instruments.exploration.contents import content_of, copy_of
 from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, broken_by
 
 Reply: TypeAlias = Prepare | Promise | Accept | Accepted | Nack | Resolution | None
@@ -147,7 +146,7 @@ class RoleServer:
     def initial(self) -> Local:
         """Return the server as it starts for the first time."""
         instance = self.roles(self.uid, self.quorums, AcceptorState())
-        return Local(0, frozen(instance), None, instance)
+        return Local(0, content_of(instance), None, instance)
 
     def play(self, before: Local, event: Event) -> RoleTransition | None:
         """Return what *event* leads to; None if it cannot happen, or changes nothing."""
@@ -162,7 +161,7 @@ class RoleServer:
 
     def _restart(self, before: Local) -> RoleTransition | None:
         instance = self.roles(self.uid, self.quorums, before.saved)
-        content = frozen(instance)
+        content = content_of(instance)
         if content == before.content:
             return None
         broken = broken_by(before.saved, instance.state, (), checked=self.checked, uid=self.uid)
@@ -210,7 +209,7 @@ class _Run:
             uid=server.uid,
             assertion=assertion,
         )
-        after = Local(self.rounds, frozen(self.instance), broken, self.instance)
+        after = Local(self.rounds, content_of(self.instance), broken, self.instance)
         if after.content == before.content and not self.sent and broken is None:
             return None
         return RoleTransition(after=after, sent=tuple(self.sent), handled=tuple(self.handled))

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from functools import cache, cached_property
 from typing import TypeAlias
 
-from composable_paxos import AcceptorState
 from multipaxos.instruments.exploration.roles.bounds import VALUES, BoundsError, RoleBounds
 from multipaxos.instruments.exploration.roles.checker import View
 from multipaxos.instruments.exploration.roles.network import RoleNetwork, single_bits
@@ -145,7 +144,5 @@ def _parts(content: object) -> Iterator[object]:
     if isinstance(content, tuple | frozenset):
         for part in content:
             yield from _parts(part)
-    elif isinstance(content, AcceptorState):
-        yield content.accepted_value
     else:
         yield content
