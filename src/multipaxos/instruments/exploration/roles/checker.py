@@ -12,14 +12,36 @@ from functools import partial
 from itertools import combinations
 from typing import TypeAlias
 
-from composable_paxos import Accept, Accepted, PeerID, ProposalID, Quorums, Value
+from composable_paxos import (
+    LOWEST,
+    Accept,
+    Accepted,
+    AcceptorState,
+    PeerID,
+    ProposalID,
+    Quorums,
+    Value,
+)
+from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.exploration.roles.learners import Belief, Learners
-from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, first_broken
+from multipaxos.instruments.invariants.durability import check_acceptance_kept, check_vote_saved
 from multipaxos.instruments.invariants.names import AGREEMENT, RESOLVED_MEANS_CHOSEN
+from multipaxos.instruments.invariants.promises import (
+    check_binding,
+    check_kept,
+    check_within_promise,
+)
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.records import ChosenLink, LinkRecord
 from multipaxos.instruments.invariants.safety import check_safe
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.votes import check_agreement, check_one_value
+
+LINK = 1
+"""The link that is decided; link 0 would only name the chain."""
+
+Broken: TypeAlias = tuple[str, str]
+"""The name of a broken invariant, and how it broke."""
 
 View: TypeAlias = tuple[ProposalID, tuple[ProposalID, Value] | None]
 """What the checks need of one server: its saved promise and its resolution."""
@@ -50,7 +72,7 @@ class RoleChecker:
         self.quorums = quorums
         self.checked = checked
         self.in_use = QuorumsInUse(uids, quorums)
-        self.apart = first_broken([self.in_use.check], checked)
+        self.apart = self._first_broken([self.in_use.check])
 
     def check(
         self,
@@ -65,7 +87,7 @@ class RoleChecker:
         """
         accepted = [message for message in proposals if isinstance(message, Accepted)]
         chosen = choices(accepted, self.quorums)
-        broken = self.apart or first_broken(self._checks(proposals, chosen, views), self.checked)
+        broken = self.apart or self._first_broken(self._checks(proposals, chosen, views))
         if broken is not None:
             return Findings(broken=broken, chosen=chosen)
         if learners is not None:
@@ -76,6 +98,32 @@ class RoleChecker:
             if broken[0] in self.checked:
                 return Findings(broken=broken, chosen=chosen, beliefs=wrong)
         return Findings(broken=None, chosen=chosen)
+
+    def check_step(
+        self, uid: PeerID, before: AcceptorState, after: AcceptorState, sent: Iterable[Envelope]
+    ) -> Broken | None:
+        """Check a step of *uid*: its disk *before* and *after*, and what it then *sent*."""
+        checks = [
+            partial(check_kept, LINK, before.promised_id, after.promised_id, uid),
+            partial(check_acceptance_kept, LINK, before.accepted_id, after.accepted_id, uid),
+        ]
+        if after.accepted_id not in (before.accepted_id, LOWEST):
+            accepted = after.accepted_id, after.accepted_value
+            checks.append(partial(check_binding, LINK, before.promised_id, *accepted, uid))
+        checks.append(
+            partial(check_within_promise, LINK, after.accepted_id, after.promised_id, uid)
+        )
+        checks += [partial(check_vote_saved, envelope, after, uid) for envelope in sent]
+        return self._first_broken(checks)
+
+    def _first_broken(self, checks: Iterable[Callable[[], None]]) -> Broken | None:
+        for check in checks:
+            try:
+                check()
+            except InvariantViolation as violation:
+                if violation.name in self.checked:
+                    return violation.name, violation.explanation
+        return None
 
     def _checks(
         self,

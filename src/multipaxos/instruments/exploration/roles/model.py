@@ -43,12 +43,11 @@ from typing_extensions import override
 from composable_paxos import Accept, PaxosInstance, PeerID, Quorums
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.exploration.roles.bounds import SERVERS, VALUES, RoleBounds
-from multipaxos.instruments.exploration.roles.checker import Findings, RoleChecker, View
+from multipaxos.instruments.exploration.roles.checker import LINK, Findings, RoleChecker, View
 from multipaxos.instruments.exploration.roles.learners import Learners
 from multipaxos.instruments.exploration.roles.network import RoleNetwork, single_bits
 from multipaxos.instruments.exploration.roles.server import Begin, Event, RoleServer
 from multipaxos.instruments.exploration.roles.states import BITS, MASK, LocalStates
-from multipaxos.instruments.exploration.roles.vote_checks import LINK
 from multipaxos.instruments.invariants.names import NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -77,6 +76,7 @@ class RolesModel(Model[int, Event]):
         self.uids = tuple(SERVERS[: self.bounds.servers])
         self.values = tuple(VALUES[: self.bounds.values])
         self.quorums = self.quorums_of(self.uids)
+        self.checker = RoleChecker(self.uids, self.quorums, self.checked)
         lowest = CRASH_BITS + BITS * len(self.uids)
         self.network = RoleNetwork(self.uids, lowest=1 << lowest)
         self.locals = [self._local_states(position) for position in range(len(self.uids))]
@@ -85,7 +85,6 @@ class RolesModel(Model[int, Event]):
             if self.learners_apart
             else None
         )
-        self.checker = RoleChecker(self.uids, self.quorums, self.checked)
         self._verdict_on = cache(self._check)
         self.sometimes = dict(self._expectations())
 
@@ -97,7 +96,7 @@ class RolesModel(Model[int, Event]):
             roles=self.roles,
             rounds=self.bounds.rounds,
             learners_apart=learners_apart,
-            checked=self.checked,
+            checker=self.checker,
         )
 
     def _local_states(self, position: int) -> LocalStates:

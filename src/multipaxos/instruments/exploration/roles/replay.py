@@ -9,7 +9,7 @@ from composable_paxos import Accept, Accepted, Message, Nack, PeerID, Prepare, P
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.links import DurableState, RequestID
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.exploration.roles.checker import choices
+from multipaxos.instruments.exploration.roles.checker import LINK, choices
 from multipaxos.instruments.exploration.roles.learners import Belief
 from multipaxos.instruments.exploration.roles.model import RolesModel
 from multipaxos.instruments.exploration.roles.server import (
@@ -24,7 +24,6 @@ from multipaxos.instruments.exploration.roles.server import (
     Sent,
     Timeout,
 )
-from multipaxos.instruments.exploration.roles.vote_checks import LINK
 from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
 from multipaxos.trace import TraceObserver
 

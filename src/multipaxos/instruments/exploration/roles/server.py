@@ -6,7 +6,7 @@ of local state and event, and caches the result.
 """
 
 from collections import deque
-from collections.abc import Collection, Hashable
+from collections.abc import Hashable
 from dataclasses import KW_ONLY, dataclass, field
 from typing import TypeAlias
 
@@ -25,7 +25,8 @@ from composable_paxos import (
 )
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.exploration.contents import content_of, copy_of
-from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, broken_by
+from multipaxos.instruments.exploration.roles.checker import LINK, Broken, RoleChecker
+from multipaxos.instruments.invariants.violation import violation_of
 
 Reply: TypeAlias = Prepare | Promise | Accept | Accepted | Nack | Resolution | None
 
@@ -141,7 +142,7 @@ class RoleServer:
     roles: type[PaxosInstance]
     rounds: int
     learners_apart: bool
-    checked: Collection[str]
+    checker: RoleChecker
 
     def initial(self) -> Local:
         """Return the server as it starts for the first time."""
@@ -164,7 +165,7 @@ class RoleServer:
         content = content_of(instance)
         if content == before.content:
             return None
-        broken = broken_by(before.saved, instance.state, (), checked=self.checked, uid=self.uid)
+        broken = self.checker.check_step(self.uid, before.saved, instance.state, ())
         return RoleTransition(after=Local(before.rounds, content, broken, instance), sent=())
 
 
@@ -201,14 +202,10 @@ class _Run:
 
     def end(self, assertion: AssertionError | None = None) -> RoleTransition | None:
         server, before, state = self.server, self.before, self.instance.state
-        broken = broken_by(
-            before.saved,
-            state,
-            [sent.envelope for sent in self.sent],
-            checked=server.checked,
-            uid=server.uid,
-            assertion=assertion,
-        )
+        sent = [each.envelope for each in self.sent]
+        broken = server.checker.check_step(server.uid, before.saved, state, sent)
+        if assertion and (failed := violation_of(assertion)).name in server.checker.checked:
+            broken = failed.name, failed.explanation
         after = Local(self.rounds, content_of(self.instance), broken, self.instance)
         if after.content == before.content and not self.sent and broken is None:
             return None
