@@ -1,6 +1,5 @@
 """
 The model of whole servers: a few links, with leases, restarts and clients.
 
-Reading order: bounds, events, model, server, states, history; checker, cached_checker; replay,
-case.
+Reading order: bounds, events, model, server, states, history; checker; replay, case.
 """

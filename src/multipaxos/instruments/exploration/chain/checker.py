@@ -4,26 +4,37 @@ Checks one step of a server against I1 to I9.
 The checkers are the simulator's, which normally watch a run event by event. Here there is only a
 state, so they are fed the votes that it shows: on the disks, and in the messages that can still be
 delivered. Links that all servers have closed come from the past's list of chosen links.
+
+Each such fact has a bit, so combining the facts of several servers is a bitwise OR. Many states
+show the same facts, and most verdicts come from a cache.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
-from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise, ProposalID
-from multipaxos.chain.effects import Outbox
-from multipaxos.chain.links import DurableState, EarlyVote, tag_of
+from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise, ProposalID, Quorums
+from multipaxos.chain.links import DurableState, EarlyVote, Link, tag_of
 from multipaxos.chain.messages import Envelope
+from multipaxos.composition import choice_in
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.instruments.exploration.chain.history import History
-from multipaxos.instruments.exploration.chain.states import Transition
-from multipaxos.instruments.invariants.cluster import VOTES, Invariants, ServerCheck
+from multipaxos.instruments.exploration.chain.server import ChainServer
+from multipaxos.instruments.exploration.chain.states import Local, Outcome, Transition
+from multipaxos.instruments.exploration.contents import Numbering
+from multipaxos.instruments.exploration.roles.network import single_bits
+from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants, ServerCheck, ShownDisk
+from multipaxos.instruments.invariants.quorums import QuorumsInUse
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.votes import Votes
 from multipaxos.speed.pipelining import AcceptedEarly
 
 T = TypeVar("T")
+
+CheckResult: TypeAlias = tuple[InvariantViolation | None, tuple[tuple[int, Link], ...]]
+"""A step's violation or None, and the links that became chosen in the step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +75,6 @@ def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
         yield Fact(message.link, uid, life, message)
 
 
-def told_by(outbox: Outbox, disk: DurableState) -> tuple[object, ...]:
-    """Return all that the checkers see of *outbox* and of the *disk* before it."""
-    votes = tuple(event for event in outbox.events if event.kind in VOTES)
-    left = tuple((part.send, part.answers) for part in parts_of(outbox))
-    return disk, outbox.save, votes, left
-
-
 def tell(votes: Votes, link: int, facts: Collection[Fact]) -> None:
     """Feed *votes* all *facts* about *link* from before a step."""
 
@@ -100,21 +104,118 @@ def tell(votes: Votes, link: int, facts: Collection[Fact]) -> None:
             votes.promise_reached(link, proposal_id, uid)
 
 
-def check_step(
-    checkers: Invariants, uid: PeerID, step: Transition, past: History, bounds: ChainBounds
-) -> None:
-    """Check *step* of server *uid*, which follows *past*. Raises InvariantViolation."""
-    disk = checkers.disks[uid]
-    disk.state, disk.life = step.outboxes[0][0], step.losses
-    check = ServerCheck(checkers, uid, disk)
-    for _, outbox in step.outboxes:
-        for envelope in () if outbox.early is None else outbox.early.send:
-            check.sent(envelope)
-        if outbox.save is not None:
-            disk.state = outbox.save.state
-            check.saved(outbox)
-        for envelope in outbox.send:
-            check.sent(envelope)
-        for answer in (answer for part in parts_of(outbox) for answer in part.answers):
-            call, command = bounds.request(answer.request_id)
-            checkers.check_return(uid, command, answer, earlier=past.calls[call].outcome)
+class CachedChecker:
+    """
+    The verdicts on the steps of *servers*.
+
+    State: the cached verdicts, the known facts, and the bit set of the facts about each link.
+    """
+
+    def __init__(self, bounds: ChainBounds, servers: Sequence[ChainServer]) -> None:
+        """Begin without a verdict."""
+        self.bounds = bounds
+        self.servers = servers
+        self.quorums = QuorumsInUse(bounds.uids, Quorums.majority(bounds.founders))
+        for uid, server in zip(bounds.uids, servers, strict=True):
+            self.quorums.choose(uid, choice_in(server.stage.replica_class, bounds.founders))
+        self._verdicts: dict[object, CheckResult] = {}
+        self._facts = Numbering[Fact]()
+        self._about: dict[int, int] = {}
+        self._in_mail: list[list[int]] = [[] for _ in servers]
+        """For each server, the facts in each message to it."""
+
+    def shown_in(self, state: Sequence[int]) -> list[int]:
+        """Return the facts that each server shows in *state*, as bits."""
+        shown = []
+        for server in self.servers:
+            local = server.locals[state[server.index]]
+            if local.shown is None:
+                local.shown = self._shown_by(server, local)
+            shown.append(local.shown)
+        return shown
+
+    def bits_about(self, links: Iterable[int]) -> int:
+        """Return the bit set of all known facts about *links*."""
+        bits = 0
+        for link in links:
+            bits |= self._about.get(link, 0)
+        return bits
+
+    def check(self, n: int, outcome: Outcome, past: History, shown: int) -> CheckResult:
+        """Return the verdict on *outcome* at server *n*, given *past* and the facts *shown*."""
+        step = outcome.step
+        if step.failure is not None:
+            return step.failure, ()
+        key = (n, step.told, shown, past.chosen, past.calls if step.answers else ())
+        verdict = self._verdicts.get(key)
+        if verdict is None:
+            verdict = self._verdicts[key] = self._hear(past, n, outcome, shown)
+        return verdict
+
+    def checkers(self, on_chosen: Callable[[ChosenLink], None]) -> Invariants:
+        """Return new checkers that know link 0."""
+        checkers = Invariants(
+            {uid: ShownDisk() for uid in self.bounds.uids},
+            machine=self.bounds.machine,
+            sessions_max=self.bounds.settings.sessions_max,
+            on_chosen=on_chosen,
+            quorums=self.quorums,
+        )
+        checkers.take_as_chosen(0, self.servers[0].stage.founding)
+        return checkers
+
+    def _hear(self, past: History, n: int, outcome: Outcome, shown: int) -> CheckResult:
+        newly_chosen: list[ChosenLink] = []
+        checkers = self.checkers(newly_chosen.append)
+        for link, value in past.chosen:
+            checkers.take_as_chosen(link, value)
+        try:
+            # A step may span several links: a decision is saved with the next vote, and one
+            # message may both report a decision and ask for a vote on the next link.
+            for link in outcome.links:
+                tell(checkers.votes, link, self._facts_of(shown & self.bits_about((link,))))
+            newly_chosen.clear()
+            self._play(checkers, self.bounds.uids[n], outcome.step, past)
+        except InvariantViolation as violation:
+            return violation, ()
+        return None, tuple((one.link, one.value) for one in newly_chosen)
+
+    def _play(self, checkers: Invariants, uid: PeerID, step: Transition, past: History) -> None:
+        """Check *step* of server *uid*, which follows *past*. Raises InvariantViolation."""
+        disk = checkers.disks[uid]
+        disk.state, disk.life = step.outboxes[0][0], step.losses
+        check = ServerCheck(checkers, uid, disk)
+        for _, outbox in step.outboxes:
+            for envelope in () if outbox.early is None else outbox.early.send:
+                check.sent(envelope)
+            if outbox.save is not None:
+                disk.state = outbox.save.state
+                check.saved(outbox)
+            for envelope in outbox.send:
+                check.sent(envelope)
+            for answer in (answer for part in parts_of(outbox) for answer in part.answers):
+                call, command = self.bounds.request(answer.request_id)
+                checkers.check_return(uid, command, answer, earlier=past.calls[call].outcome)
+
+    # -- facts as bits -----------------------------------------------------------------------------
+
+    def _shown_by(self, server: ChainServer, local: Local) -> int:
+        process = server.processes[local.process]
+        shown = self._bits_of(facts_on(process.disk, server.stage.membership.uid, process.losses))
+        in_mail = self._in_mail[server.index]
+        for place in range(len(in_mail), len(server.mail)):
+            in_mail.append(self._bits_of(facts_in(server.mail[place], server.sent_after[place])))
+        for bit in single_bits(local.inbox):
+            shown |= in_mail[bit.bit_length() - 1]
+        return shown
+
+    def _bits_of(self, facts: Iterable[Fact]) -> int:
+        bits = 0
+        for fact in facts:
+            bit = 1 << self._facts[fact]
+            self._about[fact.link] = self._about.get(fact.link, 0) | bit
+            bits |= bit
+        return bits
+
+    def _facts_of(self, bits: int) -> list[Fact]:
+        return [fact for fact, place in self._facts.items() if bits >> place & 1]

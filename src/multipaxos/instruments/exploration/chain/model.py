@@ -17,7 +17,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import DurableState, NewMaster
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
-from multipaxos.instruments.exploration.chain.cached_checker import CachedChecker
+from multipaxos.instruments.exploration.chain.checker import CachedChecker
 from multipaxos.instruments.exploration.chain.clock import Clocks
 from multipaxos.instruments.exploration.chain.events import (
     Call,

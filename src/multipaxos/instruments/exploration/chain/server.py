@@ -10,10 +10,10 @@ from dataclasses import dataclass, replace
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.effects import Outbox
+from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import Answered, CatchUp, Decided, Envelope, Forward, Sync
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
-from multipaxos.instruments.exploration.chain.checker import told_by
 from multipaxos.instruments.exploration.chain.clock import Clocks, timer_bit
 from multipaxos.instruments.exploration.chain.events import (
     Call,
@@ -40,6 +40,7 @@ from multipaxos.instruments.exploration.chain.states import (
 )
 from multipaxos.instruments.exploration.contents import Contents
 from multipaxos.instruments.exploration.roles.network import single_bits
+from multipaxos.instruments.invariants.cluster import VOTES
 from multipaxos.instruments.invariants.names import NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.speed.heartbeats import RenewLease
@@ -239,7 +240,7 @@ class ChainServer:
             return None
         outboxes = tuple(played.outboxes)
         first, last = outboxes[0][0], played.process.disk
-        told = self.contents.of(tuple(told_by(outbox, disk) for disk, outbox in outboxes))
+        told = self.contents.of(tuple(_told_by(outbox, disk) for disk, outbox in outboxes))
         # Steps that look the same to the checkers share their outboxes, which saves much memory.
         number, outboxes = self._told.setdefault(
             (told, played.process.losses), (len(self._told), outboxes)
@@ -351,3 +352,10 @@ class ChainServer:
 def _only_sends(step: Transition, process: int) -> bool:
     """Tell whether *step* leaves *process*, the clocks, the clients and the votes unchanged."""
     return step.process == process and not (step.move or step.answers or step.votes)
+
+
+def _told_by(outbox: Outbox, disk: DurableState) -> tuple[object, ...]:
+    """Return all that the checkers see of *outbox* and of the *disk* before it."""
+    votes = tuple(event for event in outbox.events if event.kind in VOTES)
+    left = tuple((part.send, part.answers) for part in parts_of(outbox))
+    return disk, outbox.save, votes, left

@@ -87,7 +87,7 @@ class Local:
     *believes* is the timer of the lease under which it would answer reads alone, or 0. The other
     fields are caches. *outcomes* are the results of its events, and *targets* the local states that
     they lead to. *echo* holds the replies that change nothing, *received* the state after more mail
-    has arrived, and *shown* the votes that others can see (see :mod:`.cached_checker`).
+    has arrived, and *shown* the votes that others can see (see :mod:`.checker`).
     """
 
     process: int
