@@ -20,9 +20,9 @@ from multipaxos.instruments.exploration.chain.clock import (
 )
 from multipaxos.instruments.exploration.chain.process import Chance, Process
 from multipaxos.instruments.exploration.contents import copy_of
+from multipaxos.instruments.exploration.step_trace import CLUSTER
 from multipaxos.machines.state_machine import Command
 
-CLUSTER = "explored"
 FIRST_CHAIN = "explored-chain"
 
 OVER = tuple(

@@ -8,13 +8,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from composable_paxos import Accept, Accepted, PeerID
+from composable_paxos import Accept, Accepted
 from multipaxos.chain.effects import Answer, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import quorums_in
 from multipaxos.instruments.exploration.chain.events import (
-    CLUSTER,
     Call,
     Event,
     Fire,
@@ -27,9 +26,9 @@ from multipaxos.instruments.exploration.chain.events import (
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel
 from multipaxos.instruments.exploration.chain.process import Process
 from multipaxos.instruments.exploration.contents import WHOLE
+from multipaxos.instruments.exploration.step_trace import StepTrace
 from multipaxos.instruments.invariants.records import ChosenLink
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.events import TraceObserver
 from multipaxos.trace.quorums import told_quorums
@@ -96,7 +95,6 @@ def _echoes(
                 yield (n, Receive(envelope)), new
 
 
-CLOCK = "steps"
 CLAIMS = {
     EventKind.LEASE_BEGAN.value: None,
     EventKind.FOREIGN_LEASE.value: Timer.FOREIGN_LEASE.value,
@@ -104,38 +102,25 @@ CLAIMS = {
 """The events that claim a lease, each with the timer that ends it (None: the event names it)."""
 
 
-class ChainReplay:
+class ChainReplay(StepTrace):
     """
     Replays a path and records its trace.
 
-    State: the *trace* so far, and *step* the current step. *arrived* holds the delivered
-    messages, and *votes* finds the chosen links.
+    State: the servers' *processes*, and the *votes*, which find the chosen links.
     """
 
     def __init__(self, model: ChainModel, about: Mapping[str, object]) -> None:
         """Begin with the header, in which *about* describes the run, and the servers' start."""
+        quorums = quorums_in(model.servers[0].stage.replica_class, model.bounds.founders)
+        super().__init__(model.bounds.uids, {**told_quorums(quorums), **about})
         self.model = model
-        self.trace = TraceList()
-        self.step = 0
-        self.arrived: set[object] = set()
-        self.quorums = quorums_in(model.servers[0].stage.replica_class, model.bounds.founders)
-        self._numbers: dict[object, int] = {}
-        self.everything = self._watcher("")
-        self.watchers = [self._watcher(uid) for uid in model.bounds.uids]
         checkers = model.checker.checkers(lambda _: None)
         self.votes, self._applied = checkers.votes, checkers.applied
         self.votes.on_chosen, self.votes.on_violation = self._chosen, lambda _: None
-        self.everything.header(
-            "exploration",
-            cluster=CLUSTER,
-            servers=model.bounds.uids,
-            clock=CLOCK,
-            about={**told_quorums(self.quorums), **about},
-        )
         self.processes = []
         for n, server in enumerate(model.servers):
             played = server.stage.start()
-            self.watchers[n].started(memory=True)
+            self.watchers[self.model.bounds.uids[n]].started(memory=True)
             self._tell(n, played)
             self.processes.append(played.process)
 
@@ -146,7 +131,7 @@ class ChainReplay:
             self._tell_cause(n, event)
             played = self.model.servers[n].stage.play(self.processes[n], event)
             if isinstance(event, Forget):
-                watcher = self.watchers[n]
+                watcher = self.watchers[self.model.bounds.uids[n]]
                 watcher.record("crashed", {})
                 watcher.record("wiped", {})
                 watcher.started(memory=False)
@@ -154,21 +139,11 @@ class ChainReplay:
             self.processes[n] = played.process
         return _with_ends(self.trace.events, self.step + 1)
 
-    def _watcher(self, uid: PeerID) -> TraceObserver:
-        return NumberingObserver(uid, lambda: float(self.step), [self.trace], number=self._number)
-
-    def _number(self, envelope: Envelope) -> int:
-        return self._numbers.setdefault(WHOLE.of(envelope), len(self._numbers) + 1)
-
     def _tell_cause(self, n: int, event: Event) -> None:
-        watcher = self.watchers[n]
+        watcher = self.watchers[self.model.bounds.uids[n]]
         match event:
             case Receive(envelope):
-                key = WHOLE.of(envelope)
-                if key in self.arrived:
-                    watcher.duplicated(envelope)
-                self.arrived.add(key)
-                watcher.delivered(envelope)
+                self._tell_arrival(envelope)
             case Fire(timer):
                 watcher.timer_fired(timer)
             case Call(request_id, command):
@@ -182,7 +157,7 @@ class ChainReplay:
                     watcher.timer_fired(lease)
 
     def _tell(self, n: int, played: Played, *, is_restart: bool = False) -> None:
-        watcher = self.watchers[n]
+        watcher = self.watchers[self.model.bounds.uids[n]]
         for place, (_, outbox) in enumerate(played.outboxes):
             if place == played.before_crash and is_restart:
                 watcher.record("crashed", {})
@@ -224,7 +199,7 @@ class ChainReplay:
             self.votes.accepted(link, message.proposal_id, message.value, message.acceptor, life=0)
 
     def _chosen(self, chosen: ChosenLink) -> None:
-        self.everything.record("chosen", chosen.traced)
+        self.watchers[""].record("chosen", chosen.traced)
         # A link that applies a request twice is the violation that this path ends with.
         with suppress(InvariantViolation):
             self._applied.extend()

@@ -8,7 +8,6 @@ from typing import Any
 from composable_paxos import Accept, Accepted, Message, Nack, PeerID, Prepare, Promise, Resolution
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.links import DurableState, RequestID
-from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.exploration.roles.checker import LINK, choices
 from multipaxos.instruments.exploration.roles.learners import Belief
 from multipaxos.instruments.exploration.roles.model import RolesModel
@@ -24,41 +23,32 @@ from multipaxos.instruments.exploration.roles.server import (
     Sent,
     Timeout,
 )
-from multipaxos.instruments.simulation.servers.observers import NumberingObserver, TraceList
-from multipaxos.trace import TraceObserver
+from multipaxos.instruments.exploration.step_trace import StepTrace
 
-CLUSTER = "explored"
 TIMERS = {Timeout: Timer.BACKOFF, Repeat: Timer.RETRANSMIT}
 
 
-class RoleReplay:
+class RoleReplay(StepTrace):
     """
     Replays a path on servers that also learn, and records its trace.
 
-    State: the *trace* so far, *step* the current step, and *local* each server's state.
-    *sent* holds the messages by content and receiver, *arrived* the delivered ones, and *chosen*
-    the chosen proposals.
+    State: *local* is each server's state. *sent* holds the messages by content and receiver, and
+    *chosen* the chosen proposals.
     """
 
     def __init__(self, model: RolesModel, about: Mapping[str, object]) -> None:
         """Begin with the header, in which *about* describes the run."""
+        super().__init__(model.uids, about)
         self.quorums = model.quorums
         self.servers = {uid: model.new_server(uid, learners_apart=False) for uid in model.uids}
         self.local: dict[PeerID, Local] = {}
-        self.trace = TraceList()
-        self.step = 0
-        self.ids: dict[Envelope, int] = {}
-        self.arrived: set[Envelope] = set()
         self.sent: dict[tuple[Message, PeerID], Sent] = {}
         self.accepted: dict[Accepted, None] = {}
         self.chosen: set[object] = set()
         self.calls = Counter[PeerID]()
-        self._watcher("").header(
-            "exploration", cluster=CLUSTER, servers=model.uids, clock="steps", about=about
-        )
         for uid, server in self.servers.items():
             self.local[uid] = server.initial()
-            self._watcher(uid).started(memory=True)
+            self.watchers[uid].started(memory=True)
 
     def play(self, path: Iterable[Event]) -> None:
         """Trace the steps of *path*."""
@@ -99,7 +89,7 @@ class RoleReplay:
             self.local[event.server] = step.after
 
     def _tell_cause(self, event: Event) -> None:
-        uid, watcher = event.server, self._watcher(event.server)
+        uid, watcher = event.server, self.watchers[event.server]
         match event:
             case Begin(value=value):
                 self.calls[uid] += 1
@@ -107,17 +97,13 @@ class RoleReplay:
             case Timeout() | Repeat():
                 watcher.timer_fired(TIMERS[type(event)])
             case Deliver(sent=sent):
-                envelope = replace(sent.envelope, receiver=uid)
-                if envelope in self.arrived:
-                    watcher.duplicated(envelope)
-                self.arrived.add(envelope)
-                watcher.delivered(envelope)
+                self._tell_arrival(replace(sent.envelope, receiver=uid))
             case Restart():
                 watcher.record("crashed", {})
                 watcher.started(memory=True)
 
     def _tell_step(self, uid: PeerID, before: Local, step: RoleTransition) -> None:
-        watcher = self._watcher(uid)
+        watcher = self.watchers[uid]
         if step.after.saved != before.saved:
             state = DurableState(birth=uid, instance=LINK, acceptor=step.after.saved)
             watcher.saved(Outbox(save=Save(state=state)))
@@ -136,13 +122,7 @@ class RoleReplay:
         for choice in choices(self.accepted, self.quorums):
             if (choice.proposal_id, choice.value) not in self.chosen:
                 self.chosen.add((choice.proposal_id, choice.value))
-                self._watcher("").record("chosen", choice.traced)
-
-    def _watcher(self, uid: PeerID) -> TraceObserver:
-        return NumberingObserver(uid, lambda: float(self.step), [self.trace], number=self._number)
-
-    def _number(self, envelope: Envelope) -> int:
-        return self.ids.setdefault(envelope, len(self.ids) + 1)
+                self.watchers[""].record("chosen", choice.traced)
 
 
 def _believes(local: Local, belief: Belief) -> bool:
