@@ -1,21 +1,35 @@
-"""I7 and I9: a server resolves only chosen links, and its state is the result of applying them."""
+"""I7 and I9: what a server resolves, holds, sends and answers follows from the chosen links."""
 
 from collections.abc import Iterator, Sequence
 
+from immutables import Map
+
 from composable_paxos import PeerID
-from multipaxos.chain.links import DecidedLink, Nothing, Session, Snapshot
-from multipaxos.instruments.invariants.model import ChainModel, Done
+from multipaxos.chain.effects import Answer
+from multipaxos.chain.links import Chosen, DecidedLink, Outcome, RequestID, Session, Snapshot
+from multipaxos.chain.messages import CatchUp, Decided, Envelope
+from multipaxos.instruments.invariants.model import ChainModel, Done, holds
 from multipaxos.instruments.invariants.names import AGREEMENT, APPLIED_ONCE, RESOLVED_MEANS_CHOSEN
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.instruments.invariants.results import is_remembered_as, remembered, same
-from multipaxos.instruments.invariants.shown import shown, shown_apart, shown_result, states_apart
+from multipaxos.instruments.invariants.shown import (
+    shown,
+    shown_apart,
+    shown_command,
+    shown_result,
+    states_apart,
+)
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.votes import Votes
-from multipaxos.machines.state_machine import State, StateMachine
+from multipaxos.machines.state_machine import Command, State, StateMachine
+from multipaxos.speed.parts import SnapshotPart
+
+TRANSFERS = frozenset({Decided, CatchUp, SnapshotPart})
+"""The kinds of message that carry links or state."""
 
 
 class Applied:
-    """Checks what servers resolve and apply against the chosen links and their *model*."""
+    """Checks the servers against the chosen links and their *model*."""
 
     def __init__(self, votes: Votes, machine: StateMachine, *, sessions_max: int) -> None:
         """Apply the links chosen by *votes* to a model of *machine*."""
@@ -28,10 +42,6 @@ class Applied:
         chosen = self.votes.chosen
         while (next_link := chosen.get(self.model.length)) is not None:
             self.model.add(next_link.value)
-
-    def begin_after_founding(self) -> None:
-        """Take link 0 as given: it names the chain, and changes nothing."""
-        self.model.add(Nothing())
 
     def decided(self, uid: PeerID, links: Sequence[DecidedLink], *, since: int, until: int) -> None:
         """Check the *links* that *uid* resolved on its way from instance *since* to *until*."""
@@ -138,6 +148,120 @@ class Applied:
                 APPLIED_ONCE,
                 instance - 1,
                 f"{uid} caught up with {held}; the chosen links give {right}",
+            )
+
+    def transfer(self, envelope: Envelope) -> None:
+        """Check any links or state in *envelope*, whether or not its receiver will use them."""
+        uid, message = envelope.sender, envelope.message
+        match message:
+            case Decided():
+                self.decided(uid, message.links, since=0, until=envelope.instance)
+            case CatchUp():
+                self.snapshot(uid, envelope.instance, message.snapshot, in_full=True)
+            case SnapshotPart():
+                self._check_part(uid, message)
+
+    def _check_part(self, uid: PeerID, part: SnapshotPart) -> None:
+        self.position(uid, min(part.at, self.model.length + 1))
+        entries, whole = part.snapshot.value, self.model.prefix(part.at).value
+        expected = whole
+        if isinstance(whole, Map):
+            expected = Map({key: whole[key] for key in entries if key in whole})
+        if entries != expected:
+            sent, right = states_apart(entries, expected)
+            raise InvariantViolation(
+                APPLIED_ONCE,
+                part.at - 1,
+                f"{uid} sends {sent} in part {part.number} of the state after this link; "
+                f"that state has {right}",
+            )
+
+    # -- answers to clients ------------------------------------------------------------------------
+
+    def answer(
+        self, uid: PeerID, command: Command, answer: Answer, *, earlier: Outcome | None
+    ) -> None:
+        """
+        Check what *uid* answers to a *command* against the chosen links (I7, I9).
+
+        A link is chosen once it is on a quorum's disks, and an answer reveals no more than that
+        (I8). The server need not have saved it, because its crash cannot undo what the others hold.
+
+        *earlier* is the previous answer to the same request, if any. A read must return what the
+        chain held at the link it names; the linearizability check decides whether that is recent
+        enough.
+        """
+        request_id, outcome = answer.request_id, answer.outcome
+        if not isinstance(outcome, Chosen):
+            return
+        if self.model.machine.is_read(command):
+            self._check_read(uid, request_id, command, outcome)
+            return
+        self._check_write(uid, request_id, outcome, earlier)
+
+    def _check_write(
+        self, uid: PeerID, request_id: RequestID, outcome: Chosen, earlier: Outcome | None
+    ) -> None:
+        chosen = self.votes.chosen.get(outcome.link)
+        if chosen is None and self.votes.is_chosen_unseen(outcome.link):
+            return
+        if chosen is None or not holds(chosen.value, request_id):
+            held = (
+                "nothing is chosen there" if chosen is None else f"it holds {shown(chosen.value)}"
+            )
+            raise InvariantViolation(
+                RESOLVED_MEANS_CHOSEN,
+                outcome.link,
+                f"{uid} says that request {request_id} is in it, and {held}",
+            )
+        if isinstance(earlier, Chosen) and earlier.link != outcome.link:
+            raise InvariantViolation(
+                APPLIED_ONCE,
+                outcome.link,
+                f"request {request_id} was answered with link {earlier.link} before, and by {uid} "
+                f"with link {outcome.link} now: it was applied twice",
+            )
+        self._check_result(uid, request_id, outcome)
+
+    def _check_result(self, uid: PeerID, request_id: RequestID, outcome: Chosen) -> None:
+        """I9: every retry gets the result of the first application."""
+        if outcome.link >= self.model.length:
+            return  # The trace begins in the middle of the chain, so the state is unknown.
+        done = self.model.done.get(request_id)
+        if done is None or done.link != outcome.link:
+            there = "skipped in every link" if done is None else f"applied in link {done.link}"
+            raise InvariantViolation(
+                APPLIED_ONCE,
+                outcome.link,
+                f"{uid} answers {request_id} with it, and the request was {there}",
+            )
+        told = outcome.result
+        if not (same(told, done.result) or is_remembered_as(done.result, told)):
+            raise InvariantViolation(
+                APPLIED_ONCE,
+                outcome.link,
+                f"{uid} answers {request_id} with {shown_result(told)}; by the chosen links it "
+                f"comes to {shown_result(done.result)}",
+            )
+
+    def _check_read(
+        self, uid: PeerID, request_id: RequestID, read: Command, outcome: Chosen
+    ) -> None:
+        model = self.model
+        self.position(uid, outcome.link + 1)
+        if outcome.link >= model.length:
+            return  # The trace begins in the middle of the chain, so the state is unknown.
+        form = model.machine.forms.get(read[0])
+        if form is not None and form.tells_time:
+            return
+        right = list(model.results_in(outcome.link, read))
+        if not any(same(outcome.result, result) for result in right):
+            raise InvariantViolation(
+                APPLIED_ONCE,
+                outcome.link,
+                f"{uid} answers the read {request_id} ({shown_command(read)}) with "
+                f"{shown_result(outcome.result)} as of it; by the chosen links it comes to "
+                f"{shown_result(right[0])}",
             )
 
 

@@ -16,7 +16,6 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import DurableState, EarlyVote, Link, Outcome, Snapshot, tag_of
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
-from multipaxos.instruments.invariants.answers import check_answer
 from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.instruments.invariants.durability import check_saved
 from multipaxos.instruments.invariants.leases import LeaseWatch
@@ -119,7 +118,7 @@ class Invariants:
         self, uid: PeerID, command: Command, answer: Answer, *, earlier: Outcome | None
     ) -> None:
         """Check an acknowledgement: it is in the chain, on the disk, and the same each time."""
-        self.run_check(partial(check_answer, self.applied, uid, command, answer, earlier=earlier))
+        self.run_check(partial(self.applied.answer, uid, command, answer, earlier=earlier))
 
     def _violated(self, violation: InvariantViolation) -> None:
         self.on_violation(violation)

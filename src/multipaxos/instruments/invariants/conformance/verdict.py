@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from multipaxos.chain.links import Link
+from multipaxos.chain.links import Link, Nothing
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.invariants.conformance.combined import Combined, told
 from multipaxos.instruments.invariants.conformance.feed import Feed
@@ -147,7 +147,7 @@ class _Checker:
         self.is_whole = self.gaps.first_link in (0, 1)
         if self.gaps.first_link == 1:
             # Link 0 gives the chain its name, and changes nothing.
-            self.feed.invariants.applied.begin_after_founding()
+            self.feed.invariants.applied.model.add(Nothing())
         self._limit()
         self._prepare_steps()
 

@@ -15,11 +15,11 @@ from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import Chosen, DurableState, Outcome
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.invariants.applied import TRANSFERS
 from multipaxos.instruments.invariants.leases import check_respected
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.service_steps import ServiceSteps
 from multipaxos.instruments.invariants.step_coverage import CountedSteps
-from multipaxos.instruments.invariants.transfers import TRANSFERS, check_transfer
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import Chains
@@ -112,7 +112,7 @@ class Audit:
             steps.take(steps.sent, envelope)
         elif type(envelope.message) in TRANSFERS:
             chain = self._chains.of(envelope.sender, envelope.chain_id)
-            check_transfer(envelope, chain.invariants.applied)
+            chain.invariants.applied.transfer(envelope)
 
     def began_life(self, server: SimulatedServer, before: DurableState) -> None:
         """I12: check that *server* gives up the life in *before* only for a reason."""
