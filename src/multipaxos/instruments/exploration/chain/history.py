@@ -5,8 +5,8 @@ from dataclasses import dataclass, replace
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Link, Outcome
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
-from multipaxos.instruments.invariants.history import operation_of
 from multipaxos.instruments.invariants.linearizability import Operation, check_linearizable
+from multipaxos.instruments.invariants.linearizability.operation import operation_of
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS
 

@@ -2,15 +2,15 @@
 
 import math
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain
-from typing import TypeAlias
+from operator import attrgetter
+from typing import Any, TypeAlias
 
 from multipaxos.chain.links import Chosen, Link, Outcome, Refused, RequestID, Unknown, Updates
 from multipaxos.instruments.invariants.conformance.source import BadTracesError, Line
-from multipaxos.instruments.invariants.history import operation_of
 from multipaxos.instruments.invariants.linearizability import Operation, Status
-from multipaxos.instruments.invariants.linearizability.operation import Result
+from multipaxos.instruments.invariants.linearizability.operation import Result, operation_of
 from multipaxos.machines.pipelines import NAMES, commands_of
 from multipaxos.machines.register import Register, is_bare
 from multipaxos.machines.state_machine import Command, StateMachine
@@ -54,10 +54,15 @@ def outcome_of(line: Line) -> Outcome:
 
 @dataclass(slots=True)
 class _Try:
-    """One attempt of a request at one server; *ended* when the client got an answer or left."""
+    """One attempt of a request at one server. It has an *outcome* once it has returned."""
 
     called_at: float
-    ended: tuple[float, Outcome] | None = None
+    returned_at: float | None = None
+    outcome: Outcome | None = None
+
+    def operation(self, request_id: RequestID, command: Command, **more: Any) -> Operation:
+        times: dict[str, Any] = {"called_at": self.called_at, "returned_at": self.returned_at}
+        return operation_of(request_id, command, self.outcome, **times, **more)
 
 
 @dataclass(slots=True)
@@ -93,15 +98,13 @@ class Calls:
         """Record a ``returned``; return the request's earlier chosen outcome, if any."""
         request = self._request(line)
         self.returns += 1
-        earlier = next(
-            (t.ended[1] for t in request.tries if t.ended and isinstance(t.ended[1], Chosen)), None
-        )
+        earlier = next((t.outcome for t in request.tries if isinstance(t.outcome, Chosen)), None)
         started = request.open_at.pop(line.event.server, None)
         if started is None:
             # The call was made before the trace began.
             started = _Try(BEFORE_ALL)
             request.tries.append(started)
-        started.ended = (line.event.seconds, outcome_of(line))
+        started.returned_at, started.outcome = line.event.seconds, outcome_of(line)
         return earlier
 
     def called_at(self, line: Line) -> float:
@@ -111,7 +114,7 @@ class Calls:
     @property
     def open_count(self) -> int:
         """The number of unanswered requests."""
-        return sum(all(t.ended is None for t in r.tries) for r in self._requests.values())
+        return sum(all(t.outcome is None for t in r.tries) for r in self._requests.values())
 
     def history(self, links: Mapping[int, Link]) -> list[Operation]:
         """Return the clients' history; the chosen *links* show what became of each request."""
@@ -157,20 +160,15 @@ class Calls:
         self, request_id: RequestID, request: _Request, held: "_Held | None"
     ) -> Iterable[Operation]:
         if self.machine.is_read(request.command):
-            for one in request.tries:
-                yield _operation(request_id, request.command, one, tries=1)
-            return
-        good = [t for t in request.tries if t.ended and isinstance(t.ended[1], Chosen)]
-        is_refused = all(t.ended and isinstance(t.ended[1], Refused) for t in request.tries)
-        ended = request.tries[-1].ended
-        if good:
-            ended = min((t.ended for t in good if t.ended), key=lambda end: end[0])
-        called_at = min(t.called_at for t in request.tries)
-        whole = _Try(called_at, ended)
+            return [one.operation(request_id, request.command) for one in request.tries]
+        good = [t for t in request.tries if isinstance(t.outcome, Chosen)]
+        is_refused = all(isinstance(t.outcome, Refused) for t in request.tries)
+        last = min(good, key=attrgetter("returned_at"), default=request.tries[-1])
+        whole = replace(last, called_at=min(t.called_at for t in request.tries))
         tries = 1 if good or is_refused else 2
         link = None if held is None else held[0]
         command = held[1] if held is not None and _withdraws(held[1]) else request.command
-        yield _operation(request_id, command, whole, tries=tries, link=link)
+        return [whole.operation(request_id, command, tries=tries, link=link)]
 
     def _request(self, line: Line) -> _Request:
         name = str(line.event.fields["request"])
@@ -200,21 +198,6 @@ def _held_by(links: Mapping[int, Link]) -> dict[RequestID, _Held]:
             for update in link.updates:
                 held.setdefault(update.request_id, (number, update.command))
     return held
-
-
-def _operation(
-    request_id: RequestID, command: Command, one: _Try, *, tries: int, link: int | None = None
-) -> Operation:
-    ended_at, outcome = one.ended or (None, None)
-    return operation_of(
-        request_id,
-        command,
-        outcome,
-        called_at=one.called_at,
-        returned_at=ended_at,
-        tries=tries,
-        link=link,
-    )
 
 
 def _one_by_one(operation: Operation) -> Iterable[tuple[Command, Result]]:

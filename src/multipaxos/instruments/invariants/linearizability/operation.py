@@ -8,6 +8,7 @@ from typing import Final, Literal, TypeAlias
 
 from typing_extensions import override
 
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.invariants.shown import shown_command, shown_result
 from multipaxos.machines import state_machine
@@ -85,3 +86,32 @@ class Operation:
 
 History: TypeAlias = Sequence[Operation]
 """What all clients of one cluster asked and were told, in any order."""
+
+
+def operation_of(
+    request_id: RequestID,
+    command: Command,
+    outcome: Outcome | None,
+    *,
+    called_at: float,
+    returned_at: float | None,
+    tries: int = 1,
+    link: int | None = None,
+) -> Operation:
+    """
+    Return the operation for *request_id*; an *outcome* of None means no answer yet.
+
+    A refusal after several *tries* leaves the outcome unknown, because an earlier try may have
+    succeeded. *link* is the link that holds the request, if an observer knows it.
+    """
+    chosen = outcome if isinstance(outcome, Chosen) else None
+    is_refused = isinstance(outcome, Refused) and tries == 1
+    return Operation(
+        name=str(request_id),
+        command=command,
+        status=Status.OK if chosen else Status.REFUSED if is_refused else Status.UNKNOWN,
+        result=UNTOLD if chosen is None else chosen.result,
+        called_at=called_at,
+        returned_at=math.inf if returned_at is None else returned_at,
+        link=link if chosen is None else chosen.link,
+    )

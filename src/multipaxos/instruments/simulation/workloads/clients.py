@@ -6,8 +6,8 @@ from functools import partial
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen
-from multipaxos.instruments.invariants.history import operation_of
 from multipaxos.instruments.invariants.linearizability import Operation
+from multipaxos.instruments.invariants.linearizability.operation import operation_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.workloads.schedule import Request
