@@ -1,7 +1,7 @@
 """
 Whether what the clients saw fits one order of single steps (I11 Linearizable).
 
-Read it in this order: operation, stepping, parts, links, alike, search, detours, explanation.
+Read it in this order: operation, stepping, parts, alike, search, detours, explanation.
 With interchange, edn and porcupine a history is written for other checkers; with edn_values and
 reading one is read from a file.
 """

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from multipaxos.instruments.invariants.linearizability.operation import Operation
+from multipaxos.instruments.invariants.linearizability.parts import connected_keys
 from multipaxos.instruments.invariants.linearizability.stepping import fits, step
 from multipaxos.machines.state_machine import State, StateMachine
 
@@ -39,8 +40,8 @@ class Detours:
     """The budget of the whole search."""
 
     def __post_init__(self) -> None:
-        self._keys = [frozenset(self.machine.keys(o.command)) for o in self.definite]
-        self._optional_keys = [frozenset(self.machine.keys(o.command)) for o in self.optional]
+        self._keys = [self.machine.keys(o.command) for o in self.definite]
+        self._optional_keys = [self.machine.keys(o.command) for o in self.optional]
         self._by_link = sorted(range(len(self.optional)), key=self._promising)
 
     def of(
@@ -119,21 +120,13 @@ class Detours:
             for index in self._by_link
             if not used >> index & 1 and self.optional[index].called_at <= earliest_return
         ]
-        if not all(self._keys[index] for index in indices):
+        wanted = [self._keys[index] for index in indices]
+        offered = [self._optional_keys[index] for index in waiting]
+        if not all((*wanted, *offered)):
             return waiting
-        keys = frozenset[str]().union(*(self._keys[index] for index in indices))
-        while True:
-            found = [
-                index
-                for index in waiting
-                if not self._optional_keys[index] or self._optional_keys[index] & keys
-            ]
-            if not all(self._optional_keys[index] for index in found):
-                return waiting
-            wider = keys.union(*(self._optional_keys[index] for index in found))
-            if wider == keys:
-                return found
-            keys = wider
+        groups = connected_keys({*wanted, *offered})
+        keys = set[str]().union(*(groups[first] for first, *_ in wanted))
+        return [index for index in waiting if not keys.isdisjoint(self._optional_keys[index])]
 
     def _different(self, available: Sequence[int], done: int) -> Iterator[int]:
         """Yield those not *done*; among interchangeable ones, only the first called."""

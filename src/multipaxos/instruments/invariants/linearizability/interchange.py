@@ -28,7 +28,7 @@ class Asked:
     value: Value
 
 
-NAMES = {
+FUNCTIONS = {
     ("GET", 0): "read",
     ("SET", 1): "write",
     ("CAS", 1): "cas",
@@ -50,7 +50,7 @@ def asked(command: Command, machine: StateMachine) -> Asked:
     has_key = isinstance(machine, Dictionary) or not is_bare(command)
     if has_key and arguments and isinstance(machine, Register | Dictionary):
         key, *arguments = arguments
-    function = NAMES.get((name, len(arguments)))
+    function = FUNCTIONS.get((name, len(arguments)))
     if function is None or not isinstance(machine, Register | Dictionary):
         return Asked(name.lower(), None, command[1:])
     return Asked(function, key, _value(function, arguments))

@@ -29,7 +29,7 @@ def parts_of(operations: Sequence[Operation], machine: StateMachine) -> list[Par
     keys = [machine.keys(operation.command) for operation in operations]
     if not all(keys):
         return [Part((), tuple(operations))]
-    groups = _joined(keys)
+    groups = connected_keys(keys)
     members: dict[int, list[Operation]] = {}
     for operation, (first, *_) in zip(operations, keys, strict=True):
         members.setdefault(id(groups[first]), []).append(operation)
@@ -40,7 +40,7 @@ def parts_of(operations: Sequence[Operation], machine: StateMachine) -> list[Par
     ]
 
 
-def _joined(several: Iterable[tuple[str, ...]]) -> dict[str, set[str]]:
+def connected_keys(several: Iterable[tuple[str, ...]]) -> dict[str, set[str]]:
     """Return, for each key, the set of keys connected to it."""
     groups: dict[str, set[str]] = {}
     for keys in several:

@@ -16,6 +16,7 @@ from typing import Any
 
 from multipaxos.instruments.invariants.linearizability.edn import OTHER_VALUE
 from multipaxos.instruments.invariants.linearizability.edn_values import Name, edn_values
+from multipaxos.instruments.invariants.linearizability.interchange import FUNCTIONS
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
     BadHistoryError,
@@ -28,14 +29,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.units import Pipelined
 
-COMMANDS = {
-    "read": "GET",
-    "write": "SET",
-    "cas": "CAS",
-    "delete": "DEL",
-    "increment": "INCRBY",
-    "append": "APPEND",
-}
+COMMANDS = {function: name for (name, _), function in FUNCTIONS.items()}
 """What the functions of one key are called here."""
 
 OPTIONAL = ("result", "called_at", "returned_at")

@@ -6,14 +6,13 @@ memory of the configurations already seen (Testing for Linearizability, 2017).
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.invariants.linearizability.alike import alike
 from multipaxos.instruments.invariants.linearizability.detours import Detour, Detours
-from multipaxos.instruments.invariants.linearizability.links import links_explain
 from multipaxos.instruments.invariants.linearizability.operation import History, Operation, Status
 from multipaxos.instruments.invariants.linearizability.parts import Part, parts_of
 from multipaxos.instruments.invariants.linearizability.stepping import changes_nothing, fits, step
@@ -84,6 +83,32 @@ def find_impasse(history: History, machine: StateMachine) -> Impasse | None:
     if undecided:
         raise undecided[0]
     return None
+
+
+def links_explain(operations: Sequence[Operation], machine: StateMachine, initial: State) -> bool:
+    """
+    Tell whether the links' order explains *operations*, beginning with *initial*.
+
+    This is the fast path: it suffices for any history of a correct cluster. If this order fails,
+    another may still succeed. A read follows the writes of its link. An unanswered request that is
+    in no link is assumed not to have happened.
+    """
+    if any(o.link is None for o in operations if o.status is Status.OK):
+        return False
+    state = initial
+    newest_call = -math.inf
+    linked = [o for o in operations if o.link is not None]
+    for operation in sorted(
+        linked, key=lambda o: (o.link, machine.is_read(o.command), o.called_at)
+    ):
+        # No earlier operation in the order may have been called after this one took effect.
+        if operation.known_at < newest_call:
+            return False
+        newest_call = max(newest_call, operation.called_at)
+        state, result = step(machine, state, operation)
+        if operation.status is Status.OK and not fits(operation, result):
+            return False
+    return True
 
 
 def _tells(operation: Operation, machine: StateMachine) -> bool:
