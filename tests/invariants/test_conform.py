@@ -2,6 +2,7 @@
 
 import copy
 import json
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -14,12 +15,7 @@ from tests.invariants.traces import Fields, counted, find, split, worked, write
 from multipaxos.cli import main
 from multipaxos.composition import compose, strategy_names, with_quorums
 from multipaxos.instruments.diagram.reading import with_choices
-from multipaxos.instruments.invariants.conformance import (
-    BadTracesError,
-    Verdict,
-    judge,
-    source,
-)
+from multipaxos.instruments.invariants.conformance import BadTracesError, Verdict, judge, source
 from multipaxos.instruments.invariants.linearizability import find_violation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
@@ -562,7 +558,7 @@ def test_the_command_tells_what_is_broken_and_where(tmp_path: Path, files: Files
 
     assert code == 1
     assert "I5 AcceptedWithinPromise  broken" in output
-    assert f"B.ndjson:{place + 1}: B saved link" in output.replace("\n", "")
+    assert re.search(rf"B.ndjson:{place + 1}: at [\d.]+ s, B saves", output.replace("\n", ""))
 
 
 def test_the_command_writes_histories_and_the_merged_trace(tmp_path: Path, files: Files) -> None:

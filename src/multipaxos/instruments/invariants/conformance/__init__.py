@@ -1,7 +1,7 @@
 """
 Checks the traces of real servers with the same checkers as the simulator.
 
-Read it in this order: source, headers, merge, gaps, calls, feed, verdict.
+Read it in this order: source, merge, gaps, calls, feed, verdict.
 """
 
 from multipaxos.instruments.invariants.conformance.source import BadTracesError

@@ -7,10 +7,13 @@ if the servers share a clock; otherwise their order is unknown.
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from math import inf
 
 from multipaxos.chain.events import EventKind
+from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.invariants.conformance.source import Line, Source, content, lines_of
+from multipaxos.trace import TraceEvent
 
 SAID: frozenset[str] = frozenset({"chosen", *(kind.value for kind in EventKind)})
 """The events that a server traces together with a save, before it sends anything."""
@@ -72,3 +75,47 @@ class Merge:
             if is_told and content(line) not in self._has_left:
                 self.unsent.append(line)
         return line
+
+
+class Combined:
+    """
+    The *events* of all sources, for a viewer that wants one trace.
+
+    Instants of choice are added unless the engine recorded them. Without a common clock, an event's
+    time is its position in the order.
+    """
+
+    def __init__(
+        self, sources: Sequence[Source], clocks: Sequence[str], servers: Sequence[str]
+    ) -> None:
+        """Begin with a header that stands for all of them."""
+        lines = lines_of(sources)
+        self._has_one_clock = len(clocks) == 1
+        self._adds_choices = all(line.event.kind != "chosen" for line in lines)
+        fields = {
+            **lines[0].event.fields,
+            "servers": list(servers),
+            "clock": clocks[0] if self._has_one_clock else "order of causes",
+            "about": {"merged": [str(source.path) for source in sources]},
+        }
+        begin = min(line.event.seconds for line in lines) if self._has_one_clock else 0.0
+        self.events = [TraceEvent(seconds=begin, server="", kind="trace", fields=fields)]
+
+    def add(self, line: Line) -> None:
+        """Append the event of *line*, unless it is a header."""
+        event = line.event
+        if event.kind == "trace":
+            return
+        seconds = event.seconds if self._has_one_clock else float(len(self.events))
+        self.events.append(replace(event, seconds=seconds))
+
+    def choose(self, chosen: ChosenLink) -> None:
+        """Add a choice right behind the save that made it, which is the newest one."""
+        if not self._adds_choices:
+            return
+        place = len(self.events)
+        while place > 1 and self.events[place - 1].kind != "saved":
+            place -= 1
+        seconds, server = self.events[place - 1].seconds, chosen.acceptors[-1]
+        choice = TraceEvent(seconds=seconds, server=server, kind="chosen", fields=chosen.traced)
+        self.events.insert(place, choice)

@@ -6,15 +6,15 @@ from pathlib import Path
 
 from multipaxos.chain.links import Link, Nothing
 from multipaxos.chain.settings import Settings
-from multipaxos.instruments.invariants.conformance.combined import Combined, told
 from multipaxos.instruments.invariants.conformance.feed import Feed
 from multipaxos.instruments.invariants.conformance.gaps import find_gaps
-from multipaxos.instruments.invariants.conformance.headers import check_stack, machine_of
-from multipaxos.instruments.invariants.conformance.merge import Merge
+from multipaxos.instruments.invariants.conformance.merge import Combined, Merge
 from multipaxos.instruments.invariants.conformance.source import (
     Line,
     Source,
+    check_stack,
     lines_of,
+    machine_of,
     read_sources,
 )
 from multipaxos.instruments.invariants.linearizability import (
@@ -45,6 +45,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.machines.units import inner
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.words.events import sentence
 from multipaxos.trace.words.values import counted
 
 LINES_SHOWN = 12
@@ -319,7 +320,11 @@ class _Checker:
         here = self.feed.line
         lines = [here] if here is not None else []
         lines += self._lines_of(violation)
-        places = dict.fromkeys(f"{line.place}: {told(line.event)}" for line in lines)
+        servers = self.verdict.servers
+        places = dict.fromkeys(
+            f"{line.place}: at {line.event.seconds:.6f} s, {sentence(line.event, servers)}"
+            for line in lines
+        )
         self.verdict.evidence = list(places)[:LINES_SHOWN]
 
     def _lines_of(self, violation: InvariantViolation) -> list[Line]:
