@@ -26,17 +26,12 @@ class LeaseWatch:
 
     def look(self, uid: PeerID, believes: Callable[[], bool], *, link: int | None = None) -> None:
         """Check *uid* after its event, which may concern *link*."""
-        believing = self._believing
         if not believes():
-            believing.pop(uid, None)
+            self._believing.pop(uid, None)
             return
-        believing[uid] = believes
-        if len(believing) > 1:
-            for other, asks in list(believing.items()):
-                if not asks():
-                    del believing[other]
-            if len(believing) > 1:
-                check_believers([uid, *(other for other in believing if other != uid)], link=link)
+        others = {other: asks for other, asks in self._believing.items() if other != uid and asks()}
+        self._believing = {uid: believes, **others}
+        check_believers([*self._believing], link=link)
 
 
 def check_believers(believers: list[PeerID], *, link: int | None = None) -> None:
