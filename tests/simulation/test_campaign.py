@@ -25,7 +25,7 @@ from multipaxos.instruments.simulation.campaigns.campaign import (
 )
 from multipaxos.instruments.simulation.campaigns.search import Search
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Cut, Disk, SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import Cut, SimulatedDisk
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
@@ -41,7 +41,7 @@ from multipaxos.instruments.simulation.statistics import (
 SHORT = RunPlan(seed=0, seconds=3)
 
 
-def disks_of(_plan: RunPlan) -> Callable[[PeerID], Disk]:
+def disks_of(_plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
     """Return what makes disks for any plan: simulated ones."""
     return lambda _uid: SimulatedDisk()
 
@@ -288,8 +288,8 @@ def test_a_violation_is_reported_and_can_be_sent() -> None:
 def test_a_fault_of_the_program_is_reported_with_its_run() -> None:
     """An exception that is no violation ends its run, and its traceback is told."""
 
-    def broken_disks(_plan: RunPlan) -> Callable[[PeerID], Disk]:
-        def make(_uid: PeerID) -> Disk:
+    def broken_disks(_plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
+        def make(_uid: PeerID) -> SimulatedDisk:
             disk = SimulatedDisk()
             disk.write = None  # type: ignore[method-assign,assignment]
             return disk

@@ -8,7 +8,7 @@ from typing import Any
 from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.simulation.cluster import CLUSTER
-from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.disks.file_disk import FileDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -34,7 +34,7 @@ class HastyLog(LogStorage):
     unsynced_bytes = 1000
 
 
-def disks_of(plan: RunPlan) -> Callable[[PeerID], Disk]:
+def disks_of(plan: RunPlan) -> Callable[[PeerID], SimulatedDisk]:
     """Return a function that makes the servers' disks for the storage in *plan*."""
     if plan.storage == "simulated":
         return lambda _uid: SimulatedDisk()

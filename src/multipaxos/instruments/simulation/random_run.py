@@ -23,7 +23,7 @@ from multipaxos.instruments.invariants.step_coverage import NEEDS
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
 from multipaxos.instruments.simulation.clock import draw_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.garbage import collecting_seldom
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
@@ -126,7 +126,7 @@ class RandomRun:
         plan: RunPlan,
         *,
         observers: Sequence[object] = (),
-        disks: Callable[[PeerID], Disk] = lambda _uid: SimulatedDisk(),
+        disks: Callable[[PeerID], SimulatedDisk] = lambda _uid: SimulatedDisk(),
         replica_class: type[BaseReplicatedValue] | None = None,
         driver_class: type[Driver] = Driver,
         audited: bool = True,

@@ -16,7 +16,7 @@ from composable_paxos import PeerID
 from multipaxos.composition import MASTER_ONLY
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.search import Search, generation_of
-from multipaxos.instruments.simulation.disks.disk import Disk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.nemesis.fault_plan import HARD_LEVELS, LEVELS
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
@@ -29,7 +29,7 @@ from multipaxos.instruments.simulation.situations import Situation, Witness
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
 from multipaxos.machines import MACHINES
 
-DisksOf: TypeAlias = Callable[[RunPlan], Callable[[PeerID], Disk]]
+DisksOf: TypeAlias = Callable[[RunPlan], Callable[[PeerID], SimulatedDisk]]
 
 SEEDS = 1_000_000_000
 """The exclusive upper bound of a run's seed."""

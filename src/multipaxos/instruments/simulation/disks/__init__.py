@@ -1,1 +1,1 @@
-"""Simulated disks: an abstract one, and a file system for the real storage code to run on."""
+"""Simulated disks: a simple model, and a file system for the real storage code to run on."""

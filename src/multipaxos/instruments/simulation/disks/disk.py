@@ -6,14 +6,11 @@ survives a process crash. After a power failure the platter may hold none, all o
 unsynced sectors; the last case is a torn write.
 """
 
-from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
-
-from typing_extensions import override
 
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DecidedLink, DurableState
@@ -33,6 +30,9 @@ class Cut(Enum):
     IN_SAVE = "in save"
     AFTER_SAVE = "after save"
 
+
+SECTORS = 4
+"""Sectors per record."""
 
 RECENT_SAVES = 5
 """How many of its last states a disk keeps for faults that undo saves."""
@@ -54,23 +54,26 @@ class Rollback:
     is_caught: bool = False
 
 
-class Disk(ABC):
+class SimulatedDisk:
     """
     A server's durable storage and its faults.
 
     State: the *state* and *history* of the last completed save, which must survive; the file's
     *life*, which counts each loss of votes; the *rollback* that it began with, if any; its *recent*
     states; the lock holder; and pending faults. *full* persists, while *fails*, *cut* and *stall*
-    hit the next save.
-    *amount*, from zero to one, is how far an
-    interrupted save gets. *in_flight* is that save's outbox, if known; it becomes *survived* if a
-    later process loads its state. Each save counts as *save_seconds* of *busy_seconds*, but only
-    one in the background lets virtual time pass.
+    hit the next save. *amount*, from zero to one, is how far an interrupted save gets. *in_flight*
+    is that save's outbox, if known; it becomes *survived* if a later process loads its state. Each
+    save counts as *save_seconds* of *busy_seconds*, but only one in the background lets virtual
+    time pass.
+
+    It appends one record per save, and keeps the newest whole one on the *platter*, and the one
+    that is only in the *cache*. A record with missing sectors is torn, so the reader skips it.
     """
 
-    def __init__(self) -> None:
-        """Begin without a file."""
-        self.state: DurableState | None = None
+    def __init__(self, state: DurableState | None = None) -> None:
+        """Begin with *state* on the disk, or without a file."""
+        self.state = self.platter = state
+        self.cache: DurableState | None = None
         self.history: list[DecidedLink] = []
         self.life = 0
         self.rollback: Rollback | None = None
@@ -110,18 +113,16 @@ class Disk(ABC):
         """Release the lock of a process that has ended."""
         self._holder = None
         self._dying = False
-        self._release()
 
     def wipe(self) -> None:
         """Lose the file."""
         assert self._holder is None, "the file of a running server cannot be lost"
-        self.state = None
+        self.state = self.platter = self.cache = None
         self.history = []
         self.in_flight = None
         self.life += 1
         self.rollback = None
         self.recent.clear()
-        self._wipe()
 
     def load(self) -> DurableState | None:
         """Return the stored state. Raises InvariantViolation if a completed save was lost."""
@@ -166,29 +167,38 @@ class Disk(ABC):
         if dying:
             raise PowerCut
 
-    @abstractmethod
     def lose_power(self, amount: float) -> str:
         """
         Lose unsynced data except for a share *amount*. The process must be dead already.
 
         Return what was lost, in words: "lost writes", "torn write", or nothing.
         """
+        sectors = int(amount * (SECTORS + 1))
+        if self.cache is None or sectors >= SECTORS:
+            self._sync()
+            return ""
+        self.cache = None
+        return "torn write" if sectors else "lost writes"
 
-    @abstractmethod
     def _load(self) -> DurableState | None:
         """Return what a process finds, and make sure that it is durable."""
+        # A dead process's writes are still in the cache; sync them before trusting them.
+        self._sync()
+        return self.platter
 
-    @abstractmethod
     def _write(self, save: Save, *, dies: bool, fails: bool) -> None:
         """Make *save* durable; die or fail on the way, or StorageError for a full disk."""
+        if self.full:
+            raise StorageError("the disk is full: make room and start the server again")
+        self.cache = save.state
+        if dies:
+            raise PowerCut
+        if fails:
+            raise StorageError("the disk did not sync: mend it and start the server again")
+        self._sync()
 
-    @abstractmethod
-    def _wipe(self) -> None:
-        """Lose everything."""
-
-    @abstractmethod
-    def _release(self) -> None:
-        """Forget what belonged to the process."""
+    def _sync(self) -> None:
+        self.platter, self.cache = self.cache or self.platter, None
 
     def _keep(self, save: Save) -> None:
         before, self.state = self.state, save.state
@@ -205,7 +215,7 @@ class Disk(ABC):
 class SimulatedStorage:
     """One process's handle on a disk; it stands in for a storage of :mod:`multipaxos.runtime`."""
 
-    def __init__(self, disk: Disk) -> None:
+    def __init__(self, disk: SimulatedDisk) -> None:
         """Write to *disk*."""
         self._disk = disk
 
@@ -232,59 +242,3 @@ class SimulatedStorage:
     def close(self) -> None:
         """Release the lock."""
         self._disk.release()
-
-
-SECTORS = 4
-"""Sectors per record."""
-
-
-class SimulatedDisk(Disk):
-    """
-    A model disk that appends one record per save.
-
-    Additional state: the newest whole record on the *platter*, and the one that is only in the
-    *cache*. A record with missing sectors is torn: its checksum fails, so the reader skips it.
-    """
-
-    def __init__(self, state: DurableState | None = None) -> None:
-        """Begin with *state* on the disk, or without a file."""
-        super().__init__()
-        self.state = self.platter = state
-        self.cache: DurableState | None = None
-
-    @override
-    def lose_power(self, amount: float) -> str:
-        sectors = int(amount * (SECTORS + 1))
-        if self.cache is None or sectors >= SECTORS:
-            self._sync()
-            return ""
-        self.cache = None
-        return "torn write" if sectors else "lost writes"
-
-    @override
-    def _load(self) -> DurableState | None:
-        # A dead process's writes are still in the cache; sync them before trusting them.
-        self._sync()
-        return self.platter
-
-    @override
-    def _write(self, save: Save, *, dies: bool, fails: bool) -> None:
-        if self.full:
-            raise StorageError("the disk is full: make room and start the server again")
-        self.cache = save.state
-        if dies:
-            raise PowerCut
-        if fails:
-            raise StorageError("the disk did not sync: mend it and start the server again")
-        self._sync()
-
-    @override
-    def _release(self) -> None:
-        """Keep the cache, which belongs to the operating system."""
-
-    @override
-    def _wipe(self) -> None:
-        self.platter = self.cache = None
-
-    def _sync(self) -> None:
-        self.platter, self.cache = self.cache or self.platter, None

@@ -12,7 +12,7 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
 from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.disks.disk import Disk, PowerCut
+from multipaxos.instruments.simulation.disks.disk import PowerCut, SimulatedDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.runtime.ports import Storage, StorageError
 
@@ -23,9 +23,9 @@ STEPS_OF_A_SAVE = range(1, 9)
 """The steps that a fault may hit; one that is due after a save's last step does not happen."""
 
 
-class FileDisk(Disk):
+class FileDisk(SimulatedDisk):
     """
-    A disk that holds the files written by a real storage, and loads a copy after each save.
+    A disk with the files of a real storage in place of records. It loads a copy after each save.
 
     State beyond the base class's: the *files*, and the storage of the process that holds them.
     """
@@ -80,11 +80,13 @@ class FileDisk(Disk):
         )
 
     @override
-    def _wipe(self) -> None:
+    def wipe(self) -> None:
+        super().wipe()
         self.files.wipe()
 
     @override
-    def _release(self) -> None:
+    def release(self) -> None:
+        super().release()
         storage, self._storage = self._storage, None
         if storage is not None:
             storage.close()

@@ -18,8 +18,7 @@ from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.violation import InvariantViolation, raise_it
 from multipaxos.instruments.simulation.clock import Action, Gate, SimulatedClock, VirtualTime
-from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
-from multipaxos.instruments.simulation.disks.save_worker import SimulatedWorker
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
 from multipaxos.instruments.simulation.network import SimulatedNetwork
 from multipaxos.instruments.simulation.network_model import CALM, NetworkModel
@@ -31,7 +30,11 @@ from multipaxos.instruments.simulation.servers.observers import (
     TraceList,
     Transmissions,
 )
-from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.instruments.simulation.servers.server import (
+    Equipment,
+    SimulatedServer,
+    SimulatedWorker,
+)
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
@@ -72,7 +75,7 @@ class ClusterAssembly(ABC):
         engine: str = "simulation",
         about: Mapping[str, object] | None = None,
         machine: StateMachine | None = None,
-        disks: Callable[[PeerID], Disk] = lambda _uid: SimulatedDisk(),
+        disks: Callable[[PeerID], SimulatedDisk] = lambda _uid: SimulatedDisk(),
         observers: Sequence[object] = (),
         tolerant: bool = False,
         founders: Sequence[PeerID] | None = None,

@@ -1,5 +1,6 @@
 """One server of a simulated cluster."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from composable_paxos import PeerID
@@ -9,10 +10,10 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock
-from multipaxos.instruments.simulation.disks.disk import Disk
-from multipaxos.instruments.simulation.disks.save_worker import SimulatedWorker
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.servers.requests import SimulatedRequests
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.ports import StorageError
 from multipaxos.trace import TraceObserver
 
 
@@ -22,6 +23,36 @@ class Equipment:
 
     replica_class: type[BaseReplicatedValue]
     settings: Settings
+
+
+@dataclass
+class SimulatedWorker:
+    """
+    A :class:`~multipaxos.runtime.ports.Worker` whose saves take the *disk*'s time on a *clock*.
+
+    It stands in for the thread in which a server saves while its disk is slow. The write happens
+    at the end of that time, so a process that dies earlier loses it. State: the begun save.
+    """
+
+    disk: SimulatedDisk
+    clock: SimulatedClock
+    _save: Callable[[], float] | None = None
+
+    def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
+        """Call *on_done* when the disk has had time for *save*."""
+        self._save = save
+        self.clock.call_later(self.disk.save_seconds, on_done)
+
+    def wait(self) -> float:
+        """Perform the save now; return or raise what it does."""
+        save, self._save = self._save, None
+        if save is None:
+            raise StorageError("the process died during a save")
+        return save()
+
+    def close(self) -> None:
+        """Drop the save, if one was begun."""
+        self._save = None
 
 
 @dataclass(kw_only=True, eq=False)
@@ -38,7 +69,7 @@ class SimulatedServer:
     """
 
     uid: PeerID
-    disk: Disk
+    disk: SimulatedDisk
     gate: Gate
     clock: SimulatedClock
     trace: TraceObserver
