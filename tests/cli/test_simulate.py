@@ -15,7 +15,7 @@ from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli import simulate_run
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
-from multipaxos.instruments.simulation.campaigns.shrink import shrink
+from multipaxos.instruments.simulation.campaigns.shrink import Shrinking
 from multipaxos.instruments.simulation.plan import RunPlan
 
 WIDTH_MAX = 80
@@ -88,7 +88,7 @@ def test_an_error_in_a_custom_state_machine_is_shown_once(options: tuple[str, ..
 def test_a_long_search_for_a_smaller_run_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a terminal there is no spinner, and the search may take many minutes."""
     monkeypatch.setattr(simulate_run, "SILENT_SECONDS", 0.0)
-    monkeypatch.setattr(simulate_run, "shrink", partial(shrink, attempts_max=2))
+    monkeypatch.setattr(simulate_run, "Shrinking", partial(Shrinking, attempts_max=2))
 
     result = simulate("--bug", "own-value", "--seed", "1", "--rate", "10", "--seconds", "10")
 

@@ -1,21 +1,29 @@
 """Shrinking: a smaller run that violates the same invariant, found with bounded effort."""
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
 from multipaxos.instruments.cli.simulate_run import play_plan
 from multipaxos.instruments.invariants.names import AGREEMENT, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaigns.shrink import Play, shrink
+from multipaxos.instruments.simulation.campaigns.shrink import Shrinking
 from multipaxos.instruments.simulation.plan import RunPlan
 
 VIOLATION = InvariantViolation(AGREEMENT, 1, "A and B")
 
 
-def fails_if(condition: Callable[[RunPlan], bool], name: str = AGREEMENT) -> Play:
+def fails_if(
+    condition: Callable[[RunPlan], bool], name: str = AGREEMENT
+) -> Callable[[RunPlan], InvariantViolation | None]:
     """Return what plays a plan by looking at it."""
     return lambda plan: InvariantViolation(name, 1, "") if condition(plan) else None
+
+
+def shrink(plan: RunPlan, violation: InvariantViolation, **options: Any) -> RunPlan:
+    """Return the smallest plan that is found."""
+    return Shrinking(plan, violation.name, **options).smallest()
 
 
 def numbers(plan: RunPlan) -> tuple[set[int], set[int]]:

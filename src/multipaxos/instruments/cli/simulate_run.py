@@ -19,7 +19,7 @@ from multipaxos.instruments.cli.simulate_report import (
 )
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, shrink
+from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.statistics import Counting
 from multipaxos.trace import write_trace
@@ -76,7 +76,7 @@ def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> N
             told_at = time.monotonic()
 
     with suppress(KeyboardInterrupt), status_line("shrinking the run") as status:
-        smallest = shrink(plan, violation, play=play_plan, on_attempt=tell_attempt)
+        smallest = Shrinking(plan, violation.name, play_plan, on_attempt=tell_attempt).smallest()
     tell_counterexample(page, smallest, plan)
     tell_command(page, smallest)
 

@@ -7,7 +7,7 @@ attempt is a whole run, and the number of attempts is limited.
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TypeAlias
+from typing import Any
 
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.delta_debugging import leave_out
@@ -17,38 +17,23 @@ from multipaxos.instruments.simulation.plan import RunPlan
 ATTEMPTS_MAX = 400
 HALVINGS_MAX = 6
 
-Play: TypeAlias = Callable[[RunPlan], InvariantViolation | None]
-"""Plays a plan; returns what it violated."""
-
-
-def shrink(
-    plan: RunPlan,
-    violation: InvariantViolation,
-    *,
-    play: Play,
-    attempts_max: int = ATTEMPTS_MAX,
-    on_attempt: Callable[[int, RunPlan], None] = lambda _attempts, _plan: None,
-) -> RunPlan:
-    """
-    Return the smallest plan found in *attempts_max* runs that breaks the same invariant.
-
-    *on_attempt* is called before each run with the attempts so far and the smallest plan.
-    """
-    return _Shrinking(plan, violation.name, play, attempts_max, on_attempt).run()
-
 
 @dataclass
-class _Shrinking:
-    """State: the smallest *plan* so far that violates the invariant *name*; *attempts* made."""
+class Shrinking:
+    """
+    The search for a smaller *plan* that violates the invariant *name*, in *attempts_max* runs.
+
+    *on_attempt* is called before each run with the *attempts* so far and the smallest plan.
+    """
 
     plan: RunPlan
     name: str
-    play: Play
-    attempts_max: int
-    on_attempt: Callable[[int, RunPlan], None]
+    play: Callable[[RunPlan], InvariantViolation | None]
+    attempts_max: int = ATTEMPTS_MAX
+    on_attempt: Callable[[int, RunPlan], None] = lambda _attempts, _plan: None
     attempts: int = 0
 
-    def run(self) -> RunPlan:
+    def smallest(self) -> RunPlan:
         """Try all ways to make the plan smaller, again and again, until none helps."""
         before = None
         while self.plan != before and self.attempts < self.attempts_max:
@@ -60,8 +45,9 @@ class _Shrinking:
             self._leave_out_requests()
         return self.plan
 
-    def _accepts(self, candidate: RunPlan) -> bool:
-        """Take *candidate* if it violates the same invariant."""
+    def _accepts(self, **changes: Any) -> bool:
+        """Take the plan with these *changes* if it violates the same invariant."""
+        candidate = replace(self.plan, **changes)
         if self.attempts >= self.attempts_max or candidate == self.plan:
             return False
         self.on_attempt(self.attempts, self.plan)
@@ -80,13 +66,11 @@ class _Shrinking:
         too_short = 0.0
         for _ in range(HALVINGS_MAX):
             seconds = round((too_short + self.plan.seconds) / 2, 1)
-            if not self._accepts(replace(self.plan, seconds=seconds)):
+            if not self._accepts(seconds=seconds):
                 too_short = seconds
 
     def _take_fewer_servers(self) -> None:
-        while self.plan.servers > 1 and self._accepts(
-            replace(self.plan, servers=self.plan.servers - 1)
-        ):
+        while self.plan.servers > 1 and self._accepts(servers=self.plan.servers - 1):
             pass
 
     def _leave_out_parts(self) -> None:
@@ -95,15 +79,15 @@ class _Shrinking:
             if part not in self.plan.switched_off:
                 off = (*self.plan.switched_off, part)
                 if self.plan.fault_plan() != self.plan.fault_plan().without(part):
-                    self._accepts(replace(self.plan, switched_off=off))
-        self._accepts(replace(self.plan, founded=True))
-        self._accepts(replace(self.plan, clients=1))
+                    self._accepts(switched_off=off)
+        self._accepts(founded=True)
+        self._accepts(clients=1)
 
     def _leave_out_faults(self) -> None:
         numbers = tuple(fault.number for fault in self.plan.fault_schedule())
         numbers += tuple(step.number for step in self.plan.step_schedule())
-        leave_out(numbers, lambda kept: self._accepts(replace(self.plan, kept_faults=kept)))
+        leave_out(numbers, lambda kept: self._accepts(kept_faults=kept))
 
     def _leave_out_requests(self) -> None:
         numbers = tuple(request.number for request in self.plan.request_schedule())
-        leave_out(numbers, lambda kept: self._accepts(replace(self.plan, kept_requests=kept)))
+        leave_out(numbers, lambda kept: self._accepts(kept_requests=kept))
