@@ -208,6 +208,11 @@ class RunPlan:
                 plan = replace(plan, replay_seconds=swarm.replay_seconds, gone=Gone.DEAD)
         return plan.without(*self.switched_off)
 
+    @property
+    def clock_error(self) -> float:
+        """The largest drift of a clock, as a share of true time."""
+        return self.settings.clock_rate_error * self.fault_plan().clock_error
+
     def draw_swarm_config(self) -> SwarmConfig | None:
         """Return this run's swarm configuration, if it has one."""
         return self._swarm_config

@@ -44,7 +44,7 @@ from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.workloads.collections import PlainCollections
 from multipaxos.instruments.simulation.workloads.commands import Commands
-from multipaxos.instruments.simulation.workloads.schedule import Request
+from multipaxos.instruments.simulation.workloads.schedule import Request, by_client
 from multipaxos.instruments.simulation.workloads.timed_history import check_timed
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command
@@ -139,7 +139,6 @@ class RandomRun:
         self.fault_plan = plan.fault_plan()
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
-        error = plan.settings.clock_rate_error * self.fault_plan.clock_error
         swarm = self.swarm = plan.draw_swarm_config()
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
         self.cluster = SimulatedCluster(
@@ -157,7 +156,7 @@ class RandomRun:
             inherited=plan.inherited,
             founders=plan.founders,
             weather=self.fault_plan.network,
-            rates=draw_rates(plan.seed, plan.uids, error),
+            rates=draw_rates(plan.seed, plan.uids, plan.clock_error),
             traced=plan.traced,
             about={"command": plan.command_line(), "bug": plan.bug},
             disks=disks,
@@ -170,12 +169,8 @@ class RandomRun:
         self.cluster.gathers_requests = swarm is not None and swarm.gathers
         make_client = self._kind_of_client()
         self.clients = [
-            make_client(
-                self.cluster,
-                f"client-{number + 1}",
-                [request for request in self.requests if request.draw % plan.clients == number],
-            )
-            for number in range(plan.clients)
+            make_client(self.cluster, f"client-{number}", requests)
+            for number, requests in enumerate(by_client(self.requests, plan.clients), 1)
         ]
         self.listeners = [
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
@@ -183,7 +178,7 @@ class RandomRun:
         self.nemesis = Nemesis(
             self.cluster,
             self.faults,
-            clock_error=error,
+            clock_error=plan.clock_error,
             draw_read=self._draw_read if swarm else None,
         )
         self.operator = self.runbook = None

@@ -38,7 +38,7 @@ class ClientCommands(StageBase):
 
     def _ask(self, uid: str, command: Command, request: str | None) -> None:
         self._uid(uid)
-        fault = self.setup.machine.refusal(command)
+        fault = self.cluster.machine.refusal(command)
         if fault is not None:
             raise BadCommandError(fault)
         if request is None:

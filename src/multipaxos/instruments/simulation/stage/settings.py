@@ -9,8 +9,8 @@ from multipaxos.composition import UnknownStrategyError, strategy_names
 from multipaxos.instruments.bugs import UnknownBugError, find_bug
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
+from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, as_bad_command
-from multipaxos.instruments.simulation.stage.setup import RandomClients, RandomFaults
 from multipaxos.machines import UnknownMachineError, find_machine
 
 SEED_MAX = 10**12
@@ -85,7 +85,7 @@ class SettingCommands(StageBase):
                 seconds = self._no_longer(duration)
             case _:
                 raise BadCommandError(f"write: faults LEVEL 20s; levels: {', '.join(LEVELS)}")
-        self.setup.faults = RandomFaults(level=level, seconds=seconds)
+        self.setup.faults = RunPlan(seed=0, faults=level, seconds=seconds)
         self.setup.manual = False
 
     def clients(self, rest: str) -> None:
@@ -101,12 +101,13 @@ class SettingCommands(StageBase):
             raise BadCommandError(f"requests a second are above 0 and at most {RATE_MAX:g}")
         if often * seconds > REQUESTS_MAX:
             raise BadCommandError(f"clients make at most {REQUESTS_MAX:,} requests")
-        self.setup.clients = RandomClients(number=number, rate=often, seconds=seconds)
+        self.setup.clients = RunPlan(seed=0, clients=number, rate=often, seconds=seconds)
 
     def state(self, rest: str) -> None:
         """Replicate another state than a register: ``state dictionary``."""
         with as_bad_command(UnknownMachineError):
-            self.setup.machine = find_machine(rest)
+            find_machine(rest)
+        self.setup.state = rest
 
     def set(self, rest: str) -> None:
         """Change a setting: ``set lease_seconds 10``."""

@@ -1,8 +1,7 @@
 """The setup of a script: its servers, clients and faults."""
 
-from dataclasses import dataclass, field
-from random import Random
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -11,17 +10,13 @@ from multipaxos.composition import strategy_names, with_quorums
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.simulation.clock import draw_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.nemesis.fault_plan import FaultPlan, draw_fault_plan
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
-from multipaxos.instruments.simulation.nemesis.schedule import draw_faults
+from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
-from multipaxos.instruments.simulation.workloads.commands import commands_of
-from multipaxos.instruments.simulation.workloads.schedule import draw_requests
-from multipaxos.machines.register import Register
-from multipaxos.machines.state_machine import StateMachine
+from multipaxos.instruments.simulation.workloads.schedule import by_client
+from multipaxos.machines import find_machine
 
-READS = 0.4
-"""The share of reads in what random clients ask for."""
+NO_FAULTS = RunPlan(seed=0, faults="calm")
 
 ONLY_IF_NAMED = ("comparison", "heartbeats", "pipelining")
 """
@@ -32,24 +27,13 @@ it delivers, so they must not depend on a measured round trip, or on who has ans
 """
 
 
-class RandomFaults(NamedTuple):
-    """Faults at *level*, drawn from the seed, for a duration of *seconds*."""
-
-    level: str
-    seconds: float
-
-
-class RandomClients(NamedTuple):
-    """A *number* of clients that together make *rate* requests per second, for *seconds*."""
-
-    number: int
-    rate: float
-    seconds: float
-
-
 @dataclass(slots=True, kw_only=True)
 class Setup:
-    """The settings of a script, with their defaults."""
+    """
+    The settings of a script, with their defaults.
+
+    Its *faults* and *clients* are those of a random run, with the script's seed and *state*.
+    """
 
     servers: tuple[PeerID, ...] = ("A", "B", "C")
     newcomers: tuple[PeerID, ...] = ()
@@ -61,26 +45,27 @@ class Setup:
     quorums: tuple[int, int] | None = None
     founded: bool = True
     manual: bool = True
-    machine: StateMachine = field(default_factory=Register)
+    state: str | None = None
     settings: dict[str, Any] = field(default_factory=dict)
-    faults: RandomFaults | None = None
-    clients: RandomClients | None = None
+    faults: RunPlan | None = None
+    clients: RunPlan | None = None
 
     def build(self, *, tolerant: bool) -> SimulatedCluster:
         """Return the cluster; nothing runs yet."""
         about = {"bug": self.bug, "settings": dict(self.settings)}
+        uids, faults = (*self.servers, *self.newcomers), self._plan(self.faults or NO_FAULTS)
         return SimulatedCluster(
-            (*self.servers, *self.newcomers),
+            uids,
             founders=self.servers,
             seed=self.seed,
             replica_class=self._replica_class(),
             # A script decides itself who hears whom before founding.
             settings=Settings(**{"founding_grace_seconds": 0.0, **self.settings}),
             founded=self.founded,
-            machine=self.machine,
+            machine=find_machine(self.state) if self.state else None,
             manual=self.manual,
-            weather=self._chances().network,
-            rates=draw_rates(self.seed, (*self.servers, *self.newcomers), self._clock_error()),
+            weather=faults.fault_plan().network,
+            rates=draw_rates(self.seed, uids, faults.clock_error),
             engine="scenario",
             about={name: value for name, value in about.items() if value},
             tolerant=tolerant or self.bug is not None,
@@ -89,14 +74,16 @@ class Setup:
     def start(self, cluster: SimulatedCluster) -> None:
         """Start the servers of *cluster*, the clients, and the faults."""
         cluster.start()
-        for client in self._clients(cluster):
-            client.start()
+        if self.clients is not None:
+            requests = self._plan(self.clients).request_schedule()
+            for number, own in enumerate(by_client(requests, self.clients.clients), 1):
+                SimulatedClient(cluster, f"random-{number}", own).start()
         if self.faults is not None:
-            schedule = draw_faults(self.seed, self._chances(), self.faults.seconds)
-            nemesis = Nemesis(cluster, schedule, clock_error=self._clock_error())
+            plan = self._plan(self.faults)
+            nemesis = Nemesis(cluster, plan.fault_schedule(), clock_error=plan.clock_error)
             nemesis.start()
             # Afterwards, servers restart and partitions heal.
-            cluster.time.call_at(self.faults.seconds, nemesis.stop)
+            cluster.time.call_at(plan.seconds, nemesis.stop)
 
     def _replica_class(self) -> type[BaseReplicatedValue]:
         strategies = strategy_names(master=self.master, without=self.without, extra=self.extra)
@@ -107,25 +94,6 @@ class Setup:
         promise_size, accept_size = self.quorums
         return with_quorums(composed, promise_size=promise_size, accept_size=accept_size)
 
-    def _chances(self) -> FaultPlan:
-        return FaultPlan() if self.faults is None else draw_fault_plan(self.seed, self.faults.level)
-
-    def _clock_error(self) -> float:
-        return Settings(**self.settings).clock_rate_error * self._chances().clock_error
-
-    def _clients(self, cluster: SimulatedCluster) -> list[SimulatedClient]:
-        asked = self.clients
-        if asked is None:
-            return []
-        commands = commands_of(self.machine, Random(f"{self.seed}/commands"))
-        requests = draw_requests(
-            self.seed, commands=commands, rate=asked.rate, reads=READS, seconds=asked.seconds
-        )
-        return [
-            SimulatedClient(
-                cluster,
-                f"random-{number + 1}",
-                (request for request in requests if request.draw % asked.number == number),
-            )
-            for number in range(asked.number)
-        ]
+    def _plan(self, pattern: RunPlan) -> RunPlan:
+        state, settings = self.state or pattern.state, Settings(**self.settings)
+        return replace(pattern, seed=self.seed, state=state, settings=settings)

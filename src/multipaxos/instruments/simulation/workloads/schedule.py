@@ -1,5 +1,6 @@
 """What the clients of a run ask for: drawn from the seed before the run, request by request."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from random import Random
 
@@ -67,6 +68,11 @@ def draw_requests(
                 patience_seconds=rng.choice(PATIENCE_SECONDS),
             )
         )
+
+
+def by_client(requests: Sequence[Request], clients: int) -> list[list[Request]]:
+    """Deal *requests* out to so many *clients*."""
+    return [[one for one in requests if one.draw % clients == n] for n in range(clients)]
 
 
 def filling_requests(machine: StateMachine, entries: int) -> tuple[Request, ...]:
