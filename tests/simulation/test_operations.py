@@ -25,8 +25,7 @@ from multipaxos.machines.charter import MULTIPAXOS
 TIGHT = next(
     number
     for number in range(100)
-    if (swarm := RunPlan(seed=0, variety=number).draw_swarm_config())
-    and "link_bytes_max" in swarm.limits
+    if "link_bytes_max" in RunPlan(seed=0, variety=number).swarm.limits
 )
 """A variety in which links are short."""
 

@@ -227,7 +227,7 @@ def test_quorums_of_all_are_for_servers_that_forward() -> None:
         for n in range(60)
         for without in ((), ("forwarding",))
     ]
-    drawn = [(plan, swarm) for plan in plans if (swarm := plan.draw_swarm_config()) is not None]
+    drawn = [(plan, plan.swarm) for plan in plans if plan.swarm.servers]
 
     fewer_promises = [(plan, swarm) for plan, swarm in drawn if swarm.shifted < 0]
     assert fewer_promises
@@ -288,7 +288,7 @@ def test_flexible_quorums_meet_whatever_the_number_of_servers() -> None:
         for servers in (1, 2, 3, 5)
         for founded in (False, True)
     ]
-    shifted = [plan for plan in plans if plan.draw_swarm_config().shifted]  # type: ignore[union-attr]
+    shifted = [plan for plan in plans if plan.swarm.shifted]
 
     assert {plan.founded for plan in shifted} == {False, True}
     sizes = set()

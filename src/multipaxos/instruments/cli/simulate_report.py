@@ -44,9 +44,7 @@ def tell_plan(page: Page, plan: RunPlan) -> None:
     words += ["with an operator"] if plan.operations else []
     words.append(f"faults: {plan.faults}")
     page.say(f"seed {plan.seed}: {', '.join(words)}", style="bold")
-    swarm = plan.draw_swarm_config()
-    varied = () if swarm is None else swarm.describe(plan.strategies)
-    for line in (*plan.fault_plan().describe(), *varied):
+    for line in (*plan.fault_plan().describe(), *plan.swarm.describe(plan.strategies)):
         label, _, text = line.partition(": ")
         page.label(label, text)
     page.say()

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from random import Random
+from typing import TypeVar
 
 from composable_paxos import PeerID
 from multipaxos.chain.settings import Settings
@@ -45,6 +46,8 @@ from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import printable
+
+Numbered = TypeVar("Numbered", Fault, OperatorStep, Request)
 
 STORAGES = ("simulated", "json", "log")
 CLIENTS = 3
@@ -197,10 +200,9 @@ class RunPlan:
         if self.focus is not None and self.faults in HARD_LEVELS and self.chances is None:
             # The level's faults last for seconds. They would stop the part that is in focus.
             plan = replace(plan, network=CALM, chances={})
-        swarm = self.draw_swarm_config()
-        if swarm is not None:
-            plan = replace(plan, network=swarm.network_model(plan.network))
-        if swarm is not None and self.faults in HARD_LEVELS:
+        swarm = self.swarm
+        plan = replace(plan, network=swarm.network_model(plan.network))
+        if swarm.servers and self.faults in HARD_LEVELS:
             plan = replace(plan, hand_overs=swarm.hand_overs)
             # Replays do most harm when they speak for the dead. They may also confuse a chain with
             # its predecessor, so an operator who founds one changes the key.
@@ -213,14 +215,11 @@ class RunPlan:
         """The largest drift of a clock, as a share of true time."""
         return self.settings.clock_rate_error * self.fault_plan().clock_error
 
-    def draw_swarm_config(self) -> SwarmConfig | None:
-        """Return this run's swarm configuration, if it has one."""
-        return self._swarm_config
-
     @cached_property
-    def _swarm_config(self) -> SwarmConfig | None:
+    def swarm(self) -> SwarmConfig:
+        """The run's unusual conditions. It has none without a variety or a focus."""
         if self.variety is None and self.focus is None:
-            return None
+            return SwarmConfig()
         number = self.seed if self.variety is None else self.variety
         swarm = draw_swarm_config(number, self.uids, self.strategies)
         if self.focus is not None:
@@ -250,24 +249,19 @@ class RunPlan:
 
     def fault_schedule(self) -> tuple[Fault, ...]:
         """Return the faults that are kept."""
-        swarm = self.draw_swarm_config()
-        tempo = 1 if swarm is None else swarm.tempo
+        tempo = self.swarm.tempo
         drawn = tuple(
             replace(fault, at=fault.at / tempo, seconds=fault.seconds / tempo)
             for fault in draw_faults(self.seed, self.fault_plan(), self.seconds * tempo)
         )
-        if swarm is not None and self.faults in HARD_LEVELS:
-            drawn += swarm.aimed
-        if self.kept_faults is None:
-            return drawn
-        return tuple(fault for fault in drawn if fault.number in self.kept_faults)
+        if self.faults in HARD_LEVELS:
+            drawn += self.swarm.aimed
+        return _kept(drawn, self.kept_faults)
 
     def step_schedule(self) -> tuple[OperatorStep, ...]:
         """Return the operator's steps that are kept."""
         drawn = draw_steps(self.seed, self.seconds) if self.operations else ()
-        if self.kept_faults is None:
-            return drawn
-        return tuple(step for step in drawn if step.number in self.kept_faults)
+        return _kept(drawn, self.kept_faults)
 
     def commands(self, rng: Random) -> Commands:
         """Return a generator of the clients' commands."""
@@ -285,21 +279,16 @@ class RunPlan:
         )
         if self.runs_scripts:
             drawn = tuple(with_scripts(drawn, self.seed))
-        swarm = self.draw_swarm_config()
-        if swarm is not None:
-            if swarm.churns:
-                drawn = tuple(churning(each, self.machine, swarm.entries) for each in drawn)
-            if swarm.flushes:
-                drawn = tuple(flushing(each, self.asked_machine) for each in drawn)
-            drawn = (*filling_requests(self.machine, swarm.entries), *drawn)
-            drawn = tuple(
-                replace(request, retry_seconds=swarm.patience * request.retry_seconds)
-                for request in drawn
-            )
-        if self.kept_requests is None:
-            return drawn
-        kept = set(self.kept_requests)
-        return tuple(request for request in drawn if request.number in kept)
+        swarm = self.swarm
+        if swarm.churns:
+            drawn = tuple(churning(each, self.machine, swarm.entries) for each in drawn)
+        if swarm.flushes:
+            drawn = tuple(flushing(each, self.asked_machine) for each in drawn)
+        drawn = (*filling_requests(self.machine, swarm.entries), *drawn)
+        return tuple(
+            replace(request, retry_seconds=swarm.patience * request.retry_seconds)
+            for request in _kept(drawn, self.kept_requests)
+        )
 
     def command_line(self) -> str:
         """Return the command that repeats this run."""
@@ -328,6 +317,11 @@ class RunPlan:
             words.extend([] if numbers is None else [f"{option} {render_numbers(numbers)}"])
         words.extend(f"--switch-off {part}" for part in self.switched_off)
         return " ".join(words)
+
+
+def _kept(drawn: tuple[Numbered, ...], numbers: Sequence[int] | None) -> tuple[Numbered, ...]:
+    wanted = set(numbers or ())
+    return tuple(each for each in drawn if numbers is None or each.number in wanted)
 
 
 def render_numbers(numbers: Sequence[int]) -> str:

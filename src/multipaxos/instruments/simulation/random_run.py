@@ -139,16 +139,15 @@ class RandomRun:
         self.fault_plan = plan.fault_plan()
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
-        swarm = self.swarm = plan.draw_swarm_config()
+        swarm = self.swarm = plan.swarm
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
         self.cluster = SimulatedCluster(
             plan.uids,
             seed=plan.seed,
-            replica_class=swarm.with_quorums(replica_class) if swarm else replica_class,
+            replica_class=swarm.with_quorums(replica_class),
             driver_class=driver_class,
             settings=plan.sized_settings,
-            equipment=swarm
-            and swarm.equipment(
+            equipment=swarm.equipment(
                 plan.strategies, plan.sized_settings, bug=plan.bug, inherited=plan.inherited
             ),
             machine=find_machine(plan.state, self._note_machine_error),
@@ -166,7 +165,7 @@ class RandomRun:
         )
         self.cluster.expects_stray_chains = plan.changes_members
         self.cluster.has_real_requests = True
-        self.cluster.gathers_requests = swarm is not None and swarm.gathers
+        self.cluster.gathers_requests = swarm.gathers
         make_client = self._kind_of_client()
         self.clients = [
             make_client(self.cluster, f"client-{number}", requests)
@@ -179,7 +178,7 @@ class RandomRun:
             self.cluster,
             self.faults,
             clock_error=plan.clock_error,
-            draw_read=self._draw_read if swarm else None,
+            draw_read=self._draw_read if swarm.servers else None,
         )
         self.operator = self.runbook = None
         if plan.operations:
@@ -195,7 +194,7 @@ class RandomRun:
             self.cluster.watch(TriggerWatcher(self.cluster, aims, self.nemesis.meet))
         if plan.changes_members:
             self.cluster.watch(OnCall(self.cluster, is_strict=plan.operations))
-        if late := swarm and swarm.straggler_seconds:
+        if late := swarm.straggler_seconds:
             self.cluster.watch(Stragglers(self.cluster, delay_seconds_max=late, until=plan.seconds))
         self.replays = None
         if every := self.fault_plan.replay_seconds:
@@ -303,7 +302,7 @@ class RandomRun:
     def _start_servers(self) -> None:
         cluster, swarm = self.cluster, self.swarm
         for uid in cluster.uids:
-            starts_at = 0.0 if swarm is None else swarm.servers[uid].starts_at
+            starts_at = swarm.servers[uid].starts_at if swarm.servers else 0.0
             if starts_at:
                 cluster.time.call_at(starts_at, partial(cluster.start, uid))
             else:
@@ -313,7 +312,7 @@ class RandomRun:
         """Set the network and the disks' speed as planned, or as they are without faults."""
         calm = NONE if self.plan.faults == "none" else CALM
         self.cluster.network.weather = calm if are_calm else self.fault_plan.network
-        for uid, own in self.swarm.servers.items() if self.swarm else ():
+        for uid, own in self.swarm.servers.items():
             seconds_max = HEALTHY_SAVE_SECONDS_MAX if are_calm else own.save_seconds
             self.cluster.servers[uid].disk.save_seconds = min(own.save_seconds, seconds_max)
 
@@ -329,14 +328,14 @@ class RandomRun:
 
     def _echo_of(self, request: Request) -> float | None:
         """Return after how many seconds *request* is asked once more; None if it is not."""
-        if self.swarm is None or not self.swarm.echoes:
+        if not self.swarm.echoes:
             return None
         rng = Random(f"{self.plan.variety}/echo/{request.number}")
         return rng.uniform(0.0, ECHO_SECONDS_MAX) if rng.random() < self.swarm.echoes else None
 
     def _deserves_loyalty(self, uid: PeerID) -> bool:
         """Tell whether clients are loyal, and *uid* is a member that is not cut off for good."""
-        if self.swarm is None or not self.swarm.are_loyal or uid in self.nemesis.gone:
+        if not self.swarm.are_loyal or uid in self.nemesis.gone:
             return False
         return self.cluster.servers[uid].replica.is_member
 
@@ -354,7 +353,7 @@ class RandomRun:
         A client may tell others of its update, and none of them may then read an older value.
         """
         is_news = not self.plan.machine.is_read(request.command)
-        if self.swarm is None or not self.swarm.has_listeners or not is_news:
+        if not self.swarm.has_listeners or not is_news:
             return
         read = self._reads.draw(request.number, is_read=True)
         for place, listener in enumerate(self.listeners):

@@ -149,7 +149,7 @@ class ServerConfig:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SwarmConfig:
     """
-    The unusual conditions of a run: its servers, network, faults and clients.
+    The unusual conditions of a run: its servers, network, faults and clients. By default, none.
 
     *limits* are class attributes of all servers. *shifted* is how far the promise quorum exceeds a
     majority. *aimed* are the faults that wait for a trigger, and *tempo* speeds up the others.
@@ -165,16 +165,16 @@ class SwarmConfig:
     *flushes* if many writes are FLUSHDB.
     """
 
-    limits: Mapping[str, int]
-    shifted: int
-    servers: Mapping[PeerID, ServerConfig]
-    aimed: tuple[Fault, ...]
-    echoes: float
-    has_listeners: bool
-    distance: float
-    are_hasty: bool
-    entries: int
-    patience: float
+    limits: Mapping[str, int] = field(default_factory=dict)
+    shifted: int = 0
+    servers: Mapping[PeerID, ServerConfig] = field(default_factory=dict)
+    aimed: tuple[Fault, ...] = ()
+    echoes: float = 0.0
+    has_listeners: bool = False
+    distance: float = 0.0
+    are_hasty: bool = False
+    entries: int = 0
+    patience: float = 1.0
     straggler_seconds: float = 0.0
     replay_seconds: float = 0.0
     hand_overs: int = 0
