@@ -66,6 +66,14 @@ _SHORT_LEASES = {
     "rejoin_seconds": 0.02,
 }
 
+_QUICK_ROUNDS = {
+    "retransmit_seconds": 0.1,
+    "takeover_seconds": 0.1,
+    "election_seconds_max": 0.01,
+    "rejoin_seconds": 0.05,
+}
+_BRISK = {**_SHORT_LEASES, **_QUICK_ROUNDS}
+
 FOCUSES: Final[Mapping[str, Focus]] = {
     "transfers": Focus(
         settings={"retransmit_seconds": 0.02, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
@@ -97,12 +105,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         plan={"seconds": 1.2, "rate": 5.0},
     ),
     "rounds": Focus(
-        settings={
-            "retransmit_seconds": 0.1,
-            "takeover_seconds": 0.1,
-            "election_seconds_max": 0.01,
-            "rejoin_seconds": 0.05,
-        },
+        settings=_QUICK_ROUNDS,
         messages=(Promise, Accepted, Nack, Forward),
         delay_seconds=0.05,
         triggers=(Trigger.ASKS_FOR_PROMISES, Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS),
@@ -111,15 +114,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         plan={"seconds": 1.0, "rate": 20.0, "clients": 3},
     ),
     "windows": Focus(
-        settings={
-            "lease_seconds": 0.2,
-            "renewal_head_start_seconds": 0.1,
-            "retransmit_seconds": 0.1,
-            "takeover_seconds": 0.1,
-            "election_seconds_max": 0.01,
-            "catch_up_seconds": 0.05,
-            "rejoin_seconds": 0.05,
-        },
+        settings={**_BRISK, "catch_up_seconds": 0.05},
         limits={"kept_links_max": 1},
         strategies=("pipelining",),
         messages=(Accept, AcceptEarly, AcceptedEarly),
@@ -135,15 +130,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         plan={"seconds": 1.5, "rate": 80.0, "clients": 6},
     ),
     "scripts": Focus(
-        settings={
-            "lease_seconds": 0.25,
-            "renewal_head_start_seconds": 0.1,
-            "retransmit_seconds": 0.1,
-            "takeover_seconds": 0.1,
-            "election_seconds_max": 0.01,
-            "catch_up_seconds": 0.1,
-            "rejoin_seconds": 0.05,
-        },
+        settings={**_BRISK, "lease_seconds": 0.25, "catch_up_seconds": 0.1},
         messages=(Accept, Forward),
         delay_seconds=0.1,
         aimed=0.5,

@@ -30,10 +30,10 @@ class Request:
     number: int
     at: float
     command: Command
-    draw: int
-    server_draw: int
-    retry_seconds: float
-    patience_seconds: float
+    draw: int = 0
+    server_draw: int = 0
+    retry_seconds: float = RETRY_SECONDS[0]
+    patience_seconds: float = PATIENCE_SECONDS[-1]
 
 
 def draw_requests(
@@ -78,19 +78,7 @@ def by_client(requests: Sequence[Request], clients: int) -> list[list[Request]]:
 def filling_requests(machine: StateMachine, entries: int) -> tuple[Request, ...]:
     """Return request 0, which adds *entries* keys to *machine* if it supports that."""
     command = filling(machine, entries) if entries else None
-    if command is None:
-        return ()
-    return (
-        Request(
-            number=0,
-            at=0.0,
-            command=command,
-            draw=0,
-            server_draw=0,
-            retry_seconds=RETRY_SECONDS[0],
-            patience_seconds=PATIENCE_SECONDS[-1],
-        ),
-    )
+    return () if command is None else (Request(number=0, at=0.0, command=command),)
 
 
 def churning(request: Request, machine: StateMachine, entries: int) -> Request:
