@@ -7,24 +7,21 @@ from functools import partial
 from itertools import islice
 
 from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
+from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
 from multipaxos.instruments.cli.campaign_folder import CampaignFolder
-from multipaxos.instruments.cli.page import Page
+from multipaxos.instruments.cli.page import GAP, INDENT, Page, aligned
 from multipaxos.instruments.cli.progress import progress_bar
-from multipaxos.instruments.cli.simulate_report import (
+from multipaxos.instruments.cli.simulate_run import (
     tell_command,
     tell_machine_error,
     tell_old_copies,
-    tell_situations,
-    tell_sometimes,
-    tell_speed,
-    tell_steps,
-    tell_tally,
+    tell_smallest,
     tell_violation,
 )
-from multipaxos.instruments.cli.simulate_run import tell_smallest
 from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
+from multipaxos.instruments.invariants.step_coverage import NEEDS
 from multipaxos.instruments.simulation.campaigns.campaign import (
     CampaignPlan,
     CampaignRun,
@@ -39,11 +36,19 @@ from multipaxos.instruments.simulation.campaigns.dask_cluster import (
 )
 from multipaxos.instruments.simulation.campaigns.search import Search
 from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError, Workers
+from multipaxos.instruments.simulation.statistics import MEANINGS, Sometimes, Statistics
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted
 
 RUNS_ALONE = 5
 """Runs with a bug that this process tries before it starts others."""
+
+RARE = 0.1
+"""A step is marked if less than this share of the runs that could take it did."""
+HEADS = (
+    ("", "", "", "", "", "parti-", "wasted", "simulated"),
+    ("", "runs", "links", "messages", "crashes", "tions", "rounds", "time"),
+)
 
 work = partial(play, disks_of=disks_of, messengers=messenger_of)
 """What every process does with a run."""
@@ -70,12 +75,12 @@ def simulate_many(
     tell_machine_error(page, tally.machine_error)
     if failed is not None:
         return _tell_failure(page, tally, failed, seconds)
-    tell_tally(page, tally)
-    has_all = interrupted or folder is not None or tell_sometimes(page, plan, tally.total)
+    _tell_tally(page, tally)
+    has_all = interrupted or folder is not None or _tell_sometimes(page, plan, tally.total)
     tell_old_copies(page, tally.total)
-    tell_steps(page, tally.total)
-    tell_situations(page, search)
-    tell_speed(page, tally.total, seconds)
+    _tell_steps(page, tally.total)
+    _tell_situations(page, search)
+    _tell_speed(page, tally.total, seconds)
     page.say()
     if folder is not None:
         _tell_folder(page, folder, plan, interrupted=interrupted)
@@ -156,7 +161,7 @@ def _play_all(
     except ClusterError as error:
         raise BadInputError(sentence(error)) from error
     except WorkerLostError as error:
-        tell_tally(page, tally)
+        _tell_tally(page, tally)
         page.say()
         raise FailedError(sentence(error)) from error
     return tally, None, False
@@ -187,8 +192,8 @@ def _tell_failure(page: Page, tally: Tally, failed: RunReport, seconds: float) -
     run = failed.run
     if run.plan.bug is None:
         # A search for a known bug needs no statistics.
-        tell_tally(page, tally)
-        tell_speed(page, tally.total, seconds)
+        _tell_tally(page, tally)
+        _tell_speed(page, tally.total, seconds)
         page.say()
     page.say(f"Run {run.number + 1}, with seed {run.plan.seed}, failed.", style=f"bold {RED}")
     if failed.violation is not None:
@@ -200,3 +205,103 @@ def _tell_failure(page: Page, tally: Tally, failed: RunReport, seconds: float) -
         page.console.print(failed.fault.rstrip())
         tell_command(page, run.plan)
     return EXIT_FAILED
+
+
+# -- statistics ------------------------------------------------------------------------------------
+
+
+def _tell_tally(page: Page, tally: Tally) -> None:
+    """Print the table of what was covered."""
+    blank = [""] * len(HEADS[0])
+    rows = [
+        *HEADS,
+        *(_cells(f"faults: {name}", sums) for name, sums in tally.by_level.items()),
+        blank,
+        *(_cells(name, sums) for name, sums in tally.by_combination.items()),
+        blank,
+        _cells("all", tally.total),
+    ]
+    for place, row in enumerate(aligned(rows, are_numbers=True)):
+        gap = GAP if len(GAP.join(row)) <= page.width else " "
+        is_bold = place < len(HEADS) or place == len(rows) - 1
+        page.console.print(Text(gap.join(row).rstrip(), style="bold" if is_bold else ""))
+
+
+def _cells(name: str, sums: Statistics) -> list[str]:
+    return [
+        name,
+        f"{sums.runs:,}",
+        f"{sums.links:,}",
+        f"{sums.delivered:,}",
+        f"{sums.crashes:,}",
+        f"{sums.partitions:,}",
+        f"{sums.wasted_rounds:,}",
+        duration(sums.seconds),
+    ]
+
+
+def duration(seconds: float) -> str:
+    """Return *seconds* in a unit that suits the length."""
+    for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.1f} {unit}"
+    return f"{seconds:.1f} s"
+
+
+def _tell_sometimes(page: Page, plan: CampaignPlan, total: Statistics) -> bool:
+    """Print how often each notable event happened; return whether all required ones did."""
+    page.say()
+    page.say("It happened that", style="bold")
+    width = max(len(f"{total.seen[each]:,}") for each in Sometimes)
+    for each in Sometimes:
+        count = total.seen[each]
+        style = (RED if each in plan.demanded else AMBER) if count == 0 else ""
+        line = Text.assemble(INDENT, (f"{count:>{width},} times", style), f"  {MEANINGS[each]}")
+        page.console.print(line)
+    missing = [each.value for each in plan.demanded if not total.seen[each]]
+    if missing:
+        page.say()
+        page.say(
+            f"This many runs should include {' and '.join(missing)}, but had none: the result "
+            "says nothing about them.",
+            style=f"bold {RED}",
+        )
+    return not missing
+
+
+def _tell_steps(page: Page, total: Statistics) -> None:
+    """Print how many runs took each step of the specification, and how many I14 gave up on."""
+    page.say()
+    page.say("Runs that took a step of the specification, of those that could", style="bold")
+    width = len(f"{total.runs:,}")
+    for step in filter(total.could_take.get, NEEDS):
+        took, could = total.took[step], total.could_take[step]
+        counts = f"{took:>{width},} of {could:>{width},}", AMBER if took < RARE * could else ""
+        page.console.print(Text.assemble(INDENT, counts, f"  {step}"))
+    page.say(
+        f"I14 stopped early in {total.stopped_early:,} of {counted(total.runs, 'run')}, "
+        "where an old copy of a disk took part."
+    )
+
+
+def _tell_situations(page: Page, search: Search) -> None:
+    """Print how many runs reached each rare situation."""
+    page.say()
+    page.say("Runs that reached a rare situation, in which", style="bold")
+    width = max(len(f"{count:,}") for count in search.counts.values())
+    for situation, count in search.counts.items():
+        line = Text.assemble(
+            INDENT, (f"{count:>{width},}", "" if count else AMBER), f"  {situation}"
+        )
+        page.console.print(line)
+
+
+def _tell_speed(page: Page, total: Statistics, seconds: float) -> None:
+    """Print the speed, the only result that depends on the machine."""
+    if seconds > 0:
+        page.say()
+        page.say(
+            f"{duration(total.seconds)} were simulated in {duration(seconds)}: "
+            f"{total.seconds / seconds:,.0f} simulated seconds per second, "
+            f"{total.delivered / seconds:,.0f} messages per second.",
+        )

@@ -1,39 +1,40 @@
-"""Run one simulation, from its plan to its exit code."""
+"""Run one simulation, and print its plan and its result, or the smallest run that fails."""
 
 import time
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+
+from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, writing
 from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.progress import status_line
-from multipaxos.instruments.cli.simulate_report import (
-    tell_command,
-    tell_counterexample,
-    tell_machine_error,
-    tell_plan,
-    tell_result,
-    tell_violation,
-)
 from multipaxos.instruments.cli.simulated_storage import real_run
+from multipaxos.instruments.diagram import text_diagram
+from multipaxos.instruments.invariants.names import RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.statistics import Counting
+from multipaxos.instruments.simulation.random_run import RunResult
+from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
+from multipaxos.machines.register import Register
 from multipaxos.trace import write_trace
-from multipaxos.trace.colours import AMBER
+from multipaxos.trace.colours import AMBER, GREEN, RED
+from multipaxos.trace.words.values import counted
 
 SILENT_SECONDS = 10.0
 """Without a terminal, a search for a smaller run reports this often."""
+DIAGRAM_LINES_MAX = 120
 
 
 def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
     """Run *plan*, print the result, and return the exit code."""
     if trace is not None:
         check_replaceable(trace, "simulation")
-    tell_plan(page, plan)
+    _tell_plan(page, plan)
     counting = Counting()
     run = real_run(replace(plan, traced=trace is not None), observers=(counting,))
     violation, result = run.violation(), run.result()
@@ -45,7 +46,7 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
         tell_violation(page, violation)
         tell_smallest(page, plan, violation)
         return EXIT_FAILED
-    tell_result(page, plan, result, counting.result(run.cluster.invariants.chosen, result))
+    _tell_result(page, plan, result, counting.result(run.cluster.invariants.chosen, result))
     if run.undecided is not None:
         page.say()
         page.say(f"I11 Linearizable is unknown: {run.undecided}.", style=AMBER)
@@ -56,6 +57,132 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
             "until it does."
         )
     return 0
+
+
+def _tell_plan(page: Page, plan: RunPlan) -> None:
+    """Print the plan of a run, and the random faults in it."""
+    words = [counted(plan.servers, "server"), "with masters" if plan.master else "without masters"]
+    words += [f"with {name}" for name in plan.extra]
+    words += [f"without {name}" for name in plan.without]
+    words += [] if plan.state == Register.kind else [f"state: {plan.state}"]
+    words += [f"bug {plan.bug}"] if plan.bug is not None else []
+    words += [f"focus on {plan.focus}"] if plan.focus is not None else []
+    words += ["with an operator"] if plan.operations else []
+    words.append(f"faults: {plan.faults}")
+    page.say(f"seed {plan.seed}: {', '.join(words)}", style="bold")
+    for line in (*plan.fault_plan().describe(), *plan.swarm.describe(plan.strategies)):
+        label, _, text = line.partition(": ")
+        page.label(label, text)
+    page.say()
+
+
+def _tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Statistics) -> None:
+    """Print the result of a run that broke no invariant."""
+    answered = (
+        "every request was answered"
+        if plan.demands_progress
+        else "answers were not required, because the strategies that ensure them are left out"
+    )
+    if result.harm:
+        page.say(f"An old copy of a disk got past the alarm. {result.harm}", style=f"bold {AMBER}")
+    else:
+        page.say(
+            f"No invariant broke in {plan.seconds:g} s with faults and "
+            f"{result.peace_seconds:.1f} s without; {answered}.",
+            style=f"bold {GREEN}",
+        )
+    page.label(
+        "requests",
+        f"{result.requests}: {result.answered} answered, {result.refused} refused, "
+        f"{result.unknown} abandoned by their clients",
+    )
+    page.label("links", f"{statistics.links}")
+    page.label(
+        "messages",
+        f"{statistics.delivered:,} delivered of {statistics.sent:,} sent; {statistics.dropped:,} "
+        f"lost, {statistics.duplicated:,} duplicated",
+    )
+    page.label("rounds", f"{statistics.rounds}, {statistics.wasted_rounds} of them wasted")
+    happened = ", ".join(f"{kind} {count}" for kind, count in result.happened.items())
+    page.label("faults", happened or "none")
+    if plan.operations:
+        taken = ", ".join(f"{kind} {count}" for kind, count in result.steps_taken.items())
+        page.label("operator's steps", taken or "none")
+    seen = [f"{statistics.seen[each]} {each}" for each in Sometimes]
+    page.label("seen", ", ".join(seen))
+    tell_old_copies(page, statistics)
+
+
+def tell_machine_error(page: Page, traceback: str | None) -> None:
+    """Print the first error of a user's state machine. It fails a command, but no invariant."""
+    if traceback is not None:
+        page.console.print(Text(f"At least once, {traceback}\n", style=AMBER), soft_wrap=True)
+
+
+def tell_old_copies(page: Page, sums: Statistics) -> None:
+    """Print the share that the alarm caught, if any were put back."""
+    caught = sums.copies_in_time + sums.copies_late
+    if copies := caught + sums.copies_missed:
+        page.label(
+            "old copies",
+            f"{caught:,} of {copies:,} caught ({caught / copies:.0%}), {sums.copies_in_time:,} of "
+            f"them before the protocol started; runs that ended at a forgotten vote: {sums.harmed}",
+        )
+
+
+# -- a violation -----------------------------------------------------------------------------------
+
+
+def tell_violation(page: Page, violation: InvariantViolation) -> None:
+    """Print the broken invariant, its rule, and how it broke."""
+    at = "" if violation.link is None else f" at link {violation.link}"
+    page.say(f"{violation.name} was broken{at}.", style=f"bold {RED}")
+    page.label("the rule", RULES.get(violation.name, ""))
+    page.label("what happened", violation.explanation)
+
+
+def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
+    """Print the run of *plan*, which was shrunk from *original*, as a diagram."""
+    run = real_run(replace(plan, traced=True))
+    violation = run.violation()
+    assert violation is not None, "equal plans give equal runs"
+    page.say()
+    page.say(
+        f"The smallest run found that shows it: {_size(plan)}, down from {_size(original)}.", "bold"
+    )
+    page.label("what happened", str(violation))
+    if steps := plan.step_schedule():
+        page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
+    page.say()
+    diagram = text_diagram(run.cluster.trace.events, width=page.diagram_width)
+    for line in _shortened([*diagram.split("\n")]):
+        page.console.print(line)
+
+
+def _size(plan: RunPlan) -> str:
+    faults, requests = len(plan.fault_schedule()), len(plan.request_schedule())
+    sizes = counted(plan.servers, "server"), counted(faults, "fault"), counted(requests, "request")
+    return f"{', '.join(sizes)}, {plan.seconds:g} s"
+
+
+def _shortened(lines: Sequence[Text]) -> Iterator[Text]:
+    """Yield *lines*; if there are too many, only the heading and the end, where it breaks."""
+    if len(lines) <= DIAGRAM_LINES_MAX:
+        yield from lines
+        return
+    yield lines[0]
+    left_out = len(lines) - DIAGRAM_LINES_MAX
+    yield Text(
+        f"... {left_out} more lines: see them with --trace FILE and multipaxos diagram", style="dim"
+    )
+    yield from lines[-DIAGRAM_LINES_MAX + 1 :]
+
+
+def tell_command(page: Page, plan: RunPlan) -> None:
+    """Print the command that repeats the run of *plan*, on one line to copy."""
+    page.say()
+    page.say("To repeat it:", "bold")
+    page.console.print(Text(plan.command_line()))
 
 
 def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> None:
@@ -77,7 +204,7 @@ def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> N
 
     with suppress(KeyboardInterrupt), status_line("shrinking the run") as status:
         smallest = Shrinking(plan, violation.name, play_plan, on_attempt=tell_attempt).smallest()
-    tell_counterexample(page, smallest, plan)
+    _tell_counterexample(page, smallest, plan)
     tell_command(page, smallest)
 
 
