@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from multipaxos.instruments.practice.catalogue import exercises
-from multipaxos.instruments.practice.grading import grade, table
+from multipaxos.instruments.practice.grading import as_csv, grade
 
 SOLUTIONS = Path(__file__).with_name("solutions")
 RIGHT = (SOLUTIONS / "quorum.py").read_text()
@@ -31,4 +31,4 @@ def test_each_student_has_a_folder_or_a_file(tmp_path: Path) -> None:
         ("zoe", "quorum", "missing", ""),
     ]
     # A spreadsheet would compute the first name.
-    assert table(grades).splitlines()[1].startswith("'=1+1,quorum,wrong,3/7,")
+    assert as_csv(grades).splitlines()[1].startswith("'=1+1,quorum,wrong,3/7,")

@@ -4,8 +4,6 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from rich.cells import cell_len, set_cell_size
-
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.trace import printable
 
@@ -27,13 +25,6 @@ def in_quotes(text: str) -> str:
 def plain_lines(value: Any) -> list[str]:
     """Return a text with its control characters escaped; anything else as a result."""
     return [printable(value)] if isinstance(value, str) else result_lines(value)
-
-
-def table_lines(rows: Sequence[Sequence[object]]) -> list[str]:
-    """Return *rows* with their columns aligned, and control characters escaped."""
-    texts = [[printable(str(cell)) for cell in row] for row in rows]
-    widths = [max(map(cell_len, column)) for column in zip(*texts, strict=True)]
-    return ["  ".join(map(set_cell_size, row, widths)).rstrip() for row in texts]
 
 
 def result_lines(result: Result) -> list[str]:

@@ -3,7 +3,7 @@
 import json
 import sys
 import textwrap
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import click
@@ -24,7 +24,7 @@ from multipaxos.cli.alarms import (
 )
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE
 from multipaxos.cli.failures import completed
-from multipaxos.cli.output import open_console
+from multipaxos.cli.output import GAP, open_console, table
 from multipaxos.cli.parameters import timeout_option
 from multipaxos.cli.statuses import Found, answered, ask_all, newest_of, release_of, survey
 from multipaxos.cli.targets import Targets, cluster_options
@@ -34,7 +34,6 @@ from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE, uid_style
 
 COLUMNS = ("server", "state", "link", "value", "master", "lease", "promised", "accepted")
-GAP = 2
 VALUE_WIDTH_MIN = 10
 """If the value's column would be narrower than this, paragraphs replace the table."""
 
@@ -132,37 +131,23 @@ def _table(found: Found, width: int, *, shows_release: bool) -> list[Text]:
         titles.append(Text("release", style="bold"))
         for uid, each in answered(found).items():
             rows[uid].append(Text(printable(release_of(each) or "-")))
-    columns = zip(titles, *rows.values(), strict=True)
-    widths = [max(each.cell_len for each in column) for column in columns]
     value = COLUMNS.index("value")
-    gaps = GAP * (len(widths) - 1)
-    left = width - gaps - sum(widths) + widths[value]
-    if left < min(widths[value], VALUE_WIDTH_MIN):
+    widths = [
+        max(each.cell_len for each in column) for column in zip(titles, *rows.values(), strict=True)
+    ]
+    room = width - len(GAP) * (len(widths) - 1) - sum(widths) + widths[value]
+    if room < min(widths[value], VALUE_WIDTH_MIN):
         return []
-    widths[value] = min(widths[value], left)
-    lines = [_row(titles, widths)] if rows else []
-
+    for row in (titles, *rows.values()):
+        row[value].truncate(room, overflow="ellipsis")
+    head, *others = table([titles, *rows.values()])
+    lines = dict(zip(rows, others, strict=True))
     for uid, answer in found.items():
         if isinstance(answer, ClientError):
-            name = _name(uid)
-            name.pad_right(max(0, len(COLUMNS[0]) - name.cell_len) + GAP)
-            line = Text.assemble(name, _absence(uid, answer, found))
-            line.truncate(width, overflow="ellipsis")
-            lines.append(line)
-        else:
-            lines.append(_row(rows[uid], widths))
-    return lines
-
-
-def _row(cells: Sequence[Text], widths: Sequence[int]) -> Text:
-    line = Text()
-    for cell, width in zip(cells, widths, strict=True):
-        shown = cell.copy()
-        shown.truncate(width, overflow="ellipsis", pad=True)
-        line.append_text(shown)
-        line.append(" " * GAP)
-    line.rstrip()
-    return line
+            name = _name(uid) + " " * (len(COLUMNS[0]) - len(uid))
+            lines[uid] = Text.assemble(name, GAP, _absence(uid, answer, found))
+            lines[uid].truncate(width, overflow="ellipsis")
+    return [head] * bool(rows) + [lines[uid] for uid in found]
 
 
 def _cells(answer: Mapping[str, Any]) -> list[Text]:
@@ -183,8 +168,8 @@ def _cells(answer: Mapping[str, Any]) -> list[Text]:
 def _paragraphs(found: Found, width: int) -> Iterator[Text]:
     """Yield a few lines for each server, at most *width* wide."""
     for uid, answer in found.items():
-        indent = " " * (len(uid) + GAP)
-        head = Text.assemble(_name(uid), " " * GAP)
+        indent = " " * len(uid + GAP)
+        head = Text.assemble(_name(uid), GAP)
         if isinstance(answer, ClientError):
             why, style = _absence(uid, answer, found)
             said = textwrap.wrap(why, max(20, width - len(indent)))

@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.entry import BadInputError, writing
+from multipaxos.cli.output import table_lines
 from multipaxos.cli.parameters import FILE, file_option, refuse_options
-from multipaxos.cli.results import table_lines
 from multipaxos.cli.whole_file import write_secret
 from multipaxos.configuration import users as users_file
 from multipaxos.configuration.password import read_password

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import click
 from rich.console import Console
-from rich.table import Table
 from rich.text import Text
 
 from multipaxos.cli.entry import BadInputError, refusing, writing
+from multipaxos.cli.output import table
 from multipaxos.instruments.bench.files import check_directory, write_files
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.measurement import Measurement
@@ -35,13 +35,10 @@ def tell(console: Console, measurements: Sequence[Measurement]) -> None:
 def _tell_table(console: Console, title: str, rows: Sequence[Row]) -> None:
     if not rows:
         return
-    table = Table(title=title, title_justify="left", title_style="bold", box=None)
-    for name, _ in rows[0]:
-        table.add_column(name, justify="right", no_wrap=True)
-    for row in rows:
-        table.add_row(*(text for _, text in row))
-    console.print(table)
-    console.print()
+    names = [Text(name, "bold") for name, _ in rows[0]]
+    texts = [[text for _, text in row] for row in rows]
+    console.print(title, style="bold")
+    console.print(*table([names, *texts], numbers=range(len(names))), "", sep="\n")
 
 
 def _tell_failover(console: Console, one: Measurement) -> None:

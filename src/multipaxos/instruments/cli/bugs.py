@@ -8,11 +8,12 @@ from typing import Any
 import click
 from rich.text import Text
 
+from multipaxos.cli.output import GAP, table
 from multipaxos.cli.parameters import json_option
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Counterexample
 from multipaxos.instruments.cli.options import bug_named
-from multipaxos.instruments.cli.page import GAP, Page, aligned
+from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.trace.colours import ERROR_STYLE
 from multipaxos.trace.words.values import capitalized
@@ -66,18 +67,19 @@ NUMBERS_MAX = 3
 
 def _tell_list(page: Page) -> None:
     rows = [
-        (bug.name, " ".join(numbers_of(bug).split()[:NUMBERS_MAX]), bug.summary.rstrip("."))
+        (Text(bug.name, "bold"), Text(numbers_of(bug, NUMBERS_MAX), ERROR_STYLE), "")
         for bug in BUGS.values()
     ]
-    titles, *lines = aligned([TITLES, *rows])
-    page.say(GAP.join(titles), "bold")
-    for name, numbers, summary in lines:
-        page.say(summary, head=Text.assemble((name, "bold"), GAP, (numbers, ERROR_STYLE), GAP))
+    titles, *heads = table([TITLES, *rows])
+    page.say(titles.plain, "bold")
+    for head, bug in zip(heads, BUGS.values(), strict=True):
+        head.set_length(titles.plain.index(TITLES[-1]))
+        page.say(bug.summary.rstrip("."), head=head)
 
 
-def numbers_of(bug: Bug) -> str:
+def numbers_of(bug: Bug, count_max: int | None = None) -> str:
     """Return the numbers of the invariants that *bug* breaks: ``I3 I1``."""
-    return " ".join(name.split()[0] for name in bug.breaks)
+    return " ".join(name.split()[0] for name in bug.breaks[:count_max])
 
 
 # -- one bug ---------------------------------------------------------------------------------------

@@ -2,17 +2,17 @@
 
 import sys
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from rich.text import Text
 
-from multipaxos.cli.output import open_console
+from multipaxos.cli.output import open_console, table
 
 WIDTH_MAX = 80
 """Longer lines are hard to read."""
 
 TEXT_WIDTH_MIN = 20
-INDENT = GAP = "  "
+INDENT = "  "
 LABEL_WIDTH = 18
 
 
@@ -38,15 +38,14 @@ class Page:
         """Print *text* beside its *label*."""
         self.say(text, style, head=labelled(label))
 
+    def counts(self, title: str, rows: Sequence[tuple[Text, str]]) -> None:
+        """Print a *title*, and under it *rows* of a count and what it counts."""
+        self.say()
+        self.say(title, "bold")
+        for line in table(rows, numbers=[0]):
+            self.console.print(Text(INDENT) + line)
+
 
 def labelled(label: str) -> Text:
     """Return the beginning of a line with this *label*."""
     return Text.assemble(INDENT, (f"{label} ".ljust(LABEL_WIDTH), "dim"))
-
-
-def aligned(rows: Sequence[Sequence[str]], *, are_numbers: bool = False) -> Iterator[list[str]]:
-    """Yield *rows* with the cells of each column equally wide; numbers follow a name."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    pad = str.rjust if are_numbers else str.ljust
-    for name, *cells in rows:
-        yield [name.ljust(widths[0]), *map(pad, cells, widths[1:])]

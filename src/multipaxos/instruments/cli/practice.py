@@ -9,12 +9,13 @@ import click
 from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError, refusing
+from multipaxos.cli.output import table
 from multipaxos.cli.parameters import read_user_text
-from multipaxos.instruments.cli.page import GAP, INDENT, WIDTH_MAX, Page, aligned, labelled
+from multipaxos.instruments.cli.page import INDENT, WIDTH_MAX, Page, labelled
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import ExerciseError, exercises
 from multipaxos.instruments.practice.exercise import Exercises
-from multipaxos.instruments.practice.grading import HEAD, grade, table
+from multipaxos.instruments.practice.grading import HEAD, as_csv, grade
 from multipaxos.instruments.practice.progress import note_progress, progress
 from multipaxos.instruments.practice.subprocess_check import check_apart
 from multipaxos.instruments.practice.yours import SOURCE_LENGTH_MAX
@@ -41,8 +42,8 @@ STYLES = {
 @click.command()
 @click.argument("action", metavar="[start|check|grade]", required=False)
 @click.argument("names", metavar="[NAME]...", nargs=-1)
-@click.option("--csv", "as_csv", is_flag=True, help="Print grades for a spreadsheet.")
-def practice(action: str | None, names: tuple[str, ...], as_csv: bool) -> None:
+@click.option("--csv", "is_csv", is_flag=True, help="Print grades for a spreadsheet.")
+def practice(action: str | None, names: tuple[str, ...], is_csv: bool) -> None:
     """
     List the exercises, and your progress in the current folder.
 
@@ -57,7 +58,7 @@ def practice(action: str | None, names: tuple[str, ...], as_csv: bool) -> None:
     Exit code 0: the solution is right, or the command is done. Exit code 1: it is not right yet.
     Exit code 2: the command is invalid.
     """
-    if as_csv and action != "grade":
+    if is_csv and action != "grade":
         raise BadInputError("--csv is only for grades: use it with 'practice grade FOLDER'.")
     with refusing(ExerciseError):
         known = exercises()
@@ -69,7 +70,7 @@ def practice(action: str | None, names: tuple[str, ...], as_csv: bool) -> None:
         case "check", (name,):
             _check(known, _known(known, name))
         case "grade", (folder, *wanted):
-            _grade(known, Path(folder), [_known(known, name) for name in wanted], as_csv=as_csv)
+            _grade(known, Path(folder), [_known(known, name) for name in wanted], is_csv=is_csv)
         case _:
             raise BadInputError(USAGE.format(typed=printable(" ".join([action or "", *names]))))
 
@@ -143,14 +144,14 @@ def _list(exercises: Exercises) -> None:
         click.echo(f"\nNext: multipaxos practice {'check' if so_far else 'start'} {name}")
 
 
-def _grade(exercises: Exercises, folder: Path, names: Sequence[str], *, as_csv: bool) -> None:
+def _grade(exercises: Exercises, folder: Path, names: Sequence[str], *, is_csv: bool) -> None:
     """Print the grades of the solutions in *folder*, and how many are right."""
     if not folder.is_dir():
         shown = printable(str(folder))
         raise BadInputError(f"{shown} is not a folder: name the one with the students' solutions.")
     grades = grade(folder, exercises, names)
-    if as_csv:
-        click.echo(table(grades), nl=False)
+    if is_csv:
+        click.echo(as_csv(grades), nl=False)
         return
     rows = [each.cells for each in grades]
     _tell_table([HEAD, *rows])
@@ -160,12 +161,11 @@ def _grade(exercises: Exercises, folder: Path, names: Sequence[str], *, as_csv: 
 
 def _tell_table(rows: Sequence[Sequence[str]]) -> None:
     console = Page().console
-    for place, row in enumerate(aligned(rows)):
-        cells = (Text(cell, STYLES.get(cell.rstrip(), "")) for cell in row)
-        line = Text(GAP, style="bold" if place == 0 else "").join(cells)
-        line.rstrip()
+    lines = table([[Text(cell, STYLES.get(cell, "")) for cell in row] for row in rows])
+    lines[0].stylize("bold")
+    for line in lines:
         line.truncate(max(console.width, WIDTH_MAX), overflow="ellipsis")
-        console.print(line, soft_wrap=True)
+        console.print(line)
 
 
 def tell_assessment(

@@ -10,8 +10,9 @@ from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
 from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
+from multipaxos.cli.output import table
 from multipaxos.instruments.cli.campaign_folder import CampaignFolder
-from multipaxos.instruments.cli.page import GAP, INDENT, Page, aligned
+from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.progress import progress_bar
 from multipaxos.instruments.cli.simulate_run import (
     tell_command,
@@ -221,10 +222,11 @@ def _tell_tally(page: Page, tally: Tally) -> None:
         blank,
         _cells("all", tally.total),
     ]
-    for place, row in enumerate(aligned(rows, are_numbers=True)):
-        gap = GAP if len(GAP.join(row)) <= page.width else " "
-        is_bold = place < len(HEADS) or place == len(rows) - 1
-        page.console.print(Text(gap.join(row).rstrip(), style="bold" if is_bold else ""))
+    lines = table(rows, numbers=range(1, len(blank)))
+    if max(map(len, lines)) > page.width:
+        lines = table(rows, numbers=range(1, len(blank)), gap=" ")
+    for place, line in enumerate(lines):
+        page.console.print(line, style="bold" if place < len(HEADS) or line is lines[-1] else "")
 
 
 def _cells(name: str, sums: Statistics) -> list[str]:
@@ -250,14 +252,11 @@ def duration(seconds: float) -> str:
 
 def _tell_sometimes(page: Page, plan: CampaignPlan, total: Statistics) -> bool:
     """Print how often each notable event happened; return whether all required ones did."""
-    page.say()
-    page.say("It happened that", style="bold")
-    width = max(len(f"{total.seen[each]:,}") for each in Sometimes)
+    rows = []
     for each in Sometimes:
-        count = total.seen[each]
-        style = (RED if each in plan.demanded else AMBER) if count == 0 else ""
-        line = Text.assemble(INDENT, (f"{count:>{width},} times", style), f"  {MEANINGS[each]}")
-        page.console.print(line)
+        style = "" if total.seen[each] else RED if each in plan.demanded else AMBER
+        rows.append((Text(f"{total.seen[each]:,} times", style), MEANINGS[each]))
+    page.counts("It happened that", rows)
     missing = [each.value for each in plan.demanded if not total.seen[each]]
     if missing:
         page.say()
@@ -271,13 +270,12 @@ def _tell_sometimes(page: Page, plan: CampaignPlan, total: Statistics) -> bool:
 
 def _tell_steps(page: Page, total: Statistics) -> None:
     """Print how many runs took each step of the specification, and how many I14 gave up on."""
-    page.say()
-    page.say("Runs that took a step of the specification, of those that could", style="bold")
-    width = len(f"{total.runs:,}")
+    rows, width = [], len(f"{total.runs:,}")
     for step in filter(total.could_take.get, NEEDS):
         took, could = total.took[step], total.could_take[step]
-        counts = f"{took:>{width},} of {could:>{width},}", AMBER if took < RARE * could else ""
-        page.console.print(Text.assemble(INDENT, counts, f"  {step}"))
+        style = AMBER if took < RARE * could else ""
+        rows.append((Text(f"{took:>{width},} of {could:>{width},}", style), step))
+    page.counts("Runs that took a step of the specification, of those that could", rows)
     page.say(
         f"I14 stopped early in {total.stopped_early:,} of {counted(total.runs, 'run')}, "
         "where an old copy of a disk took part."
@@ -286,14 +284,8 @@ def _tell_steps(page: Page, total: Statistics) -> None:
 
 def _tell_situations(page: Page, search: Search) -> None:
     """Print how many runs reached each rare situation."""
-    page.say()
-    page.say("Runs that reached a rare situation, in which", style="bold")
-    width = max(len(f"{count:,}") for count in search.counts.values())
-    for situation, count in search.counts.items():
-        line = Text.assemble(
-            INDENT, (f"{count:>{width},}", "" if count else AMBER), f"  {situation}"
-        )
-        page.console.print(line)
+    rows = [(Text(f"{n:,}", "" if n else AMBER), what) for what, n in search.counts.items()]
+    page.counts("Runs that reached a rare situation, in which", rows)
 
 
 def _tell_speed(page: Page, total: Statistics, seconds: float) -> None:

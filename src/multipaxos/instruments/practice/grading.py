@@ -66,7 +66,7 @@ def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[
         yield from threads.map(graded, tasks)
 
 
-def table(grades: Iterable[Grade]) -> str:
+def as_csv(grades: Iterable[Grade]) -> str:
     """Return *grades* as CSV, escaped so that spreadsheets see no formulas."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
