@@ -1,7 +1,8 @@
-"""For the exercises about acceptors: every state over a few numbers and values, and cases."""
+"""For the exercises about acceptors: a state, a request, and what the real acceptor does."""
 
 from collections.abc import Iterator
-from itertools import combinations_with_replacement
+from itertools import combinations_with_replacement, product
+from typing import TypeAlias
 
 from composable_paxos import (
     LOWEST,
@@ -18,38 +19,56 @@ from multipaxos.instruments.practice.exercise import FALSY_VALUES, Case
 from multipaxos.instruments.practice.solution import Solution
 from multipaxos.instruments.practice.words import in_words
 
+Request: TypeAlias = Prepare | Accept
+Reply: TypeAlias = Promise | Accepted | Nack
+
 NUMBERS = (ProposalID(1, "C"), ProposalID(2, "A"), ProposalID(2, "C"), ProposalID(10, "A"))
 """In ascending order, which is neither that of their names nor that of their texts."""
 VALUES = ("x", *FALSY_VALUES)
+A2, B2, A3, C3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "A"), ProposalID(3, "C")
+HOLDS_X = AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="x")
 
 
-def acceptor_states() -> Iterator[AcceptorState]:
-    """Yield all states with NUMBERS and VALUES, those that have accepted nothing first."""
+def requests(kind: type[Request]) -> Iterator[tuple[AcceptorState, Request]]:
+    """Yield each state over NUMBERS and VALUES with each request of this *kind* that it can get."""
     for accepted, promised in combinations_with_replacement((LOWEST, *NUMBERS), 2):
-        for value in (None,) if accepted == LOWEST else VALUES:
-            yield AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=value)
+        for held, number in product((None,) if accepted == LOWEST else VALUES, NUMBERS):
+            state = AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=held)
+            if kind is Prepare:
+                yield state, Prepare(proposal_id=number)
+                continue
+            for value in (held,) if number == accepted else VALUES:  # A number has one value.
+                yield state, Accept(proposal_id=number, value=value)
 
 
-def describe_acceptor(uid: str, state: AcceptorState) -> str:
-    """Return a sentence about what the acceptor *uid* has promised and accepted."""
-    promised = "nothing" if state.promised_id == LOWEST else state.promised_id
-    if state.accepted_id == LOWEST:
-        return f"{uid} has promised {promised}."
-    accepted = f"{in_words(state.accepted_value)} under {state.accepted_id}"
-    return f"{uid} has promised {promised}, and has accepted {accepted}."
+def situation_of(uid: str, state: AcceptorState, request: Request) -> str:
+    """Say what the acceptor *uid* has promised and accepted, and what it is asked."""
+    has = f"promised {'nothing yet' if state.promised_id == LOWEST else state.promised_id}"
+    if state.accepted_id != LOWEST:
+        has += f", and has accepted {in_words(state.accepted_value)} under {state.accepted_id}"
+    number = request.proposal_id
+    asks = f"for a promise to {number}"
+    if isinstance(request, Accept):
+        asks = f"it to accept {in_words(request.value)} under {number}"
+    return f"{uid} has {has}. {number.uid} asks {asks}."
 
 
-def acceptor_case(
-    situation: str, state: AcceptorState, message: Prepare | Accept, hint: str, *, uid: str = "B"
-) -> Case:
-    """Return the case that an acceptor in *state* gets *message*, and acts as the real one does."""
-    function = f"receive_{type(message).__name__.lower()}"
-    vote = Promise if isinstance(message, Prepare) else Accepted
+def right_answer(uid: str, state: AcceptorState, request: Request) -> tuple[Reply, AcceptorState]:
+    """Return the reply of the real acceptor, and its state afterwards."""
+    acceptor = Acceptor(uid, state)
+    if isinstance(request, Prepare):
+        return acceptor.receive_prepare(request), acceptor.state
+    return acceptor.receive_accept(request), acceptor.state
+
+
+def acceptor_case(state: AcceptorState, request: Request, hint: str, *, uid: str = "B") -> Case:
+    """Return the case that an acceptor in *state* gets *request*, and acts as the real one does."""
+    function = f"receive_{type(request).__name__.lower()}"
+    vote = Promise if isinstance(request, Prepare) else Accepted
 
     def ask(solution: Solution) -> object:
         acceptor = Acceptor(uid, state)
-        return solution.ask(function, acceptor, message, gives=(vote, Nack)), acceptor.state
+        return solution.ask(function, acceptor, request, gives=(vote, Nack)), acceptor.state
 
-    right = Acceptor(uid, state)
-    answer = getattr(right, function)(message), right.state
-    return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+    answer = right_answer(uid, state, request)
+    return Case(situation=situation_of(uid, state, request), ask=ask, answer=answer, hint=hint)

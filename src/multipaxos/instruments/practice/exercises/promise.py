@@ -1,16 +1,18 @@
 """The acceptor's promise: phase 1b."""
 
 from collections.abc import Iterator
-from itertools import product
 
 from typing_extensions import override
 
-from composable_paxos import AcceptorState, Nack, PaxosInstance, Prepare, Promise, ProposalID
+from composable_paxos import AcceptorState, Nack, PaxosInstance, Prepare, Promise
 from multipaxos.instruments.practice.acceptors import (
-    NUMBERS,
+    A2,
+    A3,
+    B2,
+    C3,
+    HOLDS_X,
     acceptor_case,
-    acceptor_states,
-    describe_acceptor,
+    requests,
 )
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
 from multipaxos.instruments.practice.solution import Solution
@@ -50,18 +52,10 @@ def receive_prepare(acceptor: Acceptor, message: Prepare) -> Promise | Nack:
     raise NotImplementedError
 '''
 
-A2, A3, B2, C3 = ProposalID(2, "A"), ProposalID(3, "A"), ProposalID(2, "B"), ProposalID(3, "C")
-
 
 def _variations() -> Iterator[Case]:
-    for state, asked in product(acceptor_states(), NUMBERS):
-        yield acceptor_case(
-            f"{describe_acceptor('D', state)} {asked.uid} asks for a promise to {asked}.",
-            state,
-            Prepare(proposal_id=asked),
-            "Only the promised number decides. Whatever was accepted is kept and reported.",
-            uid="D",
-        )
+    hint = "Only the promised number decides. Whatever was accepted is kept and reported."
+    return (acceptor_case(state, request, hint, uid="D") for state, request in requests(Prepare))
 
 
 class Promising(PaxosInstance):
@@ -85,37 +79,31 @@ EXERCISE = Exercise(
     functions=("receive_prepare",),
     cases=(
         acceptor_case(
-            "B has promised nothing yet. A asks for a promise to 2.A.",
             AcceptorState(),
             Prepare(proposal_id=A2),
             "The promise must be remembered, too: put a new AcceptorState into acceptor.state.",
         ),
         acceptor_case(
-            "B has promised 3.C. A asks for a promise to 2.A.",
             AcceptorState(promised_id=C3),
             Prepare(proposal_id=A2),
             "2.A is lower than what was promised already.",
         ),
         acceptor_case(
-            "B has promised 2.A. C asks for a promise to 3.C.",
             AcceptorState(promised_id=A2),
             Prepare(proposal_id=C3),
             "A higher number gets its own promise. And B has accepted nothing yet.",
         ),
         acceptor_case(
-            "B has promised 2.A, and A asks for that once more.",
             AcceptorState(promised_id=A2),
             Prepare(proposal_id=A2),
             "The first answer may have been lost, so the same request gets the same answer.",
         ),
         acceptor_case(
-            "B has accepted x under 2.A. C asks for a promise to 3.C.",
-            AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="x"),
+            HOLDS_X,
             Prepare(proposal_id=C3),
             "C must hear of x, or it proposes a value of its own; and B must not forget it.",
         ),
         acceptor_case(
-            "B has accepted x under 2.B, and has promised 3.A since. C asks for a promise to 3.C.",
             AcceptorState(promised_id=A3, accepted_id=B2, accepted_value="x"),
             Prepare(proposal_id=C3),
             "What was accepted and what was promised are two numbers: report the accepted one.",

@@ -2,33 +2,33 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import product
+from itertools import chain
 
 from typing_extensions import override
 
 from composable_paxos import (
-    LOWEST,
     Accept,
     Accepted,
-    Acceptor,
     AcceptorState,
     Nack,
     PaxosInstance,
     PeerID,
     Prepare,
     Promise,
-    ProposalID,
     Quorums,
 )
 from multipaxos.instruments.practice.acceptors import (
-    NUMBERS,
-    VALUES,
-    acceptor_states,
-    describe_acceptor,
+    A2,
+    C3,
+    HOLDS_X,
+    Reply,
+    Request,
+    requests,
+    right_answer,
+    situation_of,
 )
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders, Run
 from multipaxos.instruments.practice.solution import Solution, SolutionError
-from multipaxos.instruments.practice.words import in_words
 
 SKELETON = '''\
 """
@@ -82,7 +82,7 @@ class Server:
         self.did.append("save")
         self.disk = self.memory
 
-    def send(self, reply: Promise | Accepted | Nack) -> None:
+    def send(self, reply: Reply) -> None:
         """Send *reply*."""
         self.did.append(f"send {type(reply).__name__}")
         self.sent.append(reply)
@@ -90,26 +90,12 @@ class Server:
             self.disk_when_sent = self.disk
 
 
-A2, C3 = ProposalID(2, "A"), ProposalID(3, "C")
-NEW = AcceptorState()
 PROMISED = AcceptorState(promised_id=A2)
-ACCEPTED = AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="x")
-ACCEPTED_AND_PROMISED = AcceptorState(promised_id=C3, accepted_id=A2, accepted_value="x")
-
-PROMISE = Promise(acceptor="B", proposal_id=A2, accepted_id=LOWEST, accepted_value=None)
-REPORT = Promise(acceptor="B", proposal_id=C3, accepted_id=A2, accepted_value="x")
-ACCEPTANCE = Accepted(acceptor="B", proposal_id=A2, value="x")
-REFUSAL = Nack(acceptor="B", proposal_id=A2, promised_id=C3)
 
 
-def _case(
-    situation: str,
-    reply: Promise | Accepted | Nack,
-    *,
-    memory: AcceptorState,
-    disk: AcceptorState,
-    hint: str,
-) -> Case:
+def _case(disk: AcceptorState, request: Request, hint: str) -> Case:
+    reply, memory = right_answer("B", disk, request)
+
     def ask(solution: Solution) -> object:
         # What was read from a disk is never the same object as what is in memory.
         server = Server(memory=memory, disk=replace(disk))
@@ -120,22 +106,13 @@ def _case(
 
     sent = f"send {type(reply).__name__}"
     answer = sent if memory == disk else f"save, then {sent}"
-    return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+    return Case(situation=situation_of("B", disk, request), ask=ask, answer=answer, hint=hint)
 
 
 def _variations() -> Iterator[Case]:
     hint = "Save if anything differs between the memory and the disk, and only then."
-    for disk, number in product(acceptor_states(), NUMBERS):
-        before = describe_acceptor("B", disk)
-        acceptor = Acceptor("B", disk)
-        promise = acceptor.receive_prepare(Prepare(proposal_id=number))
-        situation = f"{before} It is asked for a promise to {number}."
-        yield _case(situation, promise, memory=acceptor.state, disk=disk, hint=hint)
-        for value in (disk.accepted_value,) if number == disk.accepted_id else VALUES:
-            acceptor = Acceptor("B", disk)
-            reply = acceptor.receive_accept(Accept(proposal_id=number, value=value))
-            situation = f"{before} It is asked to accept {in_words(value)} under {number}."
-            yield _case(situation, reply, memory=acceptor.state, disk=disk, hint=hint)
+    for disk, request in chain(requests(Prepare), requests(Accept)):
+        yield _case(disk, request, hint)
 
 
 class Saving(PaxosInstance):
@@ -170,7 +147,7 @@ class Saving(PaxosInstance):
         self._answer(reply)
         return reply
 
-    def _answer(self, reply: Promise | Accepted | Nack) -> None:
+    def _answer(self, reply: Reply) -> None:
         self.memory = self.state
         server = Server(memory=self.memory, disk=self.late)
         self.solution.ask("answer", server, reply)
@@ -188,39 +165,27 @@ EXERCISE = Exercise(
     functions=("answer",),
     cases=(
         _case(
-            "B promises 2.A for the first time.",
-            PROMISE,
-            memory=PROMISED,
-            disk=NEW,
-            hint="If the power fails between the two, B must know what it has said.",
+            AcceptorState(),
+            Prepare(proposal_id=A2),
+            "If the power fails between the two, B must know what it has said.",
         ),
         _case(
-            "B accepts x under 2.A, which it had promised.",
-            ACCEPTANCE,
-            memory=ACCEPTED,
-            disk=PROMISED,
-            hint="An acceptance binds B as a promise does.",
+            PROMISED, Accept(proposal_id=A2, value="x"), "An acceptance binds B as a promise does."
         ),
         _case(
-            "B has accepted x under 2.A, and now promises 3.C.",
-            REPORT,
-            memory=ACCEPTED_AND_PROMISED,
-            disk=ACCEPTED,
-            hint="A promise must survive a crash, too, not only what was accepted.",
+            HOLDS_X,
+            Prepare(proposal_id=C3),
+            "A promise must survive a crash, too, not only what was accepted.",
         ),
         _case(
-            "B refuses 2.A, because it has promised 3.C.",
-            REFUSAL,
-            memory=ACCEPTED_AND_PROMISED,
-            disk=ACCEPTED_AND_PROMISED,
-            hint="Nothing has changed, so there is nothing to save.",
+            replace(HOLDS_X, promised_id=C3),
+            Prepare(proposal_id=A2),
+            "Nothing has changed, so there is nothing to save.",
         ),
         _case(
-            "B is asked once more for the promise that it has given and saved.",
-            PROMISE,
-            memory=PROMISED,
-            disk=PROMISED,
-            hint="Nothing has changed, so there is nothing to save; the answer may have been lost.",
+            PROMISED,
+            Prepare(proposal_id=A2),
+            "Nothing has changed, so there is nothing to save; the answer may have been lost.",
         ),
     ),
     variations=_variations,
