@@ -39,6 +39,11 @@ class EventContext:
         return name(self.event.server)
 
     @property
+    def ends(self) -> tuple[str, str]:
+        """The names of a message's sender and receiver, safe to show."""
+        return name(self.fields["sender"]), name(self.fields["receiver"])
+
+    @property
     def cause(self) -> TraceEvent | None:
         """The event that triggered this one."""
         trigger = self.causes.trigger.get(self.place)

@@ -72,7 +72,7 @@ def _why(now: EventContext) -> Why | None:
             return _why_message(now, "sent")
         case "delivered":
             # An arrival with a visible effect is explained by that instead.
-            return _why_message(now, "arrived")
+            return _why_message(now, "arrived", "sent")
         case "violated":
             return _why_violated(now)
         case "refused":
@@ -85,12 +85,13 @@ def _why(now: EventContext) -> Why | None:
     return next((explain(now) for explain in explainers if explain), None)
 
 
-def _why_message(now: EventContext, stage: str) -> Why | None:
-    """Explain a message; if it has no explainer, by its docstring."""
+def _why_message(now: EventContext, *stages: str) -> Why | None:
+    """Explain a message at the first of *stages* that has an explainer, else by its docstring."""
     kind = now.fields["message"]["type"]
     known = MESSAGES.get(kind)
-    if known and (explain := EXPLAINERS.get(f"{snake_name(known)}_{stage}")):
-        return explain(now)
+    for stage in stages:
+        if known and (explain := EXPLAINERS.get(f"{snake_name(known)}_{stage}")):
+            return explain(now)
     purpose = getdoc(known) if known else "It comes from a user's strategy."
     first_line = (purpose or "").partition("\n")[0].replace("*", "")
     said = f"{text(kind, 60)} is not a message of Paxos itself. {text(first_line, 400)}"

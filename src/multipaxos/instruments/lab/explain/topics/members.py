@@ -205,72 +205,33 @@ def why_differs(now: EventContext) -> Why:
 
 def why_where_are_you_sent(now: EventContext) -> Why:
     """Explain a position request."""
-    receiver = name(now.fields["receiver"])
-    if now.server.members is not None:
+    sender, receiver = now.ends
+    if now.fields["chain"]:
         return "forgot", (
-            f"{now.who} asks {receiver} where it is, and what it has heard from {now.who}. "
+            f"{sender} asks {receiver} where it is, and what it has heard from {sender}. "
             "After a start this may expose an old copy of a disk; later it checks that others "
             "still answer."
         )
     return "waiting", (
-        f"{now.who} asks {receiver} where it is. Without memory of its votes, or without a "
+        f"{sender} asks {receiver} where it is. Without memory of its votes, or without a "
         "chain, it must first find out whether there is one."
     )
 
 
 def why_i_am_at_sent(now: EventContext) -> Why:
     """Explain the reply to a position request."""
-    message, receiver = now.fields["message"], name(now.fields["receiver"])
+    message, (sender, receiver) = now.fields["message"], now.ends
     at = message["may_have_voted_on"]
     if message["newborn"]:
         return "waiting", (
-            f"{now.who} knows no chain either and says so: if nobody does, they may found one."
+            f"{sender} knows no chain either and says so: if nobody does, they may found one."
         )
     if not message.get("release"):
         return "waiting", (
-            f"{now.who} says how far it may have voted: to link {at}. The answer names the life of "
+            f"{sender} says how far it may have voted: to link {at}. The answer names the life of "
             f"{receiver} that asked, so an old one cannot mislead it."
         )
     return "forgot", (
-        f"{now.who} says that it is at link {at}, and what it has heard from {receiver}. If the "
+        f"{sender} says that it is at link {at}, and what it has heard from {receiver}. If the "
         f"disk of {receiver} ends before that, it is an older copy."
-    )
-
-
-def why_where_are_you_arrived(now: EventContext) -> Why:
-    """Explain the arrival of a position request."""
-    sender = name(now.fields["sender"])
-    return "waiting", (
-        f"{sender} asks where {now.who} is: it has just started, knows no chain yet, or has heard "
-        "from too few peers lately. Any server answers at once: no vote depends on it."
-    )
-
-
-def why_i_am_at_arrived(now: EventContext) -> Why:
-    """Explain an answer that decides nothing."""
-    return "waiting", (
-        f"{name(now.fields['sender'])} says where it is. That alone decides nothing: {now.who} "
-        "still needs other replies to its current life, or has already decided."
-    )
-
-
-# --------------------------------------------------------------------------------- being named
-
-
-def why_asks_to_be_named(now: EventContext) -> Why:
-    """Explain a newcomer's request, which goes to all members."""
-    return "rejoined", (
-        f"The chain expects {now.who}, or knows an earlier life of it. {now.who} has caught up, "
-        f"and asks {name(now.fields['receiver'])} and the other members for a link to name its "
-        "current life. From the next link on it votes."
-    )
-
-
-def why_naming_is_asked(now: EventContext) -> Why:
-    """Explain what a member does with that request."""
-    sender = name(now.fields["sender"])
-    return "rejoined", (
-        f"{sender} wants to be named. {now.who} proposes that like a client's request, unless "
-        f"{sender} is still far behind: then it must catch up first. However many members propose "
-        "it, it is done once."
     )

@@ -3,10 +3,6 @@
 from collections.abc import Sequence
 
 from multipaxos.instruments.lab.explain.context import EventContext, Why
-from multipaxos.instruments.lab.explain.topics.members import (
-    why_asks_to_be_named,
-    why_naming_is_asked,
-)
 from multipaxos.trace.words.events import PAIRS_MAX
 from multipaxos.trace.words.messages import is_to_be_named, label
 from multipaxos.trace.words.values import joined, name, number, text
@@ -15,7 +11,7 @@ from multipaxos.trace.words.values import joined, name, number, text
 def why_dropped(now: EventContext) -> Why:
     """Explain a loss: its cause, and why nothing depends on the message."""
     message = now.fields["message"]
-    sender, receiver = name(now.fields["sender"]), name(now.fields["receiver"])
+    sender, receiver = now.ends
     match now.fields["reason"]:
         case "partition":
             cause = f"Nothing passes from {sender} to {receiver} now: there is a partition"
@@ -29,8 +25,7 @@ def why_dropped(now: EventContext) -> Why:
 
 
 def _so(now: EventContext) -> str:
-    message, sender = now.fields["message"], name(now.fields["sender"])
-    receiver = name(now.fields["receiver"])
+    message, (sender, receiver) = now.fields["message"], now.ends
     match message["type"]:
         case "Prepare" | "Accept":
             return (
@@ -161,21 +156,26 @@ def why_help(now: EventContext) -> Why:
 
 def why_forward_sent(now: EventContext) -> Why:
     """Explain a request on its way to the master, or of a newcomer to the members."""
+    sender, receiver = now.ends
     if is_to_be_named(now.fields["message"]):
-        return why_asks_to_be_named(now)
-    receiver = name(now.fields["receiver"])
+        return "rejoined", (
+            f"The chain expects {sender}, or knows an earlier life of it. {sender} asks {receiver} "
+            "and the other members for a link to name its current life. They propose that once it "
+            "has caught up, and it is done only once. From the next link on it votes."
+        )
     lasts = f"the lease of {receiver} runs" if now.past.has_leases else f"it is {receiver}'s turn"
     return "forward", (
-        f"{now.who} may not propose while {lasts}, and forwards its clients' requests. It keeps "
-        "them until they are in the chain, and sends them again if need be."
+        f"{sender} may not propose while {lasts}, and forwards its clients' requests. {receiver} "
+        f"queues them as if they were its own, and adds none twice. {sender} sends them again "
+        "until they are in the chain, and then answers its clients itself."
     )
 
 
 def why_answered_sent(now: EventContext) -> Why:
     """Explain the result of a read that another server's client asked for."""
-    message, receiver = now.fields["message"], name(now.fields["receiver"])
+    message, (sender, receiver) = now.fields["message"], now.ends
     return "local-read", (
-        f"{now.who} is master. Its lease still ran after it had read the value, and no link was in "
+        f"{sender} is master. Its lease still ran after it had read the value, and no link was in "
         f"flight: so the result, as of link {message['link']}, is the newest there was. {receiver} "
         "hands it to its client."
     )
@@ -203,28 +203,6 @@ def why_snapshot_part_arrived(_now: EventContext) -> Why:
     return "help", (
         "A state too large for one message is sent in parts, which the lagging server requests one "
         "by one. It installs the state only when it has them all."
-    )
-
-
-def why_forward_arrived(now: EventContext) -> Why:
-    """Explain what the master does with forwarded requests."""
-    if is_to_be_named(now.fields["message"]):
-        return why_naming_is_asked(now)
-    sender, server = name(now.fields["sender"]), now.server
-    holds = "is master" if server.lease is not None else "may no longer be master"
-    return "forward", (
-        f"{now.who} {holds} and queues what the clients of {sender} ask for, as if they had asked "
-        f"here. {sender} answers them itself when it has learned the link; a request already in "
-        "the chain is not added twice."
-    )
-
-
-def why_answered_arrived(now: EventContext) -> Why:
-    """Explain a read's result on its way back to the client."""
-    message = now.fields["message"]
-    return "local-read", (
-        f"{name(now.fields['sender'])}, the master, has answered the read that {now.who} "
-        f"forwarded: as of link {message['link']}. {now.who} tells its client."
     )
 
 

@@ -118,6 +118,4 @@ def why_probe_sent(_: EventContext) -> Why:
     )
 
 
-why_accept_early_arrived = why_accept_early_sent
-why_accepted_early_arrived = why_accepted_early_sent
-why_probe_arrived = why_probed_sent = why_probed_arrived = why_probe_sent
+why_probed_sent = why_probe_sent

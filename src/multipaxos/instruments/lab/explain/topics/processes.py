@@ -240,15 +240,8 @@ def why_disk(now: EventContext) -> Why:
 
 def why_other_chain_sent(now: EventContext) -> Why:
     """Explain the answer to a message of another chain."""
+    sender, receiver = now.ends
     return "refuse-other-chain", (
-        f"{now.who} got a message about another chain and says which one it keeps. If a majority "
-        f"says so, {name(now.fields['receiver'])} stops: it has the wrong chain."
-    )
-
-
-def why_other_chain_arrived(now: EventContext) -> Why:
-    """Explain the news that somebody keeps another chain."""
-    return "refuse-other-chain", (
-        f"{name(now.fields['sender'])} keeps another chain. If a quorum says so, {now.who} "
-        "stops: its own chain is no longer the cluster's."
+        f"{sender} got a message about another chain and says which one it keeps. If a majority "
+        f"says so, {receiver} stops: it has the wrong chain."
     )
