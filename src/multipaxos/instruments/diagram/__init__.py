@@ -1,7 +1,7 @@
 """
 Space-time diagrams of a trace: a column for each server, time downwards, messages as arrows.
 
-Read it in this order: matching, index, notes, steps, staging, selection; then the
+Read it in this order: matching, index, steps, staging, selection; then the
 renderers: layout and text; mermaid; svg. The module reading loads trace files.
 """
 

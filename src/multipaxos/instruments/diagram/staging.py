@@ -12,7 +12,6 @@ from multipaxos.instruments.diagram.index import (
     TraceIndex,
 )
 from multipaxos.instruments.diagram.matching import Fate, Transmission
-from multipaxos.instruments.diagram.notes import NOTED, note_words
 from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,
@@ -25,11 +24,12 @@ from multipaxos.instruments.diagram.steps import (
 )
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.plain import voters_in
-from multipaxos.trace.words.events import choice, outcome, wires_in_words
+from multipaxos.trace.words.events import EVENTS, choice, outcome, wires_in_words
 from multipaxos.trace.words.messages import brief_label
 from multipaxos.trace.words.values import BRIEF_VALUE_MAX, brief, call, text
 
-NOTED_LATER = NOTED - {"saved", "timer set", *TRIGGERS}
+NOTES = {kind: words.note for kind, words in EVENTS.items() if words.note is not None}
+NOTED_LATER = NOTES.keys() - {"saved", "timer set", *TRIGGERS}
 """Notes that follow their event's save, so that their row can carry the save mark."""
 
 
@@ -216,7 +216,9 @@ class _Stager:
 
     def _note(self, place: int, event: TraceEvent) -> Iterator[DiagramStep]:
         fields = event.fields
-        words = note_words(event.kind, event.server, fields, self.index.origin)
+        if "until" in fields:
+            fields = {**fields, "until": fields["until"] - self.index.origin}
+        words = NOTES[event.kind](fields) if event.kind in NOTES else None
         routine = self._routine_of_note(event)
         is_first_start = event.kind == "started" and event.server not in self._met
         self._met.add(event.server)
@@ -226,6 +228,8 @@ class _Stager:
         if event.kind == "saved" and not self._must_be_shown(event):
             return
         if event.kind in ("promised", "accepted"):
+            if fields["proposal_id"].partition(".")[2] != event.server:
+                return  # Only a vote on the server's own proposal has no arrow.
             yield from self._turn_to(place, fields["instance"], routine)
         yield Note(
             **self._placed(place, fields.get("instance"), routine),
