@@ -25,8 +25,8 @@ from multipaxos.trace import (
     read_trace,
     write_trace,
 )
-from multipaxos.trace.colours import UID_STYLES
-from multipaxos.trace.console import REMEMBERED_MAX, STYLES, stack_lines
+from multipaxos.trace.colours import STYLES, UID_STYLES
+from multipaxos.trace.console import REMEMBERED_MAX, stack_lines
 from multipaxos.trace.file import format_line, parse_line
 
 TWO_A = ProposalID(2, "A")

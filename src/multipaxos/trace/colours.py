@@ -16,6 +16,40 @@ ERROR_STYLE, SERVES_STYLE, WAITS_STYLE = RED, GREEN, AMBER
 
 UID_STYLES = (BLUE, ORANGE, GREEN, PURPLE, AMBER)
 
+STYLES = {
+    "Prepare": AMBER,
+    "Promise": AMBER,
+    "Accept": SKY,
+    "Accepted": SKY,
+    "AcceptEarly": SKY,
+    "AcceptedEarly": SKY,
+    "Nack": RED,
+    "refused": RED,
+    "datagram refused": RED,
+    "round lost": RED,
+    "resolved": f"bold {GREEN}",
+    "learned": f"bold {GREEN}",
+    "caught up": GREEN,
+    "founded": GREEN,
+    "rejoined": GREEN,
+    "members": GREEN,
+    "lease began": VIOLET,
+    "lease ended": VIOLET,
+    "foreign lease": VIOLET,
+    "takeover": VIOLET,
+    "waiting": f"bold {AMBER}",
+    "forgot": f"bold {AMBER}",
+    "crashed": f"bold {RED}",
+    "halted": f"bold {RED}",
+    "wiped": RED,
+    "disk": RED,
+    "paused": AMBER,
+    "resumed": AMBER,
+    "clock rate": AMBER,
+    "differs": f"bold {RED}",
+}
+"""Colours by kind of event and type of message, for the console and for diagrams."""
+
 
 def uid_style(uid: str) -> str:
     """Return the colour of server *uid*: the same everywhere, and different for neighbours."""

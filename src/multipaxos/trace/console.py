@@ -8,38 +8,11 @@ from rich.console import Console
 from rich.text import Text
 from typing_extensions import override
 
-from multipaxos.trace.colours import AMBER, GREEN, RED, SKY, VIOLET, uid_style
+from multipaxos.trace.colours import STYLES, uid_style
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.words.events import EVENTS, how_resolved
 from multipaxos.trace.words.messages import describe_message
 from multipaxos.trace.words.values import describe_link, printable
-
-STYLES = {
-    "Prepare": AMBER,
-    "Promise": AMBER,
-    "Accept": SKY,
-    "Accepted": SKY,
-    "AcceptEarly": SKY,
-    "AcceptedEarly": SKY,
-    "Nack": RED,
-    "refused": RED,
-    "datagram refused": RED,
-    "round lost": RED,
-    "resolved": f"bold {GREEN}",
-    "learned": f"bold {GREEN}",
-    "caught up": GREEN,
-    "founded": GREEN,
-    "rejoined": GREEN,
-    "members": GREEN,
-    "lease began": VIOLET,
-    "lease ended": VIOLET,
-    "foreign lease": VIOLET,
-    "takeover": VIOLET,
-    "waiting": f"bold {AMBER}",
-    "forgot": f"bold {AMBER}",
-    "differs": f"bold {RED}",
-}
-"""Colours by kind of event and type of message; all else is dim."""
 
 NO_PROGRESS = frozenset(
     {"sent", "delivered", "refused", "datagram refused", "waiting", "round lost"}

@@ -19,7 +19,7 @@ from multipaxos.instruments.diagram.steps import (
     Scene,
     Tip,
 )
-from multipaxos.trace.colours import AMBER, GREEN, RED, VIOLET
+from multipaxos.trace.colours import AMBER, GREEN, RED, STYLES, VIOLET
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.words.values import brief_name
 
@@ -30,23 +30,6 @@ WRAPPED_ROWS_MAX = 4
 LIFELINES = {Life.UP: "|", Life.DOWN: " ", Life.PAUSED: ":", Life.TRUSTING: "M", Life.OUTSIDE: "."}
 TIPS = {Tip.LOST: "x", Tip.LEAVES: "~", Tip.UNDER_WAY: "~", Tip.UNSEEN: "?"}
 
-NOTE_STYLES = {
-    "refused": RED,
-    "round lost": RED,
-    "crashed": f"bold {RED}",
-    "halted": f"bold {RED}",
-    "wiped": RED,
-    "disk": RED,
-    "resolved": f"bold {GREEN}",
-    "learned": GREEN,
-    "caught up": GREEN,
-    "lease began": VIOLET,
-    "lease ended": VIOLET,
-    "foreign lease": VIOLET,
-    "paused": AMBER,
-    "resumed": AMBER,
-    "clock rate": AMBER,
-}
 BANNER_STYLES = {
     BannerKind.CHOSEN: f"bold {GREEN}",
     BannerKind.CHOSEN_AGAIN: f"bold {RED}",
@@ -191,7 +174,7 @@ class _Pen:
 
     def _note(self, note: Note) -> None:
         column = self.layout.columns[note.server]
-        style = NOTE_STYLES.get(note.kind, self.scene.color(note.server))
+        style = STYLES.get(note.kind, self.scene.color(note.server))
         left, right = self.layout.neighbours(column)
         rooms = {True: right - column - 3, False: column - left - 3}
         words = note.words
