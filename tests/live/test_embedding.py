@@ -475,7 +475,7 @@ def test_invalid_arguments_are_refused_at_once(tmp_path: Path) -> None:
     async def main() -> None:
         (value,) = servers(tmp_path, "A", state="dictionary")
         async with running(value):
-            with pytest.raises(TypeError, match="made of texts"):
+            with pytest.raises(TypeError, match="consists of texts"):
                 await value.set("k", None)  # type: ignore[arg-type]
             with pytest.raises(RefusedError, match="too large"):
                 await value.set_many({"k": "v", "l": "x" * 2**21})

@@ -22,25 +22,21 @@ from multipaxos.client.calls import Argument, Text, as_words, get_command, resul
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.reconfiguration import SHARE_FOR_CHECKS, Access, Reconfiguration, reconfigure
 from multipaxos.client.servers import check_timeout
-from multipaxos.client.wire import given, has_bytes, in_bytes
+from multipaxos.client.wire import given, has_bytes, in_bytes, refusal_of
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.event_loop import EventLoop, NotRunningError
 from multipaxos.embedding.keeper import Keeper
 from multipaxos.embedding.local_watch import LocalWatch, told
-from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.sizes import size_of_value
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.texts import is_packed, text_of
-from multipaxos.machines.units import command_from
 from multipaxos.runtime.building import STORAGES, build_server
-from multipaxos.runtime.codec import value_bytes
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.operations.cautions import why_unreachable
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.redis.commands.own_commands import completed, fault_of
+from multipaxos.runtime.redis.commands.actions import RefusedError
+from multipaxos.runtime.redis.commands.own_commands import machine_command
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import default_directory
@@ -315,19 +311,10 @@ class ReplicatedValue(AsyncMethods):
 
         Raises NotRunningError, without submitting anything, if the server is not running.
         """
-        if not all(isinstance(word, str | bytes) for word in as_words(command)):
-            raise TypeError("a command is made of texts or bytes, or numbers")
         server, event_loop = self._running()
-        try:
-            texts = _texts_from(command, server)
-        except UnicodeEncodeError:
-            return Refused(reason="the value has lone surrogates, which no UTF-8 text can hold")
-        asked = completed(texts, server.machine) if texts else ()
-        fault = _fault(asked, server)
-        if fault is not None:
-            return Refused(reason=fault)
-        if asked[0] != MULTIPAXOS:
-            asked = server.machine.bounded(asked, server.value_bytes_max)
+        asked = _command_of(command, server)
+        if isinstance(asked, Refused):
+            return asked
         seconds = (
             self.timeout_seconds if timeout_seconds is None else check_timeout(timeout_seconds)
         )
@@ -350,10 +337,9 @@ class ReplicatedValue(AsyncMethods):
     async def stale_get(self, *key: Text) -> StaleValue:
         """Read the local value without asking the peers; it may be out of date."""
         server, _ = self._running()
-        command = _texts_from(get_command("stale_get", key), server)
-        fault = _fault(command, server)
-        if fault is not None:
-            raise CommandError(fault.removeprefix("ERR "))
+        command = _command_of(get_command("stale_get", key), server)
+        if isinstance(command, Refused):
+            raise CommandError(command.reason.removeprefix("ERR "))
         read = server.read_stale(command)
         if read is None:
             raise NotRunningError(
@@ -481,29 +467,25 @@ def _is_held_by_another_process(error: Exception) -> bool:
     return is_held and f" process {os.getpid()}:" not in str(error)
 
 
-def _texts_from(command: Sequence[Argument], server: Server) -> Command:
-    words = in_bytes(as_words(command))
-    return words and command_from(server.machine, text_of(words[0]).upper(), words[1:])
+def _command_of(arguments: Sequence[Argument], server: Server) -> Command | Refused:
+    """Return the command that a client's request would become, or why it would be refused."""
+    words = as_words(arguments)
+    if (refusal := refusal_of(words)) is not None:
+        return refusal
+    name, *rest = in_bytes(words)
+    size, most = sum(map(len, rest)), limits_for(server.value_bytes_max).request_bytes_max
+    if size > most:
+        return Refused(
+            reason=f"the request is too large: it has {size} bytes, and {most} is the most"
+        )
+    try:
+        return machine_command(name, rest, server.port.rules)
+    except RefusedError as error:
+        return Refused(reason=str(error).removeprefix("REFUSED "))
 
 
 def _as_asked(chosen: Chosen, command: Sequence[Argument]) -> Chosen:
     return Chosen(link=chosen.link, result=given(chosen.result, is_in_bytes=has_bytes(command)))
-
-
-def _fault(command: Command, server: Server) -> str | None:
-    """Return why *command* is invalid, or None. Only what can be saved may be proposed."""
-    if not command:
-        return "ERR there is no command"
-    sizes = [size_of_value(text) if is_packed(text) else value_bytes(text) for text in command]
-    request_bytes_max = limits_for(server.value_bytes_max).request_bytes_max
-    if max(sizes) > server.value_bytes_max or sum(sizes) > request_bytes_max:
-        return (
-            f"the value is too large: it takes {max(sizes)} bytes in a message, the whole command "
-            f"{sum(sizes)}; the limits are {server.value_bytes_max} and {request_bytes_max}"
-        )
-    if command[0] == MULTIPAXOS:
-        return fault_of(command, server.machine)
-    return server.machine.refusal(command)
 
 
 def _machine_name(state: object) -> str:

@@ -44,6 +44,7 @@ from multipaxos.runtime.redis.commands.command_table import (
     Table,
     ask,
     integer,
+    require,
     shown,
     unknown_command,
     values,
@@ -65,7 +66,7 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
     if known == MULTIPAXOS and shown(b"".join(arguments[:1])).upper() == TOGETHER:
         return shared_pipeline(arguments[1:], rules)
     if known == MULTIPAXOS:
-        return change_command(arguments, rules)
+        return _change_command(arguments, rules)
     machine = rules.machine
     if known == TRANSACTION and knows_transactions(machine):
         machine = Pipelined(machine)
@@ -73,63 +74,48 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
         raise unknown_command(name, arguments)
     command = command_from(rules.machine, known, arguments)
     within_limits(command[1:], rules.value_bytes_max)
-    command = completed(command, machine)
-    fault = machine.refusal(command)
-    if fault is not None:
-        raise RefusedError(fault)
+    command = _completed(command, machine)
+    require(machine.refusal(command))
     return machine.bounded(command, rules.value_bytes_max)
 
 
-def completed(command: Command, machine: StateMachine) -> Command:
+def _completed(command: Command, machine: StateMachine) -> Command:
     """Return *command* with what the server that is asked adds: the time, or a random number."""
     if command[0] in DRAWN and machine.forms.get(command[0]) is DECLARED[command[0]].form:
         return DECLARED[command[0]].syntax.with_draw(command, secrets.randbits(32))
     if command[0] == TRANSACTION and not DRAWN.isdisjoint(command):
-        return pipelines.each_in(command, lambda one: completed(one, inner(machine)))
+        return pipelines.each_in(command, lambda one: _completed(one, inner(machine)))
     return machine.dated(command, wall_milliseconds())
 
 
-def change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
-    """Return a command that changes members or rules; the chain decides whether it is allowed."""
-    words = values(arguments, rules.value_bytes_max)
+def _change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
+    """
+    Return a command that changes members or rules; the chain decides whether it is allowed.
+
+    This checks only what the chain cannot: the addresses, and the versions of the machine.
+    """
+    words, machine = values(arguments, rules.value_bytes_max), rules.machine
     command = (MULTIPAXOS, *(word.upper() for word in words[:2]), *words[2:])
-    fault = fault_of(command, rules.machine)
-    if fault is not None:
-        raise RefusedError(fault)
-    return command
-
-
-def fault_of(command: Command, machine: StateMachine) -> str | None:
-    """
-    Return the error reply for an invalid change of members or rules, or None.
-
-    This checks only what the chain cannot: the addresses, and the available versions of *machine*.
-    """
     match command:
         case (_, "MEMBERS", "ADD", _, _, peer, client, *_) | (
             (_, "MEMBERS", "REPLACE", _, _, _, peer, client, *_)
         ):
-            return _fault_of_addresses(peer, client)
+            try:
+                parse_address(peer, "the peer address")
+                parse_address(client, "the client address")
+            except ConfigError as error:
+                raise RefusedError(f"ERR {error}") from error
         case (_, "RULES", "SET", _, "machine_version", version) if version.isdecimal():
             if int(version[:10]) > machine.version:
-                return (
+                raise RefusedError(
                     f"ERR this server's {machine.kind} has no version {version[:10]}, only up to "
                     f"{machine.version}: upgrade all servers first"
                 )
-            return None
         case (_, "MEMBERS" | "RULES", *_):
-            return None
+            pass
         case _:
-            return "ERR MEMBERS or RULES must follow"
-
-
-def _fault_of_addresses(peer: str, client: str) -> str | None:
-    try:
-        parse_address(peer, "the peer address")
-        parse_address(client, "the client address")
-    except ConfigError as error:
-        return f"ERR {error}"
-    return None
+            raise RefusedError("ERR MEMBERS or RULES must follow")
+    return command
 
 
 @COMMANDS.serves("MULTIPAXOS PROPOSE client sequence since command [argument ...]", needs=LOGIN)
@@ -192,7 +178,7 @@ def _change(request: Request) -> Action:
     if [word.upper() for word in request.arguments] in ([], [b"CHECK"]):
         return ask(request)
     subcommand = request.name.partition("|")[2].encode()
-    return Propose(None, change_command((subcommand, *request.arguments), request.rules), None)
+    return Propose(None, _change_command((subcommand, *request.arguments), request.rules), None)
 
 
 # -- the commands of many callers of one program, under one id -------------------------------------
