@@ -5,6 +5,9 @@ Reading order: ``calls`` (all that a recipe waits for), ``leases`` (keys that ex
 holder), ``line`` (waiting in order of arrival), ``ownership`` (callers and tokens), then ``lock``
 and the other recipes. ``succession`` only makes a busy lock faster, ``ties`` a large session
 cheaper, and ``crowds`` many callers. ``runners`` has what differs between threads and asyncio.
+
+As in the client, a recipe's asyncio class has its methods, and the blocking class shares their
+code. So these methods call no public method.
 """
 
 from multipaxos.recipes.configuration import AsyncConfiguration, Configuration

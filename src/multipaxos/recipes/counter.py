@@ -5,7 +5,6 @@ A counter that can reset after a fixed window, for example to limit requests per
 >>> [visits.add() <= 2 for _ in range(3)]
 [True, True, False]
 """
-# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from math import ceil, inf
 
@@ -27,7 +26,13 @@ class BaseCounter(KeyedRecipe):
             raise ValueError(f"window_seconds must be above 0, not {window_seconds!r}")
         self.window_seconds = window_seconds
 
-    async def _add(self, amount: int = 1) -> int:
+
+class AsyncCounter(BaseCounter):
+    """:class:`Counter` for asyncio."""
+
+    is_async = True
+
+    async def add(self, amount: int = 1) -> int:
         """Add *amount* and return the total. Raises UnknownOutcomeError if in doubt."""
         addition = ("INCRBY", self.key, str(amount))
         with self._call() as call:
@@ -39,7 +44,7 @@ class BaseCounter(KeyedRecipe):
         result_of(Chosen(link=link, result=counted))
         return int(counted)
 
-    async def _read(self) -> int:
+    async def read(self) -> int:
         """Return the current total."""
         with self._call() as call:
             return int((await call.execute("GET", self.key)).result or 0)
@@ -48,13 +53,5 @@ class BaseCounter(KeyedRecipe):
 class Counter(BaseCounter):
     """A counter at one key. With a time window it serves as a rate limiter."""
 
-    add = blocking(BaseCounter._add)
-    read = blocking(BaseCounter._read)
-
-
-class AsyncCounter(BaseCounter):
-    """:class:`Counter` for asyncio."""
-
-    is_async = True
-    add = BaseCounter._add
-    read = BaseCounter._read
+    add = blocking(AsyncCounter.add)
+    read = blocking(AsyncCounter.read)

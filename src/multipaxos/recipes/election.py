@@ -34,38 +34,6 @@ class BaseElection(Fenced):
         hold = self._current()
         return hold.token if hold and self.leases.is_held(hold) else None
 
-    async def _campaign(
-        self, *, timeout_seconds: float | None = None, _asker: object = None
-    ) -> int | None:
-        """
-        Wait up to *timeout_seconds* to lead; return the term, or None.
-
-        A caller that leads already starts a new lease, so it can call this in a loop.
-        """
-        hold = None
-        with self._poll(timeout_seconds) as call:
-            hold = await self._acquire_or_renew(call, asker=_asker)
-        return None if hold is None else hold.token
-
-    async def _resign(self) -> None:
-        """Give up both leadership and candidacy."""
-        await self._withdraw(is_exit=False)
-
-    async def _exit(self, *_: object) -> None:
-        await self._withdraw(is_exit=True)
-
-    async def _leader(self) -> str | None:
-        """Return the name of the leader; None if there is none."""
-        with self._call() as call:
-            _, text = await call.execute("GET", f"{self.key}/leader")
-        name = holder_in(text)
-        return text if name is None else name
-
-    async def _candidates(self) -> list[str]:
-        """Return the names of all candidates, including the leader."""
-        with self._call() as call:
-            return await call.names_under(f"{self.key}/candidates/")
-
     @property
     def _candidate_key(self) -> str:
         own_id = self.leases.id if self.session else self._id
@@ -126,6 +94,46 @@ class BaseElection(Fenced):
         return hold if reply else Blocked()
 
 
+class AsyncElection(BaseElection):
+    """:class:`Election` for asyncio."""
+
+    is_async = True
+    __aenter__ = BaseElection._enter
+
+    @with_asker
+    async def campaign(
+        self, *, timeout_seconds: float | None = None, _asker: object = None
+    ) -> int | None:
+        """
+        Wait up to *timeout_seconds* to lead; return the term, or None.
+
+        A caller that leads already starts a new lease, so it can call this in a loop.
+        """
+        hold = None
+        with self._poll(timeout_seconds) as call:
+            hold = await self._acquire_or_renew(call, asker=_asker)
+        return None if hold is None else hold.token
+
+    async def resign(self) -> None:
+        """Give up both leadership and candidacy."""
+        await self._withdraw(is_exit=False)
+
+    async def leader(self) -> str | None:
+        """Return the name of the leader; None if there is none."""
+        with self._call() as call:
+            _, text = await call.execute("GET", f"{self.key}/leader")
+        name = holder_in(text)
+        return text if name is None else name
+
+    async def candidates(self) -> list[str]:
+        """Return the names of all candidates, including the leader."""
+        with self._call() as call:
+            return await call.names_under(f"{self.key}/candidates/")
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._withdraw(is_exit=True)
+
+
 class Election(BaseElection):
     """
     Lets one of many candidates lead; ``with`` waits until this one does, and gives its term.
@@ -134,21 +142,9 @@ class Election(BaseElection):
     paused leader does not know that its lease has ended.
     """
 
-    campaign = blocking(BaseElection._campaign)
-    resign = blocking(BaseElection._resign)
-    leader = blocking(BaseElection._leader)
-    candidates = blocking(BaseElection._candidates)
+    campaign = blocking(AsyncElection.campaign)
+    resign = blocking(AsyncElection.resign)
+    leader = blocking(AsyncElection.leader)
+    candidates = blocking(AsyncElection.candidates)
     __enter__ = blocking(BaseElection._enter)
-    __exit__ = blocking(BaseElection._exit)
-
-
-class AsyncElection(BaseElection):
-    """:class:`Election` for asyncio."""
-
-    is_async = True
-    campaign = with_asker(BaseElection._campaign)
-    resign = BaseElection._resign
-    leader = BaseElection._leader
-    candidates = BaseElection._candidates
-    __aenter__ = BaseElection._enter
-    __aexit__ = BaseElection._exit
+    __exit__ = blocking(AsyncElection.__aexit__)

@@ -5,7 +5,6 @@ Group membership, semaphores and barriers.
 >>> party.join(), party.members(), party.leave()
 (True, ['ann'], True)
 """
-# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from functools import partial
 from math import ceil, inf
@@ -24,42 +23,39 @@ from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
 class BaseParty(KeyedRecipe):
     """Tracks a group. Each member holds ``<key>/<name>``; one without a name uses a random id."""
 
-    async def _join(self) -> bool:
-        """Join the group; return False if another member has the same name."""
-        key, is_kept = self._member_key, self.session is None
-        with self._call() as call:
-            return bool(await self._hold_key(key, is_kept=is_kept, on_lost=self.on_lost, call=call))
-
-    async def _leave(self) -> bool:
-        """Leave the group; return whether this was a member."""
-        with self._call() as call:
-            return await self._release_key(self._member_key, call)
-
-    async def _members(self) -> list[str]:
-        """Return the names of all members."""
-        with self._call() as call:
-            return await call.names_under(f"{self.key}/")
-
     @property
     def _member_key(self) -> str:
         return f"{self.key}/{self.leases.given_name or self.leases.id}"
-
-
-class Party(BaseParty):
-    """Tracks a group's members. Each stays a member until it leaves or dies."""
-
-    join = blocking(BaseParty._join)
-    leave = blocking(BaseParty._leave)
-    members = blocking(BaseParty._members)
 
 
 class AsyncParty(BaseParty):
     """:class:`Party` for asyncio."""
 
     is_async = True
-    join = BaseParty._join
-    leave = BaseParty._leave
-    members = BaseParty._members
+
+    async def join(self) -> bool:
+        """Join the group; return False if another member has the same name."""
+        key, is_kept = self._member_key, self.session is None
+        with self._call() as call:
+            return bool(await self._hold_key(key, is_kept=is_kept, on_lost=self.on_lost, call=call))
+
+    async def leave(self) -> bool:
+        """Leave the group; return whether this was a member."""
+        with self._call() as call:
+            return await self._release_key(self._member_key, call)
+
+    async def members(self) -> list[str]:
+        """Return the names of all members."""
+        with self._call() as call:
+            return await call.names_under(f"{self.key}/")
+
+
+class Party(BaseParty):
+    """Tracks a group's members. Each stays a member until it leaves or dies."""
+
+    join = blocking(AsyncParty.join)
+    leave = blocking(AsyncParty.leave)
+    members = blocking(AsyncParty.members)
 
 
 class BaseSemaphore(Owned):
@@ -74,25 +70,6 @@ class BaseSemaphore(Owned):
             raise ValueError(f"permits must be at least 1, not {permits!r}")
         self.permits = permits
 
-    async def _acquire(self, *, timeout_seconds: float | None = None) -> bool | None:
-        """Wait up to *timeout_seconds* for one more permit; the result is as a lock's."""
-        with self._poll(timeout_seconds) as call:
-            hold = self._adopt(await self._wait_in_line(call), is_kept=self.session is None)
-            return hold is not None
-        return None
-
-    async def _release(self) -> bool:
-        """Release the caller's newest permit; return False if it was lost or none is held."""
-        with self._call() as call:
-            return await self._give_back(self._current(), call, is_exit=True)
-
-    async def _enter(self) -> None:
-        with self._call() as call:
-            self._adopt(await self._wait_in_line(call), is_kept=True)
-
-    async def _exit(self, *_: object) -> None:
-        await self._release()
-
     @override
     async def _attempt(self, call: Call, ticket: Hold | None) -> Hold | Blocked:
         keys = [f"{self.key}/{number}" for number in range(self.permits)]
@@ -105,23 +82,40 @@ class BaseSemaphore(Owned):
         return Blocked() if reply is None else hold
 
 
-class Semaphore(BaseSemaphore):
-    """Admits a limited number of holders at a time; threads may share the object."""
-
-    acquire = blocking(BaseSemaphore._acquire)
-    release = blocking(BaseSemaphore._release)
-    __enter__ = blocking(BaseSemaphore._enter)
-    __exit__ = blocking(BaseSemaphore._exit)
-
-
 class AsyncSemaphore(BaseSemaphore):
     """:class:`Semaphore` for asyncio."""
 
     is_async = True
-    acquire = BaseSemaphore._acquire
-    release = BaseSemaphore._release
-    __aenter__ = BaseSemaphore._enter
-    __aexit__ = BaseSemaphore._exit
+
+    async def acquire(self, *, timeout_seconds: float | None = None) -> bool | None:
+        """Wait up to *timeout_seconds* for one more permit; the result is as a lock's."""
+        with self._poll(timeout_seconds) as call:
+            hold = self._adopt(await self._wait_in_line(call), is_kept=self.session is None)
+            return hold is not None
+        return None
+
+    async def release(self) -> bool:
+        """Release the caller's newest permit; return False if it was lost or none is held."""
+        with self._call() as call:
+            return await self._give_back(self._current(), call, is_exit=True)
+
+    async def __aenter__(self) -> None:
+        with self._call() as call:
+            self._adopt(await self._wait_in_line(call), is_kept=True)
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.release()
+
+
+class Semaphore(BaseSemaphore):
+    """Admits a limited number of holders at a time; threads may share the object."""
+
+    acquire = blocking(AsyncSemaphore.acquire)
+    release = blocking(AsyncSemaphore.release)
+    __enter__ = blocking(AsyncSemaphore.__aenter__)
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
 
 
 class BaseBarrier(KeyedRecipe):
@@ -146,12 +140,6 @@ class BaseBarrier(KeyedRecipe):
             raise ValueError(f"open_seconds must be above 0, not {open_seconds!r}")
         self.parties = parties
         self._expiry = ("PX", str(ceil(open_seconds * 1000))) if open_seconds < inf else ()
-
-    async def _wait(self, *, timeout_seconds: float | None = None) -> bool | None:
-        """Wait for the others; return False on timeout. Parties that die meanwhile do not count."""
-        with self._poll(timeout_seconds) as call:
-            return await self._wait_until(call)
-        return None
 
     async def _wait_until(self, call: Call) -> bool:
         waiter = Waiter(call, patience_seconds=self.leases.lease_seconds)
@@ -185,14 +173,19 @@ class BaseBarrier(KeyedRecipe):
         return True
 
 
-class Barrier(BaseBarrier):
-    """Blocks until enough callers have arrived. By default, it then stays open until deleted."""
-
-    wait = blocking(BaseBarrier._wait)
-
-
 class AsyncBarrier(BaseBarrier):
     """:class:`Barrier` for asyncio."""
 
     is_async = True
-    wait = BaseBarrier._wait
+
+    async def wait(self, *, timeout_seconds: float | None = None) -> bool | None:
+        """Wait for the others; return False on timeout. Parties that die meanwhile do not count."""
+        with self._poll(timeout_seconds) as call:
+            return await self._wait_until(call)
+        return None
+
+
+class Barrier(BaseBarrier):
+    """Blocks until enough callers have arrived. By default, it then stays open until deleted."""
+
+    wait = blocking(AsyncBarrier.wait)

@@ -87,27 +87,6 @@ class BaseLock(Fenced):
         hold = self._current()
         return hold.ends_at - self.leases.now() if hold and self.leases.is_held(hold) else 0.0
 
-    async def _holder(self) -> str | None:
-        """Return the name of the exclusive holder; None if there is none."""
-        with self._call() as call:
-            _, text = await call.execute("GET", self.key)
-        name = holder_in(text)
-        return parse_record(text).name if name is None else name
-
-    async def _acquire(
-        self, *, timeout_seconds: float | None = None, _asker: object = None
-    ) -> bool | None:
-        """
-        Wait up to *timeout_seconds* for the lock; return whether it is held for a whole lease.
-
-        False means that somebody else has it. If the cluster does not answer, a timeout of 0 raises
-        and a longer one gives None. A caller that holds the lock already renews it, so a leader can
-        call this in a loop and work while it returns True. For a job, see ``run_once``.
-        """
-        with self._poll(timeout_seconds) as call:
-            return await self._acquire_or_renew(call, asker=_asker) is not None
-        return None
-
     def _period_now(self, seconds: float | None, zone: tzinfo | str | None) -> Period | None:
         if seconds is not None:
             return Period(self.leases, self.key, bounds(self.runner.time_of_day(), seconds, zone))
@@ -139,33 +118,6 @@ class BaseLock(Fenced):
                 period.warn("is skipped here: an earlier run still has the lock")
                 break
         return None
-
-    async def _renew(self) -> None:
-        """Start a new lease; raise LockLostError if the lock was lost."""
-        hold = self._held(self._current())
-        with self._call() as call:
-            await self.leases.renew([hold], call)
-        self._held(hold)
-
-    async def _release(self) -> bool:
-        """Release the lock; return False if it was lost before. LockLostError if never acquired."""
-        hold = self._current()
-        with self._call() as call:
-            return await self._give_back(hold or self._held(hold), call)
-
-    async def _exit(self, error: type[BaseException] | None, *_: object) -> None:
-        hold = self._current()
-        with self._call() as call:
-            if error is NotBegunError and hold and hold.period:
-                period, hold.period = hold.period, None
-                with suppress(MultipaxosError):
-                    await self.leases.release_now([period], call)
-            was_held = await self._give_back(hold, call, is_exit=True)
-        if not was_held and error is None:
-            raise LockLostError(
-                "the lock was lost before the work was done: it could not be renewed in time, or "
-                "its key was deleted or flushed"
-            )
 
     def _held(self, hold: Hold | None) -> Hold:
         if hold is None:
@@ -265,6 +217,81 @@ class BaseLock(Fenced):
         return f"{self.key}{READERS}{name}"
 
 
+class AsyncLock(BaseLock):
+    """:class:`Lock` for asyncio; tasks may share the object."""
+
+    is_async = True
+    __aenter__ = BaseLock._enter
+    _begin = BaseLock._begin_job
+
+    async def holder(self) -> str | None:
+        """Return the name of the exclusive holder; None if there is none."""
+        with self._call() as call:
+            _, text = await call.execute("GET", self.key)
+        name = holder_in(text)
+        return parse_record(text).name if name is None else name
+
+    @with_asker
+    async def acquire(
+        self, *, timeout_seconds: float | None = None, _asker: object = None
+    ) -> bool | None:
+        """
+        Wait up to *timeout_seconds* for the lock; return whether it is held for a whole lease.
+
+        False means that somebody else has it. If the cluster does not answer, a timeout of 0 raises
+        and a longer one gives None. A caller that holds the lock already renews it, so a leader can
+        call this in a loop and work while it returns True. For a job, see ``run_once``.
+        """
+        with self._poll(timeout_seconds) as call:
+            return await self._acquire_or_renew(call, asker=_asker) is not None
+        return None
+
+    async def renew(self) -> None:
+        """Start a new lease; raise LockLostError if the lock was lost."""
+        hold = self._held(self._current())
+        with self._call() as call:
+            await self.leases.renew([hold], call)
+        self._held(hold)
+
+    async def release(self) -> bool:
+        """Release the lock; return False if it was lost before. LockLostError if never acquired."""
+        hold = self._current()
+        with self._call() as call:
+            return await self._give_back(hold or self._held(hold), call)
+
+    async def __aexit__(self, error: type[BaseException] | None, *_: object) -> None:
+        hold = self._current()
+        with self._call() as call:
+            if error is NotBegunError and hold and hold.period:
+                period, hold.period = hold.period, None
+                with suppress(MultipaxosError):
+                    await self.leases.release_now([period], call)
+            was_held = await self._give_back(hold, call, is_exit=True)
+        if not was_held and error is None:
+            raise LockLostError(
+                "the lock was lost before the work was done: it could not be renewed in time, or "
+                "its key was deleted or flushed"
+            )
+
+    async def run_once(
+        self,
+        job: Callable[[int], Awaitable[object]],
+        *,
+        period_seconds: float | None = None,
+        period_zone: tzinfo | str | None = None,
+        timeout_seconds: float | None = 0,
+    ) -> bool:
+        """Do as :meth:`Lock.run_once`, and cancel the *job* if the lock is lost."""
+        period = self._period_now(period_seconds, period_zone)
+        if hold := await self._begin(job, period, timeout_seconds):
+            lost, on_lost = self.runner.signal(), self.on_lost
+            hold.on_lost = lambda _: (lost.set(), on_lost(self.key))
+            async with AsyncExitStack() as block:
+                block.push_async_exit(self)
+                await self.runner.work_until(lost, job(hold.token))
+        return hold is not None
+
+
 class Lock(BaseLock):
     """
     A lock that one thread of all programs holds at a time; threads may share the object.
@@ -273,12 +300,12 @@ class Lock(BaseLock):
     :meth:`acquire`, call that again or :meth:`renew` within each lease, unless a session does.
     """
 
-    holder = blocking(BaseLock._holder)
-    acquire = blocking(BaseLock._acquire)
-    renew = blocking(BaseLock._renew)
-    release = blocking(BaseLock._release)
+    holder = blocking(AsyncLock.holder)
+    acquire = blocking(AsyncLock.acquire)
+    renew = blocking(AsyncLock.renew)
+    release = blocking(AsyncLock.release)
     __enter__ = blocking(BaseLock._enter)
-    __exit__ = blocking(BaseLock._exit)
+    __exit__ = blocking(AsyncLock.__aexit__)
     _begin = blocking(BaseLock._begin_job)
 
     def run_once(
@@ -305,37 +332,6 @@ class Lock(BaseLock):
             with ExitStack() as block:
                 block.push(self)
                 job(hold.token)
-        return hold is not None
-
-
-class AsyncLock(BaseLock):
-    """:class:`Lock` for asyncio; tasks may share the object."""
-
-    is_async = True
-    holder = BaseLock._holder
-    acquire = with_asker(BaseLock._acquire)
-    renew = BaseLock._renew
-    release = BaseLock._release
-    __aenter__ = BaseLock._enter
-    __aexit__ = BaseLock._exit
-    _begin = BaseLock._begin_job
-
-    async def run_once(
-        self,
-        job: Callable[[int], Awaitable[object]],
-        *,
-        period_seconds: float | None = None,
-        period_zone: tzinfo | str | None = None,
-        timeout_seconds: float | None = 0,
-    ) -> bool:
-        """Do as :meth:`Lock.run_once`, and cancel the *job* if the lock is lost."""
-        period = self._period_now(period_seconds, period_zone)
-        if hold := await self._begin(job, period, timeout_seconds):
-            lost, on_lost = self.runner.signal(), self.on_lost
-            hold.on_lost = lambda _: (lost.set(), on_lost(self.key))
-            async with AsyncExitStack() as block:
-                block.push_async_exit(self)
-                await self.runner.work_until(lost, job(hold.token))
         return hold is not None
 
 

@@ -14,7 +14,7 @@ queue has no keys, unless an older library uses it: that counts tokens in ``<key
 Workers wait in line, but need not wait for their turn: the third in line takes the third free item.
 So they claim items side by side, and none races another.
 """
-# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
+# ruff: noqa: SLF001 - a worker's line takes the private attempts of its queue
 
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -81,42 +81,6 @@ class BaseQueue(KeyedRecipe):
 
     shares_leases = True
 
-    async def _put(self, text: str) -> int:
-        """Append an item and return its number. Raises UnknownOutcomeError if in doubt."""
-        last_key = f"{self.key}/last"
-        with self._call() as call:
-            while True:
-                link, last = await call.execute("GET", last_key)
-                # Each item takes a link, so numbers go on growing after the queue was empty.
-                number = int(last or link) + 1
-                puts = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
-                puts += [] if last else [("SET", f"{self.key}/first", str(number))]
-                # An unknown outcome is left to the caller: a retry could add the item twice.
-                if (await call.transact({last_key: last}, *puts)).result is not None:
-                    return number
-
-    async def _take(self, *, timeout_seconds: float | None = None) -> Item | None:
-        """Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None."""
-        with self._poll(timeout_seconds) as call:
-            return await WorkerLine(self, call).wait()
-        return None
-
-    async def _done(self, item: Item) -> bool:
-        """
-        Mark *item* as done; return False if the claim was lost, so that it may be redone.
-
-        In an outage this raises, and goes on trying in the background.
-        """
-        item.hold.release = (
-            ("DEL", item.hold.key, self._item_key(item.number)),
-            ("CAS", f"{self.key}/first", str(item.number), str(item.number + 1)),
-        )
-        with self._call() as call:
-            was_held = await self.leases.release_now([item.hold], call)
-            with suppress(MultipaxosError):  # The next worker tries again.
-                await self._tidy(await self._extent(call), call)
-        return was_held
-
     async def _extent(self, call: Call) -> Extent:
         keys = (f"{self.key}/{name}" for name in ("first", "last", "token"))
         link, texts = await call.execute("MGET", *keys)
@@ -130,20 +94,6 @@ class BaseQueue(KeyedRecipe):
         if not (items and (await call.execute("EXISTS", items[-1])).result):
             ends = {f"{self.key}/first": extent.first, f"{self.key}/last": extent.last}
             await call.transact(ends | dict.fromkeys(items), ("DEL", *ends))
-
-    async def _give_back(self, item: Item) -> bool:
-        """Return *item* to the queue for another worker; return False if the claim was lost."""
-        with self._call() as call:
-            return await self.leases.release(item.hold, call=call)
-
-    async def _length(self) -> int:
-        """Return the number of items that are not done, including those being worked on."""
-        with self._call() as call:
-            numbers, length = (await self._extent(call)).numbers, 0
-            for at in range(0, len(numbers), COUNTED_TOGETHER):
-                keys = map(self._item_key, numbers[at : at + COUNTED_TOGETHER])
-                length += (await call.execute("EXISTS", *keys)).result
-        return length
 
     async def _attempt(self, call: Call, ticket: Hold | None) -> Item | Blocked:
         extent = await self._extent(call)
@@ -269,14 +219,70 @@ class WorkerLine(Line[Item]):
         return found or self._behind(link)
 
 
+class AsyncQueue(BaseQueue):
+    """:class:`Queue` for asyncio."""
+
+    is_async = True
+
+    async def put(self, text: str) -> int:
+        """Append an item and return its number. Raises UnknownOutcomeError if in doubt."""
+        last_key = f"{self.key}/last"
+        with self._call() as call:
+            while True:
+                link, last = await call.execute("GET", last_key)
+                # Each item takes a link, so numbers go on growing after the queue was empty.
+                number = int(last or link) + 1
+                puts = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
+                puts += [] if last else [("SET", f"{self.key}/first", str(number))]
+                # An unknown outcome is left to the caller: a retry could add the item twice.
+                if (await call.transact({last_key: last}, *puts)).result is not None:
+                    return number
+
+    async def take(self, *, timeout_seconds: float | None = None) -> Item | None:
+        """Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None."""
+        with self._poll(timeout_seconds) as call:
+            return await WorkerLine(self, call).wait()
+        return None
+
+    async def done(self, item: Item) -> bool:
+        """
+        Mark *item* as done; return False if the claim was lost, so that it may be redone.
+
+        In an outage this raises, and goes on trying in the background.
+        """
+        item.hold.release = (
+            ("DEL", item.hold.key, self._item_key(item.number)),
+            ("CAS", f"{self.key}/first", str(item.number), str(item.number + 1)),
+        )
+        with self._call() as call:
+            was_held = await self.leases.release_now([item.hold], call)
+            with suppress(MultipaxosError):  # The next worker tries again.
+                await self._tidy(await self._extent(call), call)
+        return was_held
+
+    async def give_back(self, item: Item) -> bool:
+        """Return *item* to the queue for another worker; return False if the claim was lost."""
+        with self._call() as call:
+            return await self.leases.release(item.hold, call=call)
+
+    async def length(self) -> int:
+        """Return the number of items that are not done, including those being worked on."""
+        with self._call() as call:
+            numbers, length = (await self._extent(call)).numbers, 0
+            for at in range(0, len(numbers), COUNTED_TOGETHER):
+                keys = map(self._item_key, numbers[at : at + COUNTED_TOGETHER])
+                length += (await call.execute("EXISTS", *keys)).result
+        return length
+
+
 class Queue(BaseQueue):
     """Keeps items in order until they are done. If a worker dies, another one gets its item."""
 
-    put = blocking(BaseQueue._put)
-    take = blocking(BaseQueue._take)
-    done = blocking(BaseQueue._done)
-    give_back = blocking(BaseQueue._give_back)
-    length = blocking(BaseQueue._length)
+    put = blocking(AsyncQueue.put)
+    take = blocking(AsyncQueue.take)
+    done = blocking(AsyncQueue.done)
+    give_back = blocking(AsyncQueue.give_back)
+    length = blocking(AsyncQueue.length)
 
     def __len__(self) -> int:
         return self.length()
@@ -284,14 +290,3 @@ class Queue(BaseQueue):
     def __bool__(self) -> bool:
         """Return True: a test of the object sends no request."""
         return True
-
-
-class AsyncQueue(BaseQueue):
-    """:class:`Queue` for asyncio."""
-
-    is_async = True
-    put = BaseQueue._put
-    take = BaseQueue._take
-    done = BaseQueue._done
-    give_back = BaseQueue._give_back
-    length = BaseQueue._length

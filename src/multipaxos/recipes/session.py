@@ -7,7 +7,6 @@ True
 >>> store.get("jobs/backup") is None
 True
 """
-# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 from typing import Self
 
@@ -35,27 +34,40 @@ class BaseSession(Recipe):
         self.leases.keeps_all = True
         self.leases.start_keeper()
 
-    async def _hold(self, key: str) -> bool:
+
+class AsyncSession(BaseSession):
+    """:class:`Session` for asyncio."""
+
+    is_async = True
+
+    async def hold(self, key: str) -> bool:
         """Take *key* if it is free, or renew it; return whether it is held."""
         with self._call() as call:
             return bool(await self._hold_key(key, is_kept=False, on_lost=self.on_lost, call=call))
 
-    async def _renew(self) -> None:
+    async def renew(self) -> None:
         """Start a new lease for everything that is held. Raises if the cluster does not answer."""
         with self._call() as call:
             await self.leases.renew_all(call)
 
-    async def _release(self, key: str) -> bool:
+    async def release(self, key: str) -> bool:
         """Release *key*; return whether it was held."""
         with self._call() as call:
             return await self._release_key(key, call)
 
-    async def _close(self) -> None:
+    async def close(self) -> None:
         """Stop renewing, and release everything."""
         self.leases.keeps_all = False
         with self._call() as call:
             await self.leases.release(*self.leases.holds, call=call)
         self.leases.stop_idle_keeper()
+
+    async def __aenter__(self) -> Self:
+        self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
 
 class Session(BaseSession):
@@ -65,10 +77,10 @@ class Session(BaseSession):
     See :class:`~multipaxos.recipes.recipe.Options` for the options.
     """
 
-    hold = blocking(BaseSession._hold)
-    renew = blocking(BaseSession._renew)
-    release = blocking(BaseSession._release)
-    close = blocking(BaseSession._close)
+    hold = blocking(AsyncSession.hold)
+    renew = blocking(AsyncSession.renew)
+    release = blocking(AsyncSession.release)
+    close = blocking(AsyncSession.close)
 
     def __enter__(self) -> Self:
         self.start()
@@ -76,20 +88,3 @@ class Session(BaseSession):
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-class AsyncSession(BaseSession):
-    """:class:`Session` for asyncio."""
-
-    is_async = True
-    hold = BaseSession._hold
-    renew = BaseSession._renew
-    release = BaseSession._release
-    close = BaseSession._close
-
-    async def __aenter__(self) -> Self:
-        self.start()
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
