@@ -1,6 +1,7 @@
 """Scripts and transactions against expiry, pauses and failovers, and the check that judges them."""
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,6 +12,8 @@ from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.workloads.timed_history import Unit, check_timed
 from multipaxos.machines import units
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.pipelines import read_of
 from multipaxos.machines.workspace import Effects, Workspace
 from multipaxos.runtime.redis.scripting import lane
 
@@ -110,3 +113,15 @@ def test_a_key_expires_within_the_times_that_clients_saw(later: Unit, *, is_allo
     else:
         with pytest.raises(InvariantViolation, match="fits nowhere"):
             check_timed(history)
+
+
+def test_the_conditions_of_a_script_name_its_keys_in_order() -> None:
+    """The order of a set depends on the hash seed, and a seeded run must not."""
+    keys = [f"key-{number:02}" for number in range(20)]
+    source: Any = SimpleNamespace(count=lambda _: None)
+    workspace = Workspace(Dictionary(), source, dict.fromkeys(keys), key_count=0)
+
+    workspace.apply(("MGET", *reversed(keys)))
+
+    (condition,) = workspace.effects().conditions
+    assert read_of(condition) == ("FINGERPRINT", *keys)
