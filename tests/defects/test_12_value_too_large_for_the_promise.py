@@ -34,7 +34,7 @@ from multipaxos.runtime.codec import (
 )
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import ConnectionState, Propose, Rules, Say
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Propose, Rules
 from multipaxos.runtime.redis.commands.interpreter import interpret
 
 SESSIONS_MAX = Settings().sessions_max
@@ -123,9 +123,9 @@ def test_a_larger_value_is_refused_before_it_is_proposed(text: str) -> None:
     refused = interpret([b"SET", too_large], session=ConnectionState(), rules=rules)
 
     assert isinstance(taken, Propose)
-    assert isinstance(refused, Say)
-    assert refused.reply[:1] == resp.error("")[:1]
-    assert b"the value is too large" in refused.reply
+    assert isinstance(refused, bytes)
+    assert refused[:1] == resp.error("")[:1]
+    assert b"the value is too large" in refused
 
 
 @pytest.mark.parametrize("size", [DATAGRAM_BYTES_MAX, DATAGRAM_BYTES_MAX + 1, 5 * 2**20])

@@ -31,7 +31,7 @@ from multipaxos.runtime.codec import wire
 from multipaxos.runtime.monitoring.metrics import OUTCOMES
 from multipaxos.runtime.node import status
 from multipaxos.runtime.peers.arrivals import Refusal as DatagramRefusal
-from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules, Say
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
 from multipaxos.runtime.redis.commands.interpreter import TABLE, interpret
 from multipaxos.trace import KINDS, VERSION
 from multipaxos.trace.schema import DISK_FAULTS, ENGINES, REFUSAL_DATA, STATUSES
@@ -102,8 +102,8 @@ def test_documented_differences_from_redis_still_hold() -> None:
     for request, reply, _ in differences[:-1]:
         words = [word.encode() for word in shlex.split(request.strip("`"))]
         said = interpret(words, session=ConnectionState(), rules=rules)
-        assert isinstance(said, Say), request
-        assert said.reply.decode().startswith(f"-{reply.strip('`')}"), request
+        assert isinstance(said, bytes), request
+        assert said.decode().startswith(f"-{reply.strip('`')}"), request
 
 
 def test_every_command_without_a_key_is_described() -> None:

@@ -39,8 +39,6 @@ from multipaxos.runtime.redis.commands.actions import (
     ReadStale,
     RefusedError,
     Rules,
-    Say,
-    Welcome,
 )
 from multipaxos.runtime.redis.commands.command_table import shown, values
 from multipaxos.runtime.redis.commands.interpreter import interpret
@@ -65,8 +63,8 @@ def say(
 ) -> bytes:
     """Return the reply to a request that is answered at once."""
     action = ask(*arguments, session=session, rules=rules)
-    assert isinstance(action, Say), action
-    return action.reply
+    assert isinstance(action, bytes), action
+    return action
 
 
 def become(
@@ -74,7 +72,7 @@ def become(
 ) -> ConnectionState:
     """Return the session that a request leads to."""
     action = ask(*arguments, session=session, rules=rules)
-    assert isinstance(action, Become | Welcome), action
+    assert isinstance(action, Become), action
     return action.session
 
 
@@ -226,9 +224,9 @@ def test_a_command_that_cannot_be_queued_aborts_the_transaction(request_words: l
     assert isinstance(spoilt, Become)
     ended = ask("EXEC", session=spoilt.session)
 
-    assert spoilt.reply.startswith(b"-")
+    assert spoilt.reply[:1] == b"-"
     assert isinstance(ended, Become)
-    assert ended.reply.startswith(b"-EXECABORT ")
+    assert ended.reply[:11] == b"-EXECABORT "
     assert isinstance(ask("SET", "v", session=ended.session), Propose)
 
 

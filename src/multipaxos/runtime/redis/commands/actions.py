@@ -128,25 +128,11 @@ class Rules:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Say:
-    """Reply at once."""
-
-    reply: resp.Reply
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Become:
-    """Switch to *session*, and send *reply*, which is in that session's encoding."""
+    """Switch to *session*, and send *reply*, or the answer to it, in that session's encoding."""
 
     session: ConnectionState
-    reply: resp.Reply
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Welcome:
-    """Switch to *session*, and send the reply to HELLO."""
-
-    session: ConnectionState
+    reply: "resp.Reply | Ask"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,7 +141,7 @@ class LogIn:
 
     user: str
     password: bytes = field(repr=False)
-    then: Become | Welcome
+    then: Become
 
 
 class Propose(NamedTuple):
@@ -255,13 +241,12 @@ class Quit:
     reply: resp.Reply
 
 
-Question: TypeAlias = Say | ReadStale | Ask
-"""An action that a transaction may hold, and that needs no link."""
+Question: TypeAlias = resp.Reply | ReadStale | Ask
+"""An action that a transaction may hold, and that needs no link. A reply is sent as it is."""
 
 Action: TypeAlias = (
     Question
     | Become
-    | Welcome
     | LogIn
     | Propose
     | Block

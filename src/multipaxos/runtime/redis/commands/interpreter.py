@@ -33,7 +33,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Quit,
     RefusedError,
     Rules,
-    Say,
 )
 from multipaxos.runtime.redis.commands.command_table import Request, Table, shown
 from multipaxos.runtime.redis.commands.permission import permitted
@@ -86,7 +85,7 @@ class Intake(RequestReader):
         try:
             request = self.next_request()
         except TooLargeError as error:
-            refusal = Say(reply=resp.error(f"REFUSED {error}"))
+            refusal = resp.error(f"REFUSED {error}")
             return refusal if self.session.queued is None else queue(refusal, self.session)
         except RequestError as error:
             return Quit(reply=resp.error(f"ERR {error}"))
@@ -114,7 +113,7 @@ class Intake(RequestReader):
                 or action.encoding is None
                 or action.command[0] in WALKING
             ):
-                self.put_back([action] if action else [])
+                self.put_back([] if action is None else [action])
                 break
             gathered.append(action)
             room -= _characters(action)
@@ -130,7 +129,7 @@ class Intake(RequestReader):
         while len(self) and len(gathered) < PIPELINE_COMMANDS_MAX and room > 0:
             action = self.next_action()
             if not (isinstance(action, Evaluate) and isinstance(action.step, Call)):
-                self.put_back([action] if action else [])
+                self.put_back([] if action is None else [action])
                 break
             gathered.append(action)
             room -= action.size
@@ -160,7 +159,7 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
     try:
         action = permitted(_interpret(known, request, session, rules), rights, rules.machine)
     except RefusedError as refused:
-        action = Say(reply=resp.error(str(refused)))
+        action = resp.error(str(refused))
     if session.queued is None or known in AT_ONCE:
         return action
     return queue(action, session)
@@ -236,7 +235,7 @@ def _command_info(request: Request) -> Action:
         else request.session.encoding.null
         for name in names
     ]
-    return Say(reply=resp.array(rows))
+    return resp.array(rows)
 
 
 @TABLE.serves("COMMAND DOCS [command ...]", needs=LOGIN)
@@ -248,7 +247,7 @@ def _command_docs(request: Request) -> Action:
         for name in names
         if name in forms
     }
-    return Say(reply=encoding.mapping(docs))
+    return encoding.mapping(docs)
 
 
 @TABLE.serves("COMMAND LIST [FILTERBY PATTERN pattern]", needs=LOGIN)
@@ -261,7 +260,7 @@ def _command_list(request: Request) -> Action:
             found = [*filter(matcher(spelled(pattern)), names)]
         case _:
             raise RefusedError("ERR syntax error")
-    return Say(reply=resp.array([resp.bulk(name) for name in found]))
+    return resp.array([resp.bulk(name) for name in found])
 
 
 @TABLE.serves("COMMAND GETKEYS command argument [argument ...]", needs=LOGIN)
@@ -275,12 +274,12 @@ def _command_getkeys(request: Request) -> Action:
     if not machine.forms[known].fits(len(arguments)):
         raise RefusedError("ERR Invalid number of arguments specified for command")
     keys = machine.keys((known, *map(text_of, arguments)))
-    return Say(reply=resp.array([resp.bulk(key) for key in keys]))
+    return resp.array([resp.bulk(key) for key in keys])
 
 
 @TABLE.serves("COMMAND COUNT", needs=LOGIN)
 def _command_count(request: Request) -> Action:
-    return Say(reply=resp.integer(len(_forms(request.rules))))
+    return resp.integer(len(_forms(request.rules)))
 
 
 def _row(name: str, form: CommandForm, *, is_of_state: bool) -> resp.Reply:

@@ -30,11 +30,9 @@ from multipaxos.runtime.redis.commands.actions import (
     Quit,
     ReadStale,
     RefusedError,
-    Say,
     Subscribe,
     Watch,
     WatchKeys,
-    Welcome,
 )
 from multipaxos.runtime.redis.commands.command_table import require
 from multipaxos.runtime.redis.commands.script_messages import Call
@@ -72,7 +70,7 @@ def permitted(  # noqa: C901 - a case for each action
             _listening(names, rights, "pattern" if is_pattern else "channel")
         case Ask("PUBSUB|NUMSUB", names):
             require(rights.refusal_of_keys(names, reads=True))
-        case Subscribe() | Say() | Ask() | Become() | Welcome() | LogIn() | Quit() | Execute():
+        case Subscribe() | bytes() | Ask() | Become() | LogIn() | Quit() | Execute():
             pass  # These name no keys. The actions of a transaction were checked one by one.
         case _:
             assert_never(action)

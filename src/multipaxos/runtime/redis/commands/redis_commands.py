@@ -9,13 +9,12 @@ from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Ask,
     Become,
     ConnectionState,
     LogIn,
     Quit,
     RefusedError,
-    Say,
-    Welcome,
 )
 from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
 from multipaxos.runtime.redis.commands.left_out import NO_SUCH_DATABASE
@@ -51,15 +50,15 @@ COMMANDS.serves(
 @COMMANDS.serves("PING [message]", needs=LOGIN)
 def _ping(request: Request) -> Action:
     if request.session.is_only_listening:
-        return Say(reply=resp.array([resp.bulk("pong"), resp.bulk(b"".join(request.arguments))]))
+        return resp.array([resp.bulk("pong"), resp.bulk(b"".join(request.arguments))])
     if request.arguments:
-        return Say(reply=resp.bulk(request.arguments[0]))
-    return Say(reply=resp.simple("PONG"))
+        return resp.bulk(request.arguments[0])
+    return resp.simple("PONG")
 
 
 @COMMANDS.serves("ECHO message", needs=LOGIN)
 def _echo(request: Request) -> Action:
-    return Say(reply=resp.bulk(request.arguments[0]))
+    return resp.bulk(request.arguments[0])
 
 
 @COMMANDS.serves("QUIT", needs=LOGIN, is_open=True)
@@ -73,7 +72,7 @@ def _select(request: Request) -> Action:
         raise RefusedError("ERR value is not an integer or out of range")
     if int(request.arguments[0]) != 0:
         raise RefusedError(NO_SUCH_DATABASE)
-    return Say(reply=resp.OK)
+    return resp.OK
 
 
 # ----------------------------------------------------------------------------------- authentication
@@ -97,7 +96,8 @@ def _hello(request: Request) -> Action:
                 del options[:2]
             case _:
                 raise RefusedError(f"ERR Syntax error in HELLO option '{shown(options[0])}'")
-    welcome = Welcome(session=session._replace(name=name, encoding=resp.Encoding(int(version))))
+    changed = session._replace(name=name, encoding=resp.Encoding(int(version)))
+    welcome = Become(session=changed, reply=Ask("HELLO", ()))
     if offered is not None:
         return LogIn(user=offered[0], password=offered[1], then=welcome)
     if not session.is_trusted:
@@ -153,18 +153,18 @@ def _client_setname(request: Request) -> Action:
 
 @COMMANDS.serves("CLIENT GETNAME", needs=LOGIN)
 def _client_getname(request: Request) -> Action:
-    return Say(reply=request.session.encoding.bulk(request.session.name or None))
+    return request.session.encoding.bulk(request.session.name or None)
 
 
 @COMMANDS.serves("CLIENT ID", needs=LOGIN)
 def _client_id(request: Request) -> Action:
-    return Say(reply=resp.integer(request.session.number))
+    return resp.integer(request.session.number)
 
 
 @COMMANDS.serves("CLIENT INFO", needs=LOGIN)
 def _client_info(request: Request) -> Action:
     encoding = request.session.encoding
-    return Say(reply=encoding.verbatim(f"{client_line(request.session)}\n"))
+    return encoding.verbatim(f"{client_line(request.session)}\n")
 
 
 def client_line(own: ConnectionState) -> str:
@@ -221,10 +221,10 @@ def _config_get(request: Request) -> Action:
         for name, value in parameters.items()
         if name in asked or "*" in asked
     }
-    return Say(reply=request.session.encoding.mapping(told))
+    return request.session.encoding.mapping(told)
 
 
 @COMMANDS.serves("TIME", needs=LOGIN)
 def _time(_: Request) -> Action:
     seconds, nanoseconds = divmod(time.time_ns(), 10**9)
-    return Say(reply=resp.array([resp.bulk(str(seconds)), resp.bulk(str(nanoseconds // 1000))]))
+    return resp.array([resp.bulk(str(seconds)), resp.bulk(str(nanoseconds // 1000))])

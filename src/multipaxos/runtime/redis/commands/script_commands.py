@@ -4,7 +4,7 @@ from multipaxos.machines.pipelines import knows_transactions
 from multipaxos.machines.syntax import NO_INTEGER, integer
 from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Action, Evaluate, RefusedError, Say
+from multipaxos.runtime.redis.commands.actions import Action, Evaluate, RefusedError
 from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
 from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX, Call, Compile
 from multipaxos.runtime.redis.commands.script_sources import digest_of, flags_of
@@ -63,4 +63,4 @@ def _load(request: Request) -> Action:
 @COMMANDS.serves("SCRIPT KILL", needs=LOGIN)
 def _kill(_: Request) -> Action:
     text = f"NOTBUSY No script blocks this server, and each is stopped after {SECONDS_MAX} seconds."
-    return Say(reply=resp.error(text))
+    return resp.error(text)

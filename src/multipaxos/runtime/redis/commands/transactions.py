@@ -26,11 +26,9 @@ from multipaxos.runtime.redis.commands.actions import (
     Quit,
     ReadStale,
     RefusedError,
-    Say,
     Subscribe,
     Watch,
     WatchKeys,
-    Welcome,
 )
 from multipaxos.runtime.redis.commands.command_table import Request, Table, values
 
@@ -50,7 +48,7 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = Become, Welcome, LogIn, Subscribe, Watch, Quit, Execute, WatchKeys
+_ALONE = Become, LogIn, Subscribe, Watch, Quit, Execute, WatchKeys
 """Actions not allowed in a transaction: they change the connection or use the protocol directly."""
 _ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
 
@@ -76,8 +74,8 @@ def _fault_of(action: Action) -> resp.Reply | None:
     """Return the error with which *action* spoils a transaction, if it does."""
     if isinstance(action, Propose) and action.encoding is not None:
         return None
-    if isinstance(action, Say) and action.reply.startswith(b"-"):
-        return action.reply if action.reply[1:].decode().startswith(SPOILING) else None
+    if isinstance(action, bytes) and action.startswith(b"-"):
+        return action if action[1:].decode().startswith(SPOILING) else None
     is_alone = isinstance(action, (*_ALONE, Propose)) or (
         isinstance(action, Ask)
         and (action.name in _ASKED_ALONE or (action.name == "MULTIPAXOS|MEMBERS" and action.words))
@@ -96,8 +94,8 @@ def _size_of(action: Action) -> int:
             return size_in_transaction(command)
         case Evaluate():
             return COMMAND_OVERHEAD_BYTES + action.size
-        case Say(reply=reply):
-            return COMMAND_OVERHEAD_BYTES + len(reply)
+        case bytes():
+            return COMMAND_OVERHEAD_BYTES + len(action)
         case _:
             return COMMAND_OVERHEAD_BYTES + len(repr(action))
 
@@ -154,5 +152,5 @@ def _watch(request: Request) -> Action:
 @COMMANDS.serves("UNWATCH", needs=LOGIN)
 def _unwatch(request: Request) -> Action:
     if request.session.queued is not None:
-        return Say(reply=resp.OK)
+        return resp.OK
     return Become(session=request.session.without_transaction(), reply=resp.OK)

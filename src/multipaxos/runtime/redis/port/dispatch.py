@@ -17,7 +17,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Ask,
     Become,
     Block,
-    ConnectionState,
     Evaluate,
     Execute,
     LogIn,
@@ -29,7 +28,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Subscribe,
     Watch,
     WatchKeys,
-    Welcome,
 )
 from multipaxos.runtime.redis.port.backups import BackupSender
 from multipaxos.runtime.redis.port.channels import Subscriber
@@ -43,7 +41,7 @@ from multipaxos.runtime.redis.port.execution import (
 )
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
-from multipaxos.runtime.redis.port.replies import reply_at_once, stale_reply, welcome
+from multipaxos.runtime.redis.port.replies import answer, reply_at_once, stale_reply
 from multipaxos.runtime.redis.port.waiters import Waiter
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
 
@@ -89,16 +87,13 @@ class Dispatcher:
             case Propose():
                 self._propose(action)
             case Become():
-                self._become(action.session, action.reply)
+                self._become(action)
             case Execute():
                 execute(self._proposals, action)
             case Block(propose):
                 self._block(propose)
             case Subscribe():
                 self._subscribe(action)
-            case Welcome(session=session):
-                self._intake.become(session)
-                self._output.send(welcome(session, self._port.service.role()))
             case LogIn():
                 self._log_in(action)
             case WatchKeys(keys=keys):
@@ -135,7 +130,10 @@ class Dispatcher:
         self._output.stop()
         self._proposals.give_up()
 
-    def _become(self, session: ConnectionState, reply: resp.Reply) -> None:
+    def _become(self, action: Become) -> None:
+        session, reply = action.session, action.reply
+        if isinstance(reply, Ask):
+            reply = answer(reply, self._port, session)
         if session.queued is not None and len(self._intake):
             # Most clients send a transaction at once. Each write would wake them for nothing.
             self._output.kept += reply

@@ -16,7 +16,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Execute,
     Propose,
     Question,
-    Say,
 )
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
 from multipaxos.runtime.redis.port.context import PortContext
@@ -176,7 +175,7 @@ def _replies(
         else:
             reply = reply_at_once(cast("Question", action), port, session)
             yield from [reply] if isinstance(reply, bytes) else reply
-            if not isinstance(action, Say):
+            if not isinstance(action, bytes):
                 yield b""  # It may have taken a while.
 
 

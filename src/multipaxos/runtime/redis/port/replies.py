@@ -34,7 +34,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Question,
     ReadStale,
     RefusedError,
-    Say,
 )
 from multipaxos.runtime.redis.commands.command_table import integer
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
@@ -55,14 +54,14 @@ def reply_at_once(
     question: Question, port: PortContext, session: ConnectionState
 ) -> resp.Reply | resp.Pieces:
     """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
-    if isinstance(question, Say):
-        return question.reply
+    if isinstance(question, bytes):
+        return question
     if isinstance(question, ReadStale):
         return _stale_pieces(question.command, port.service, is_packed=session.is_packed)
     if question.name in ACTS:
         port.recorder.act(session, (*question.name.split("|"), *question.words))
     try:
-        return _answer(question, port, session)
+        return answer(question, port, session)
     except RefusedError as error:
         return resp.error(str(error))
     except CannotGoOnError as error:
@@ -71,9 +70,10 @@ def reply_at_once(
         return resp.error(f"ERR {error}")
 
 
-def _answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
+def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
     asked: Ask, port: PortContext, session: ConnectionState
 ) -> resp.Reply:
+    """Return the reply to the question that was *asked* about the server."""
     service, words = port.service, [word.lower() for word in asked.words]
     match asked.name:
         case "MULTIPAXOS|STATUS":
@@ -89,6 +89,8 @@ def _answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
             return resp.bulk(service.history(integer(words[0], "count", HISTORY_COUNT_MAX)))
         case "INFO":
             return session.encoding.verbatim(info_text(info_of(port), words))
+        case "HELLO":
+            return welcome(session, service.role())
         case "ROLE":
             return role_reply(service.role())
         case "CLIENT|LIST":
