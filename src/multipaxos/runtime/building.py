@@ -50,18 +50,14 @@ def build_server(
     NotStartedError, ConfigError or StorageError.
     """
     clock = BootTimeClock(reactor)
-    machine = _find_machine(options.state, tell)
-    certificate = _load_certificate(options, tell)
     with ExitStack() as on_failure:
-        if options.trace is not None:
-            sinks = [*sinks, on_failure.enter_context(closing(_open_trace(options.trace)))]
-        storage = on_failure.enter_context(closing(_open_storage(options, machine, tell)))
         try:
+            machine = _find_machine(options.state, tell)
+            certificate = _load_certificate(options, tell)
+            if options.trace is not None:
+                sinks = [*sinks, on_failure.enter_context(closing(_open_trace(options.trace)))]
+            storage = on_failure.enter_context(closing(_open_storage(options, machine, tell)))
             replica = _make_replica(options, machine, storage.load())
-            replica.holds_version = options.holds_version
-            _give_backup(replica, beginning_path(options.directory, options.uid))
-            if options.is_restored and not replica.memoryless:
-                _refuse_unless_dispensable(replica)
             server = Server(
                 options,
                 replica=replica,
@@ -74,7 +70,7 @@ def build_server(
                 on_halt=on_halt,
                 tell=tell,
             )
-        except UnknownVersionError as error:
+        except (UnknownMachineError, UnknownStrategyError, UnknownVersionError) as error:
             raise NotStartedError(str(error)) from error
         on_failure.pop_all()
     return server
@@ -105,10 +101,7 @@ def _refuse_unless_dispensable(replica: BaseReplicatedValue) -> None:
 
 
 def _find_machine(name: str, tell: Callable[[str], None]) -> StateMachine:
-    try:
-        machine = find_machine(name, tell)
-    except UnknownMachineError as error:
-        raise NotStartedError(str(error)) from error
+    machine = find_machine(name, tell)
     taken = sorted(
         ((TABLE.keys() | pipelines.NAMES) - YIELDING - {pipelines.TRANSACTION})
         & machine.forms.keys()
@@ -159,19 +152,20 @@ def _make_metrics(options: ServerOptions, machine: StateMachine) -> "Metrics | N
 def _make_replica(
     options: ServerOptions, machine: StateMachine, state: DurableState | None
 ) -> BaseReplicatedValue:
-    try:
-        replica_class = compose(options.strategies)
-    except UnknownStrategyError as error:
-        raise NotStartedError(str(error)) from error
     settings = options.config.settings
     if options.transport == "tcp":
         # A member that could not connect pauses before it tries again.
         grace_seconds = settings.founding_grace_seconds + RETRY_SECONDS_MAX
         settings = replace(settings, founding_grace_seconds=grace_seconds)
-    return replica_class(
+    replica = compose(options.strategies)(
         membership=options.config.membership(options.uid),
         settings=settings,
         machine=machine,
         state=state,
         rng=SystemRandom(),
     )
+    replica.holds_version = options.holds_version
+    _give_backup(replica, beginning_path(options.directory, options.uid))
+    if options.is_restored and not replica.memoryless:
+        _refuse_unless_dispensable(replica)
+    return replica
