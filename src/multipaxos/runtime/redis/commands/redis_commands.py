@@ -4,6 +4,7 @@ import re
 import time
 
 from multipaxos.configuration.users import DEFAULT_USER
+from multipaxos.machines.syntax import NO_INTEGER, integer
 from multipaxos.runtime.node.logins import NO_PROOF
 from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp
@@ -28,7 +29,6 @@ OPEN_TO_STRANGERS = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
 """The commands allowed before authentication."""
 
 _NAME = re.compile(r"[!-~]*")
-_INTEGER = re.compile(rb"-?[0-9]{1,18}")
 
 COMMANDS = Table()
 COMMANDS.serves("CLIENT LIST [TYPE type | ID id ...]", needs=ADMIN)(ask)
@@ -68,10 +68,9 @@ def _quit(_: Request) -> Action:
 
 @COMMANDS.serves("SELECT 0", needs=LOGIN)
 def _select(request: Request) -> Action:
-    if not _INTEGER.fullmatch(request.arguments[0]):
-        raise RefusedError("ERR value is not an integer or out of range")
-    if int(request.arguments[0]) != 0:
-        raise RefusedError(NO_SUCH_DATABASE)
+    database = integer(shown(request.arguments[0]))
+    if database != 0:
+        raise RefusedError(NO_INTEGER.text if database is None else NO_SUCH_DATABASE)
     return resp.OK
 
 
@@ -81,10 +80,10 @@ def _select(request: Request) -> Action:
 @COMMANDS.serves("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", needs=LOGIN, is_open=True)
 def _hello(request: Request) -> Action:
     session, name, offered = request.session, request.session.name, None
-    version, *options = request.arguments or (b"%d" % session.encoding.version,)
-    if not _INTEGER.fullmatch(version):
+    asked, *options = request.arguments or (b"%d" % session.encoding.version,)
+    if (version := integer(shown(asked))) is None:
         raise RefusedError("ERR Protocol version is not an integer or out of range")
-    if int(version) not in resp.VERSIONS:
+    if version not in resp.VERSIONS:
         raise RefusedError("NOPROTO unsupported protocol version")
     while options:
         match options[0].upper(), options[1:3]:
@@ -96,7 +95,7 @@ def _hello(request: Request) -> Action:
                 del options[:2]
             case _:
                 raise RefusedError(f"ERR Syntax error in HELLO option '{shown(options[0])}'")
-    changed = session._replace(name=name, encoding=resp.Encoding(int(version)))
+    changed = session._replace(name=name, encoding=resp.Encoding(version))
     welcome = Become(session=changed, reply=Ask("HELLO", ()))
     if offered is not None:
         return LogIn(user=offered[0], password=offered[1], then=welcome)

@@ -6,7 +6,6 @@ HELLO, ROLE and INFO describe the server in Redis' terms.
 
 import json
 import os
-import re
 import resource
 import sys
 from collections.abc import Collection, Mapping, Sequence
@@ -16,6 +15,7 @@ from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines import syntax
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.pages import key_count
 from multipaxos.machines.quota import MIB
@@ -46,8 +46,6 @@ ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})
 
 Info: TypeAlias = Mapping[str, Mapping[str, object]]
 """The content of an INFO reply: sections by title, each with its fields."""
-
-_NUMBER = re.compile("-?[0-9]{1,18}")
 
 
 def reply_at_once(
@@ -130,9 +128,9 @@ def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:
         case ["type", kind]:
             raise RefusedError(f"ERR Unknown client type '{kind}'")
         case ["id", _, *_]:
-            if not all(map(_NUMBER.fullmatch, words[1:])):
+            numbers = {*map(syntax.integer, words[1:])}
+            if None in numbers:
                 raise RefusedError("ERR Invalid client ID")
-            numbers = {*map(int, words[1:])}
             return [each for each in sessions if each.number in numbers]
         case _:
             raise RefusedError("ERR syntax error")
