@@ -17,7 +17,7 @@ from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Ask, RefusedError, Subscribe
+from multipaxos.runtime.redis.commands.actions import Ask, Subscribe
 from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.sentinel import followed_by, own_address
@@ -113,7 +113,10 @@ class Channels:
         for pattern in (None, *(one for one, matches in self._matchers.items() if matches(name))):
             each = self.by_channel.get(channel) if pattern is None else self.by_pattern[pattern]
             if each:
-                yield pattern, [one for one in each if _may_read(one.rights, channel)]
+                yield (
+                    pattern,
+                    [one for one in each if _may_read(one.intake.session.login.rights, channel)],
+                )
 
     def _look(self) -> None:
         """Announce a new master in Sentinel's format."""
@@ -121,7 +124,8 @@ class Channels:
         for channel in OF_SENTINEL if before != self._master else ():
             for pattern, audience in self._audiences(channel):
                 for subscriber in audience:
-                    old, new = before or subscriber.address, self._master or subscriber.address
+                    own = own_address(subscriber.intake.session)
+                    old, new = before or own, self._master or own
                     text = _announcements(self._server.cluster, old, new)[channel]
                     subscriber.hear(_message(pattern, channel, text))
         self._is_looking = bool(self)
@@ -148,20 +152,10 @@ class Subscriber:
     ) -> None:
         """Begin without subscriptions. *on_turn* is called soon after a message arrives."""
         self.backlog_bytes = self._names_bytes = 0
-        self._channels, self._intake, self._output = channels, intake, output
+        self._channels, self.intake, self._output = channels, intake, output
         self._on_turn, self.close = on_turn, close
         self._names: tuple[dict[str, None], dict[str, None]] = {}, {}
         self._backlog: list[resp.Reply] = []
-
-    @property
-    def rights(self) -> Rights:
-        """What its client may do."""
-        return self._intake.session.login.rights
-
-    @property
-    def address(self) -> Address:
-        """The address that its client connected to."""
-        return own_address(self._intake.session)
 
     @property
     def held_bytes(self) -> int:
@@ -169,11 +163,11 @@ class Subscriber:
         return self.backlog_bytes + self._names_bytes
 
     def change(self, action: Subscribe) -> resp.Reply:
-        """Subscribe or unsubscribe, and return a confirmation of each name. Raises RefusedError."""
-        is_pattern, session = action.is_pattern, self._intake.session
+        """Subscribe or unsubscribe, and return a confirmation of each name, or an error."""
+        is_pattern, session = action.is_pattern, self.intake.session
         known = self._channels.by_pattern
         if is_pattern and not action.ends and len(known.keys() | action.names) > PATTERNS_MAX:
-            raise RefusedError(f"REFUSED a server has at most {PATTERNS_MAX} distinct patterns")
+            return resp.error(f"REFUSED a server has at most {PATTERNS_MAX} distinct patterns")
         verb = resp.bulk(f"{'p' * is_pattern}{'un' * action.ends}subscribe")
         confirmations = []
         names: Sequence[str | None] = action.names or [*self._names[is_pattern]]
@@ -185,12 +179,12 @@ class Subscriber:
                 _push([verb, session.encoding.bulk(name), count], session.encoding)
             )
         channels, patterns = map(len, self._names)
-        self._intake.become(session._replace(channels=channels, patterns=patterns))
+        self.intake.become(session._replace(channels=channels, patterns=patterns))
         return b"".join(confirmations)
 
     def hear(self, push: Callable[[resp.Encoding], resp.Reply]) -> None:
         """Queue the message that *push* encodes."""
-        self._backlog.append(push(self._intake.session.encoding))
+        self._backlog.append(push(self.intake.session.encoding))
         self.backlog_bytes += len(self._backlog[-1])
         self._channels.soon(self._on_turn)
 

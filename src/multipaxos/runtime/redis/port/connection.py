@@ -11,7 +11,13 @@ from zope.interface import implementer  # type: ignore[import-untyped]
 
 from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import Result
-from multipaxos.runtime.loop.reactor import DelayedCall, TcpTransport, discard_unsent, is_drained
+from multipaxos.runtime.loop.reactor import (
+    DelayedCall,
+    TcpTransport,
+    Timeout,
+    discard_unsent,
+    is_drained,
+)
 from multipaxos.runtime.loop.slices import SLICE_SECONDS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -79,7 +85,7 @@ class ClientConnection(Protocol):
         self._is_serving = False
         self._is_closing = False
         self._served_bytes = 0
-        self._silence: DelayedCall
+        self._silence = Timeout()
         self._silent_since = port.clock.seconds()
         self._simple_in_a_row = 0
         self._recall: DelayedCall | None = None
@@ -117,7 +123,7 @@ class ClientConnection(Protocol):
             own=_address_text(self.tcp.getHost()),
         )
         self.intake.become(session)
-        self._silence = self.port.clock.callLater(IDLE_SECONDS_MAX, self._check_silence)
+        self._silence.set(self.port.clock, IDLE_SECONDS_MAX, self._check_silence)
 
     def handshakeCompleted(self) -> None:  # noqa: N802 - Twisted's name
         """Log in as the user that has the client's certificate, if any."""
@@ -149,8 +155,7 @@ class ClientConnection(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Forget the client. A request that is already proposed continues: it may be chosen."""
         self._is_closing = True
-        if self._silence.active():
-            self._silence.cancel()
+        self._silence.cancel()
         self.port.connections.discard(self)
         self.port.budget.forget(self)
         self._release()
@@ -356,7 +361,7 @@ class ClientConnection(Protocol):
             self.abort()
         else:
             seconds = min(left_seconds, IDLE_SECONDS_MAX)
-            self._silence = self.port.clock.callLater(seconds, self._check_silence)
+            self._silence.set(self.port.clock, seconds, self._check_silence)
 
     # -- handing the socket to the I/O worker ------------------------------------------------------
 

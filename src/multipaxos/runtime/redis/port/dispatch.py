@@ -24,7 +24,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Question,
     Quit,
     ReadStale,
-    RefusedError,
     Subscribe,
     Watch,
     WatchKeys,
@@ -93,7 +92,8 @@ class Dispatcher:
             case Block(propose):
                 self._block(propose)
             case Subscribe():
-                self._subscribe(action)
+                self._output.send(self._subscriber.change(action))
+                self._port.watch_contact()
             case LogIn():
                 self._log_in(action)
             case WatchKeys(keys=keys):
@@ -211,13 +211,6 @@ class Dispatcher:
         self.end_waiting = partial(port.waiters.remove, self.waiter)
         port.waiters.add(self.waiter)
         port.watch_contact()
-
-    def _subscribe(self, action: Subscribe) -> None:
-        try:
-            self._output.send(self._subscriber.change(action))
-        except RefusedError as error:
-            self._output.send(resp.error(str(error)))
-        self._port.watch_contact()
 
     def _watch(self, watch: Watch) -> None:
         service = self._port.service

@@ -1,6 +1,7 @@
 """Streams changes to a watching connection, in order."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from multipaxos.machines.values import thaw
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
@@ -23,9 +24,13 @@ TICK_SECONDS = 0.25
 """Heartbeats are sent at multiples of this, so that many watchers wake the server only once."""
 
 
+@dataclass(eq=False)
 class WatchFeed:
     """
-    Writes the changes that match a *watch*, and heartbeats.
+    Writes the changes that match a *watch*, and heartbeats, which name the *instance* in progress.
+
+    *write* sends to the watcher, and *on_gap* is called after a gap has been reported. *soon*
+    schedules a call for this watcher's turn, unless it is scheduled already.
 
     Nothing is written while the feed is paused. Missed changes wait in the *log*; if they are
     evicted, the watch ends with a gap. State: the number of the next change, maintained only while
@@ -35,53 +40,37 @@ class WatchFeed:
     that, and skips those links.
     """
 
-    def __init__(
-        self,
-        log: ChangeLog,
-        watch: Watch,
-        *,
-        clock: Scheduler,
-        instance: Callable[[], int],
-        encoding: resp.Encoding,
-        write: Callable[[resp.Reply], object],
-        on_gap: Callable[[], None],
-        soon: Callable[[Callable[[], None]], None],
-    ) -> None:
-        """
-        Find the starting point; raise ChangesMissingError if it is no longer in the log.
+    log: ChangeLog
+    watch: Watch
+    clock: Scheduler
+    instance: Callable[[], int]
+    encoding: resp.Encoding
+    write: Callable[[resp.Reply], object]
+    on_gap: Callable[[], None]
+    soon: Callable[[Callable[[], None]], None]
 
-        *write* sends to the watcher, and *on_gap* is called after a gap has been reported. *soon*
-        schedules a call for this watcher's turn, unless it is scheduled already.
-        """
-        self._log = log
-        self._watch = watch
-        self._clock = clock
-        self._instance = instance
-        self._encoding = encoding
-        self._write = write
-        self._on_gap = on_gap
-        self._position = watch.position
-        self._number = log.number_after(watch.position)
-        self._soon = soon
+    def __post_init__(self) -> None:
+        """Find the starting point; raise ChangesMissingError if it is no longer in the log."""
+        self._number = self.log.number_after(self.watch.position)
         self._has_all = self._is_paused = self._is_over = False
         self._beat = Timeout()
 
     def start(self) -> None:
         """Send the backlog, then follow new changes."""
-        self._log.wake(self, self._hear, self._watch.key)
+        self.log.wake(self, self._hear, self.watch.key)
         self._plan_beat()
         self._tell()
 
     def stop(self) -> None:
         """End the watch."""
         self._is_over = True
-        self._log.wake(self, None, self._watch.key)
+        self.log.wake(self, None, self.watch.key)
         self._beat.cancel()
 
     def pause(self) -> None:
         """Stop writing: the watcher is not reading."""
         self._is_paused = True
-        self._lag_from(self._log.next_number)
+        self._lag_from(self.log.next_number)
 
     def resume(self) -> None:
         """Resume writing."""
@@ -94,7 +83,7 @@ class WatchFeed:
         if watchers <= AT_ONCE_MAX:
             self._tell()
         else:
-            self._soon(self._tell)
+            self.soon(self._tell)
 
     def _lag_from(self, number: int) -> None:
         if self._has_all:
@@ -105,59 +94,59 @@ class WatchFeed:
             return
         try:
             self._write_changes()
-            self._has_all = self._number == self._log.next_number and self._may_write()
+            self._has_all = self._number == self.log.next_number and self._may_write()
         except ChangesMissingError:
             self.stop()
-            gap = resp.integer(self._log.complete_after.link)
-            self._write(resp.array([resp.bulk("gap"), gap]))
-            self._on_gap()
+            gap = resp.integer(self.log.complete_after.link)
+            self.write(resp.array([resp.bulk("gap"), gap]))
+            self.on_gap()
 
     def _write_changes(self) -> None:
-        key, prefix = self._watch.key, self._watch.prefix
-        form = self._encoding.version, self._watch.is_packed
+        key, prefix = self.watch.key, self.watch.prefix
+        form = self.encoding.version, self.watch.is_packed
         pushes = bytearray()
-        for change in self._log.since(self._number):
+        for change in self.log.since(self._number):
             self._number += 1
             # On a lagging server, the watcher's position may still be ahead of the log.
             if (
                 is_watched(change.key, key, prefix)
-                and change.position > self._position
-                and not (change.key is None and self._watch.hides_keyless)
+                and change.position > self.watch.position
+                and not (change.key is None and self.watch.hides_keyless)
             ):
                 pushes += change.pushes.get(form) or self._push(change)
             if len(pushes) >= BYTES_TOGETHER:
-                self._write(bytes(pushes))
+                self.write(bytes(pushes))
                 pushes.clear()
                 # Each write may fill the output, and each may end the watch.
                 if not self._may_write():
                     return
         if pushes:
-            self._write(bytes(pushes))
+            self.write(bytes(pushes))
 
     def _may_write(self) -> bool:
         return not (self._is_paused or self._is_over)
 
     def _plan_beat(self) -> None:
-        seconds = BEAT_SECONDS - self._clock.seconds() % TICK_SECONDS
-        self._beat.set(self._clock, seconds, self._queue_beat)
+        seconds = BEAT_SECONDS - self.clock.seconds() % TICK_SECONDS
+        self._beat.set(self.clock, seconds, self._queue_beat)
 
     def _queue_beat(self) -> None:
         self._plan_beat()
-        self._soon(self._write_beat)
+        self.soon(self._write_beat)
 
     def _write_beat(self) -> None:
         if not self._has_all:
             self._tell()
         if self._may_write():
-            link = resp.integer(self._instance())
-            self._write(resp.array([resp.bulk("beat"), link]))
+            link = resp.integer(self.instance())
+            self.write(resp.array([resp.bulk("beat"), link]))
 
     def _push(self, change: PlacedChange) -> resp.Reply:
         """Encode *change*, and keep a short result: thousands of clients may watch one key."""
-        value = resp.as_json(thaw(change.value), is_packed=self._watch.is_packed)
+        value = resp.as_json(thaw(change.value), is_packed=self.watch.is_packed)
         place = map(resp.integer, change.position)
-        key = self._encoding.bulk(change.key)
+        key = self.encoding.bulk(change.key)
         push = resp.array([resp.bulk("change"), *place, key, resp.bulk(value)])
         if len(push) < BYTES_TOGETHER:
-            change.pushes[self._encoding.version, self._watch.is_packed] = push
+            change.pushes[self.encoding.version, self.watch.is_packed] = push
         return push
