@@ -6,6 +6,7 @@ It uses no socket, clock or sleep: see :mod:`multipaxos.client.shell`.
 
 import secrets
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from math import inf
 from random import Random
 from typing import Any
@@ -79,6 +80,7 @@ def new_name(name: str) -> str:
     return f"{name[:NAME_LENGTH_MAX]}-{secrets.token_hex(8)}"
 
 
+@dataclass(eq=False)
 class ClientSession:
     """
     One client's conversation with one server at a time, through its *shell*.
@@ -94,34 +96,23 @@ class ClientSession:
     what the program did afterwards.
     """
 
-    def __init__(  # noqa: PLR0913 - all but four have names
-        self,
-        name: str,
-        servers: Servers,
-        progress: Progress,
-        shell: Shell,
-        *,
-        rng: Random,
-        sequence: int = 0,
-        user: str | None = None,
-        password: str | None = None,
-        identities: Mapping[Endpoint, Identity] | None = None,
-    ) -> None:
+    name: str
+    servers: Servers
+    progress: Progress
+    shell: Shell
+    rng: Random
+    sequence: int = 0
+    user: str | None = None
+    password: str | None = field(default=None, repr=False)
+    identities: Mapping[Endpoint, Identity] | None = None
+
+    def __post_init__(self) -> None:
         """Start without a connection."""
-        self.name = name
-        self.servers = servers
-        self.progress = progress
-        self.shell = shell
-        self.seconds = shell.seconds
-        self.sequence = sequence
+        self.seconds = self.shell.seconds
         self.server: Endpoint | None = None
         self.uses_bytes = self._is_packed = self.lacks_chain = False
-        self._rng = rng
-        self._user = () if user in (None, DEFAULT_USER) else (str(user),)
-        self._password = password
-        self._identities = dict(identities or {})
         self._heard_at = 0.0
-        servers.learn_at = min(servers.learn_at, self.seconds() + LEARN_AFTER_SECONDS)
+        self.servers.learn_at = min(self.servers.learn_at, self.seconds() + LEARN_AFTER_SECONDS)
         tell_after_fork(self)
 
     def after_fork(self) -> None:
@@ -132,7 +123,7 @@ class ClientSession:
         and the chain would take one for a retry of the other.
         """
         self.name, self.sequence, self.server = new_name(self.name), 0, None
-        self._rng = Random()
+        self.rng = Random()
 
     # -- with retries, until a deadline ------------------------------------------------------------
 
@@ -336,7 +327,7 @@ class ClientSession:
             deadline=deadline,
             seconds=self.seconds,
             pause=self.shell.pause,
-            rng=self._rng,
+            rng=self.rng,
         )
 
     async def _follow_advice(
@@ -349,10 +340,11 @@ class ClientSession:
 
     async def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> int:
         """Return the link in progress at *server*."""
-        passwords = spellings(self._password) if is_new and self._password is not None else ()
-        if self._user and self._password is None:
-            raise AuthenticationError(f"the user {self._user[0]} needs a password")
-        packed = b"".join(pack("AUTH", *self._user, password) for password in passwords)
+        passwords = spellings(self.password) if is_new and self.password is not None else ()
+        user = () if self.user in (None, DEFAULT_USER) else (str(self.user),)
+        if user and self.password is None:
+            raise AuthenticationError(f"the user {self.user} needs a password")
+        packed = b"".join(pack("AUTH", *user, password) for password in passwords)
         packed += pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
         if is_new:
             packed += pack("MULTIPAXOS", "CODES")
@@ -392,7 +384,7 @@ class ClientSession:
         raise ProtocolError(f"the server answered: {reply}")
 
     def _identity_of(self, server: Endpoint) -> Identity | None:
-        return self._identities.get(server) or self.servers.learned.get(server)
+        return (self.identities or {}).get(server) or self.servers.learned.get(server)
 
     def _noted(self, server: Endpoint, outcome: Outcome) -> Outcome:
         if isinstance(outcome, Chosen):
