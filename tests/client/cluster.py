@@ -26,7 +26,7 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
-from multipaxos.client.servers import Endpoint, Progress, Servers
+from multipaxos.client.servers import Endpoint, Servers
 from multipaxos.client.session import ClientSession
 from multipaxos.client.shell import Shell
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member
@@ -454,14 +454,12 @@ def make_session(
     shell: Shell,
     *endpoints: Endpoint,
     servers: Servers | None = None,
-    progress: Progress | None = None,
     password: str | None = None,
 ) -> ClientSession:
     """Return a session named c."""
     return ClientSession(
         "c",
         servers or Servers(endpoints or THREE),
-        progress or Progress(),
         shell,
         rng=Random(1),
         password=password,

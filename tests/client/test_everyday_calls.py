@@ -123,7 +123,9 @@ def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) 
         pool = pool_for(
             where, lambda _: BlockingShell(), name="c", password=password, tls_files=files
         )
-        return pool.identities, pool.password
+        return {
+            each: pool.servers.identity_of(each) for each in pool.servers.endpoints
+        }, pool.password
 
     assert found(path, "mine") == ({ENDPOINTS[0]: Identity("shop", "A")}, "mine")
     (tmp_path / "password").write_text("secret\n")

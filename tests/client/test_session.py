@@ -25,7 +25,7 @@ from multipaxos.client.errors import (
     CommandError,
     NotReachableError,
 )
-from multipaxos.client.servers import Endpoint, Progress, Servers
+from multipaxos.client.servers import Endpoint, Servers
 from multipaxos.client.session import IDLE_SECONDS_MAX, ClientSession
 from multipaxos.client.shell import finish
 from multipaxos.client.wire import Request, pack
@@ -116,8 +116,8 @@ def test_since_is_the_newest_known_link_in_progress() -> None:
 def test_sessions_share_their_progress() -> None:
     """A link that one session has heard of dates the requests of all."""
     scene = Scene()
-    progress = Progress()
-    first, second = (make_session(scene.shell, progress=progress) for _ in range(2))
+    servers = Servers(THREE)
+    first, second = (make_session(scene.shell, servers=servers) for _ in range(2))
     finish(first.execute(("SET", "x"), deadline=200))
     scene.cluster.servers[A].cut_off_at = 1
 

@@ -19,7 +19,7 @@ from tests.client.cluster import (
 from typing_extensions import override
 
 from multipaxos.client.errors import CommandError, OtherServerError
-from multipaxos.client.servers import Endpoint, Progress, Servers
+from multipaxos.client.servers import Endpoint, Servers
 from multipaxos.client.shell import finish
 from multipaxos.client.watching import (
     BEHIND_SECONDS_MAX,
@@ -48,13 +48,12 @@ class Scene:
         self.cluster = FakeCluster(machine=machine)
         self.clock = FakeClock()
         self.shell = VirtualShell(self.cluster, self.clock)
-        servers, progress = Servers(endpoints), Progress()
+        servers = Servers(endpoints)
         self.scouting = VirtualShell(self.cluster, self.clock)
         session, scout = (
-            make_session(shell, servers=servers, progress=progress)
-            for shell in (self.shell, self.scouting)
+            make_session(shell, servers=servers) for shell in (self.shell, self.scouting)
         )
-        self.progress = progress
+        self.progress = servers.progress
         self.watching = Watching(
             session, scout, Target(key, key or "", is_in_bytes=False), Position(0, 0, END_OF_LINK)
         )
@@ -439,7 +438,7 @@ def test_probe_connections_are_closed(scene: Scene) -> None:
 def _starting_link(scene: Scene, key: str | None) -> int:
     session, deadline = make_session(scene.shell), scene.clock.time + 1
     execute = partial(session.execute, deadline=deadline)
-    return finish(newest_link(session.servers, session.progress, key, execute))
+    return finish(newest_link(session.servers, key, None, execute))
 
 
 @pytest.mark.parametrize("machine", [None, Dictionary()])

@@ -179,10 +179,9 @@ class AsyncWatch(AsyncIterator[Change]):
         if self._subscription is None and not self._is_closed:
             link = await newest_link(
                 self._pool.servers,
-                self._pool.progress,
                 self._key,
-                lambda read: self._coalescer.execute(as_words(read), self._timeout_seconds),
                 self._prefix,
+                lambda read: self._coalescer.execute(as_words(read), self._timeout_seconds),
             )
             if not self._is_closed:
                 self._subscription = Subscription(self._pool, link, self._key, self._prefix)

@@ -16,14 +16,7 @@ from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError, RefusedError
 from multipaxos.client.member_list import members_of, read_member_list
 from multipaxos.client.reconfiguration import FIRST_PAUSE_SECONDS, absent_voters
-from multipaxos.client.servers import (
-    ID_LENGTH_MAX,
-    Endpoint,
-    Identity,
-    Progress,
-    Servers,
-    check_name,
-)
+from multipaxos.client.servers import ID_LENGTH_MAX, Endpoint, Identity, Servers, check_name
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import finish
 from multipaxos.client.wire import Request, code_in, pack, refusal_of
@@ -76,14 +69,12 @@ class Client:
         self._connect = connect
         self._session = ClientSession(
             check_name(client_id, "client_id", ID_LENGTH_MAX),
-            Servers(servers),
-            Progress(),
+            Servers(servers, identities),
             BlockingShell(connect),
             rng=Random(),
             sequence=sequence,
             user=user,
             password=password,
-            identities=identities,
         )
 
     @property

@@ -59,11 +59,10 @@ def pool_for(
     tls = _tls_context(files, is_wanted=uses_tls, opens_itself=opens_itself)
     return Pool(
         name=check_name(name),
-        servers=Servers(endpoints),
+        servers=Servers(endpoints, identities),
         password=own_password if password is None else password,
         user=user,
         make_shell=lambda: make_shell(tls),
-        identities=identities,
     )
 
 

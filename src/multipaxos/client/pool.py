@@ -1,7 +1,7 @@
 """A pool lets one client make many requests at a time, each under a separate name."""
 
 import threading
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from random import Random
@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from multipaxos.client.errors import ClosedError, NotReachableError
-from multipaxos.client.servers import Endpoint, Identity, Progress, Servers
+from multipaxos.client.servers import Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
 from multipaxos.system.clock import boot_seconds
@@ -50,9 +50,7 @@ class Pool:
     password: str | None = field(repr=False)
     make_shell: Callable[[], Shell]
     user: str | None = None
-    identities: Mapping[Endpoint, Identity] | None = None
     seconds: Callable[[], float] = boot_seconds
-    progress: Progress = field(default_factory=Progress)
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     waiters: list[_Waiter] = field(default_factory=list)
     idle: list[ClientSession] = field(default_factory=list)
@@ -145,15 +143,9 @@ class Pool:
 
     def make_session(self) -> ClientSession:
         """Return a session under a new name."""
+        name, shell = new_name(self.name), self.make_shell()
         return ClientSession(
-            new_name(self.name),
-            self.servers,
-            self.progress,
-            self.make_shell(),
-            rng=Random(),
-            user=self.user,
-            password=self.password,
-            identities=self.identities,
+            name, self.servers, shell, Random(), user=self.user, password=self.password
         )
 
     def drop(self, session: ClientSession) -> None:

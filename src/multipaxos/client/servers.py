@@ -37,18 +37,49 @@ class Identity(NamedTuple):
     uid: str
 
 
+@dataclass(slots=True)
+class Progress:
+    """
+    The newest *link* in progress that any server reported, and that *server*.
+
+    If two threads report at once, the older link may win. A later request then has an older
+    *since*, which is still correct.
+
+    *setbacks* counts the successors that began below the known link, because of a wrong clock.
+    """
+
+    link: int = 0
+    server: Endpoint | None = None
+    setbacks: int = 0
+
+    def hear(self, link: int, server: Endpoint) -> None:
+        """Record that *link* is in progress at *server*."""
+        if link > self.link:
+            self.link, self.server = link, server
+
+    def change_chain(self, link: int, server: Endpoint) -> None:
+        """Record that *link* is in progress at *server*, in a successor of the chain so far."""
+        self.setbacks += link < self.link
+        self.link, self.server = link, server
+
+
 class Servers:
     """
     The servers of a cluster, in the order in which they are tried.
 
     State: the *preferred* one, which is the first until it fails; the *learned* ones, which are
     members of the chain at other endpoints than the *given* ones; the name of that *chain*, one
-    of its links, and the origins of the chains before it; the time to ask for the members again.
-    All sessions of a client share it, so each benefits from what the others found out.
+    of its links, and the origins of the chains before it; the time to ask for the members again;
+    and the *progress*. All sessions of a client share it, so each benefits from what the others
+    found out.
     """
 
-    def __init__(self, endpoints: Sequence[Endpoint]) -> None:
-        """Prefer the first of *endpoints*."""
+    def __init__(
+        self, endpoints: Sequence[Endpoint], identities: Mapping[Endpoint, Identity] | None = None
+    ) -> None:
+        """Prefer the first of *endpoints*; expect the servers in *identities* there."""
+        self._identities = dict(identities or {})
+        self.progress = Progress()
         self.given = tuple(dict.fromkeys(endpoints))
         self.learned: Mapping[Endpoint, Identity] = {}
         self.chain = ""
@@ -61,6 +92,10 @@ class Servers:
     def endpoints(self) -> tuple[Endpoint, ...]:
         """All endpoints, the given ones first."""
         return (*self.given, *self.learned)
+
+    def identity_of(self, server: Endpoint) -> Identity | None:
+        """Return who should answer at *server*, if that is known."""
+        return self._identities.get(server) or self.learned.get(server)
 
     def follow(self, chain: str, *, succeeds: str, link: int) -> bool:
         """
@@ -112,32 +147,6 @@ class Servers:
         """Stop preferring *server*."""
         if server == self.preferred:
             self.preferred = self.after(server)
-
-
-@dataclass(slots=True)
-class Progress:
-    """
-    The newest *link* in progress that any server reported, and that *server*.
-
-    If two threads report at once, the older link may win. A later request then has an older
-    *since*, which is still correct.
-
-    *setbacks* counts the successors that began below the known link, because of a wrong clock.
-    """
-
-    link: int = 0
-    server: Endpoint | None = None
-    setbacks: int = 0
-
-    def hear(self, link: int, server: Endpoint) -> None:
-        """Record that *link* is in progress at *server*."""
-        if link > self.link:
-            self.link, self.server = link, server
-
-    def change_chain(self, link: int, server: Endpoint) -> None:
-        """Record that *link* is in progress at *server*, in a successor of the chain so far."""
-        self.setbacks += link < self.link
-        self.link, self.server = link, server
 
 
 @dataclass(slots=True, kw_only=True)

@@ -5,7 +5,6 @@ It uses no socket, clock or sleep: see :mod:`multipaxos.client.shell`.
 """
 
 import secrets
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
@@ -24,15 +23,7 @@ from multipaxos.client.errors import (
 )
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.request_state import RequestState
-from multipaxos.client.servers import (
-    NAME_LENGTH_MAX,
-    Attempts,
-    Endpoint,
-    Identity,
-    Progress,
-    Servers,
-    shown,
-)
+from multipaxos.client.servers import NAME_LENGTH_MAX, Attempts, Endpoint, Servers, shown
 from multipaxos.client.shell import Shell
 from multipaxos.client.wire import (
     Request,
@@ -98,17 +89,15 @@ class ClientSession:
 
     name: str
     servers: Servers
-    progress: Progress
     shell: Shell
     rng: Random
     sequence: int = 0
     user: str | None = None
     password: str | None = field(default=None, repr=False)
-    identities: Mapping[Endpoint, Identity] | None = None
 
     def __post_init__(self) -> None:
         """Start without a connection."""
-        self.seconds = self.shell.seconds
+        self.seconds, self.progress = self.shell.seconds, self.servers.progress
         self.server: Endpoint | None = None
         self.uses_bytes = self._is_packed = self.lacks_chain = False
         self._heard_at = 0.0
@@ -345,7 +334,7 @@ class ClientSession:
         if user and self.password is None:
             raise AuthenticationError(f"the user {self.user} needs a password")
         packed = b"".join(pack("AUTH", *user, password) for password in passwords)
-        packed += pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
+        packed += pack("MULTIPAXOS", "HELLO", *(self.servers.identity_of(server) or ()))
         if is_new:
             packed += pack("MULTIPAXOS", "CODES")
         self.server = None
@@ -372,7 +361,7 @@ class ClientSession:
         if isinstance(reply, int):
             return reply
         kind, _, who = str(reply).partition(" ")
-        identity = self._identity_of(server)
+        identity = self.servers.identity_of(server)
         if kind == "OTHER" and identity is not None:
             raise OtherServerError(
                 f"{shown(server)} is {who}, but the configuration says {identity.uid} of cluster "
@@ -382,9 +371,6 @@ class ClientSession:
             raise AuthenticationError("the server requires a password")
         _check_admission(reply)
         raise ProtocolError(f"the server answered: {reply}")
-
-    def _identity_of(self, server: Endpoint) -> Identity | None:
-        return (self.identities or {}).get(server) or self.servers.learned.get(server)
 
     def _noted(self, server: Endpoint, outcome: Outcome) -> Outcome:
         if isinstance(outcome, Chosen):

@@ -181,7 +181,7 @@ class Subscription:
             raise TypeError(f"a watch needs a text, not {what!r}")
         is_key = prefix is None and key is not None
         self.target = Target(text if is_key else None, text, isinstance(what, bytes))
-        self.position = Position(pool.progress.setbacks, link, END_OF_LINK)
+        self.position = Position(pool.servers.progress.setbacks, link, END_OF_LINK)
         self.changes: deque[Change] = deque()
         self.stream: Stream | None = None
         self.fellows: WeakSet[Subscription] | None = None

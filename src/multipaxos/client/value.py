@@ -127,8 +127,8 @@ class Value(BaseValue, BlockingMethods):
         2 hello
         """
         if from_link is None:
-            pool, execute = self._pool, partial(self._execute, seconds=None)
-            link = finish(newest_link(pool.servers, pool.progress, key, execute, prefix))
+            execute = partial(self._execute, seconds=None)
+            link = finish(newest_link(self._pool.servers, key, prefix, execute))
         else:
             link = link_before(from_link)
         return Watch(self._pool, link=link, key=key, prefix=prefix)

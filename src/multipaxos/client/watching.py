@@ -20,7 +20,7 @@ from multipaxos.client.errors import (
     OtherServerError,
     ProtocolError,
 )
-from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Progress, Servers
+from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Servers
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import (
     Words,
@@ -100,10 +100,9 @@ class Position(NamedTuple):
 
 async def newest_link(
     servers: Servers,
-    progress: Progress,
     key: Text | None,
+    prefix: Text | None,
     execute: Callable[[Words], Awaitable[Outcome]],
-    prefix: Text | None = None,
 ) -> int:
     """
     Return a link such that every change requested from now on comes after it.
@@ -124,19 +123,14 @@ async def newest_link(
                 raise
     # A user's state machine may have neither command. Changes requested from now on are in no link
     # below the one in progress, but the first reported changes may be older.
-    return max(0, progress.link - 1)
+    return max(0, servers.progress.link - 1)
 
 
 def link_before(from_link: int) -> int:
-    """Return the link after which a watch begins that is to include *from_link*."""
-    return max(0, check_link(from_link) - 1)
-
-
-def check_link(link: int) -> int:
-    """Return *link*, or raise BadArgumentError if it is no link number."""
-    if type(link) is not int or not 0 <= link < 2**63:
-        raise BadArgumentError(f"from_link must be the number of a link, not {link!r}")
-    return link
+    """Return the link after which a watch begins that includes *from_link*; or BadArgumentError."""
+    if type(from_link) is not int or not 0 <= from_link < 2**63:
+        raise BadArgumentError(f"from_link must be the number of a link, not {from_link!r}")
+    return max(0, from_link - 1)
 
 
 class Watching:

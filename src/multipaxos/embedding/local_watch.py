@@ -11,7 +11,7 @@ from multipaxos.chain.effects import Changes
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.client import Change
 from multipaxos.client.calls import Text, as_texts
-from multipaxos.client.watching import check_link
+from multipaxos.client.watching import link_before
 from multipaxos.client.wire import given, in_bytes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, Promise
@@ -53,10 +53,10 @@ class LocalWatch(AsyncIterator[Change]):
         self._waiting: list[Change] = []
         self._promise: Promise[None] | None = None
         self._is_closed = False
-        self._from_link = 0 if from_link is None else check_link(from_link)
+        self._from_link = from_link or 0
         if from_link is not None:
             try:
-                self._number = self._log.number_after(Position(max(0, from_link - 1), END_OF_LINK))
+                self._number = self._log.number_after(Position(link_before(from_link), END_OF_LINK))
             except ChangesMissingError:
                 self._waiting.append(_missed(server, self._key))
 
