@@ -18,7 +18,7 @@ from multipaxos import Value, connect
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import CommandError, OtherServerError, RefusedError
 from multipaxos.client.member_list import Member, MemberList
-from multipaxos.client.reconfiguration import Access, Reconfiguration, reconfigure
+from multipaxos.client.reconfiguration import Access, reconfigure
 from multipaxos.client.servers import Servers
 from multipaxos.client.session import LEARN_AFTER_SECONDS, LEARN_SECONDS
 from multipaxos.client.shell import finish
@@ -274,7 +274,7 @@ class Changing:
     def remove_b(self) -> int:
         """Return the link in which B is removed."""
         access = Access(self.look, self.execute, self.pause)
-        change = Reconfiguration(("MEMBERS", "REMOVE", "B"))
+        change = ("MEMBERS", "REMOVE", "B")
         return finish(reconfigure(access, change, force=True, patience_seconds=1))
 
 

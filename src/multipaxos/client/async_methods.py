@@ -34,7 +34,7 @@ from multipaxos.client.calls import (
     result_of,
     stamping,
 )
-from multipaxos.client.member_list import Member, MemberList, members_of, rules_of
+from multipaxos.client.member_list import Member, MemberList, with_members
 from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.machines.expiry import NO_END, NO_KEY
 from multipaxos.machines.patterns import literal
@@ -343,7 +343,7 @@ class AsyncMethods(Store):
 
         Raises CommandError if an older version founded the chain and some servers still run it.
         """
-        return members_of(await self._member_list())
+        return with_members(await self._member_list()).members
 
     async def add_member(self, uid: str, *, peer: str, client: str, force: bool = False) -> int:
         """
@@ -354,8 +354,7 @@ class AsyncMethods(Store):
         members answer to continue afterwards. *force* skips that check, and may leave the cluster
         unable to decide anything.
         """
-        change = Reconfiguration(("MEMBERS", "ADD", uid, peer, client), brings_server=True)
-        return await self._reconfigure(change, force=force)
+        return await self._reconfigure(("MEMBERS", "ADD", uid, peer, client), force=force)
 
     async def remove_member(self, uid: str, *, force: bool = False) -> int:
         """
@@ -363,20 +362,18 @@ class AsyncMethods(Store):
 
         Keep the server running until the next link is decided: until then it may be needed.
         """
-        return await self._reconfigure(Reconfiguration(("MEMBERS", "REMOVE", uid)), force=force)
+        return await self._reconfigure(("MEMBERS", "REMOVE", uid), force=force)
 
     async def replace_member(
         self, old: str, uid: str, *, peer: str, client: str, force: bool = False
     ) -> int:
         """Give the vote of *old* to *uid*, once that is ready; return the link of the change."""
-        change = Reconfiguration(("MEMBERS", "REPLACE", old, uid, peer, client), brings_server=True)
-        return await self._reconfigure(change, force=force)
+        return await self._reconfigure(("MEMBERS", "REPLACE", old, uid, peer, client), force=force)
 
     async def rules(self) -> dict[str, int]:
         """Return the rules that all servers share, by name."""
-        return rules_of(await self._member_list())
+        return dict(with_members(await self._member_list()).rules)
 
     async def set_rule(self, name: str, value: int, *, force: bool = False) -> int:
         """Change the rule *name* from the next link on; return the link that holds the change."""
-        change = Reconfiguration(("RULES", "SET", name, str(value)))
-        return await self._reconfigure(change, force=force)
+        return await self._reconfigure(("RULES", "SET", name, str(value)), force=force)

@@ -14,7 +14,7 @@ from multipaxos.chain.links import Chosen, Code, Outcome, Refused
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError, RefusedError
-from multipaxos.client.member_list import members_of, read_member_list
+from multipaxos.client.member_list import read_member_list, with_members
 from multipaxos.client.reconfiguration import FIRST_PAUSE_SECONDS, absent_voters
 from multipaxos.client.servers import ID_LENGTH_MAX, Endpoint, Identity, Servers, check_name
 from multipaxos.client.session import ClientSession, new_name
@@ -124,7 +124,8 @@ class Client:
             waited = boot_seconds() - began
             absent = dict(absent_voters(told, heard_seconds=waited))
             if not absent or waited >= HEARING_SECONDS:
-                return [one.uid for one in members_of(told) if one.votes and one.uid not in absent]
+                members = with_members(told).members
+                return [one.uid for one in members if one.votes and one.uid not in absent]
             time.sleep(max(FIRST_PAUSE_SECONDS, waited / 2))
 
     def history(self, count: int, *, timeout_seconds: float = TIMEOUT_SECONDS) -> list[HistoryLink]:

@@ -41,8 +41,8 @@ class MemberList:
     What server *uid* of *cluster* knows about the members and rules, last changed by link *since*.
 
     *chain* is the chain's name; *succeeds* names its predecessor, if one lost its majority for
-    good. *link* is the newest link that the server knows. Members and rules are None in a chain of
-    an older version.
+    good. *link* is the newest link that the server knows. Members and rules are empty in a chain
+    of an older version.
     """
 
     uid: str
@@ -50,47 +50,39 @@ class MemberList:
     chain: str
     succeeds: str
     link: int
-    since: int | None
-    members: tuple[Member, ...] | None
-    rules: Mapping[str, int] | None
+    since: int
+    members: tuple[Member, ...]
+    rules: Mapping[str, int]
 
     def endpoints(self) -> dict[Endpoint, Identity]:
         """Return the client endpoints of the members that vote."""
         found = {}
-        for member in self.members or ():
+        for member in self.members:
             if member.votes and (address := address_or_none(member.client or "")):
                 found[address.endpoint] = Identity(self.cluster, member.uid)
         return found
 
 
-def members_of(member_list: MemberList) -> tuple[Member, ...]:
-    """Return the members; CommandError if the chain does not know them yet."""
-    if member_list.members is None:
+def with_members(member_list: MemberList) -> MemberList:
+    """Return *member_list*; CommandError if the chain does not know its members and rules yet."""
+    if not member_list.members:
         raise CommandError(NO_MEMBERS)
-    return member_list.members
-
-
-def rules_of(member_list: MemberList) -> dict[str, int]:
-    """Return the rules; CommandError if the chain does not know them yet."""
-    if member_list.rules is None:
-        raise CommandError(NO_MEMBERS)
-    return dict(member_list.rules)
+    return member_list
 
 
 def read_member_list(reply: Any) -> MemberList:
     """Return the member list in the *reply* to ``MULTIPAXOS MEMBERS``, or raise ProtocolError."""
     try:
         told = json.loads(reply)
-        members = told["members"]
         return MemberList(
             uid=told["uid"],
             cluster=told["cluster"],
             chain=told["chain"],
             succeeds=told["succeeds"],
             link=told["link"],
-            since=told["charter_since"],
-            members=None if members is None else tuple(Member(**member) for member in members),
-            rules=told["rules"] and {**told["rules"], **told.get("later_rules", {})},
+            since=told["charter_since"] or 0,
+            members=tuple(Member(**member) for member in told["members"] or ()),
+            rules={**(told["rules"] or {}), **told.get("later_rules", {})},
         )
     except (KeyError, TypeError, ValueError) as error:
         raise ProtocolError(f"the server answered {reply!r} to MULTIPAXOS MEMBERS") from error

@@ -8,22 +8,14 @@ program.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from composable_paxos import Quorums
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client.calls import chosen_in
 from multipaxos.client.errors import CommandError, RefusedError
-from multipaxos.client.member_list import (
-    NO_MEMBERS,
-    Member,
-    MemberList,
-    members_of,
-    read_member_list,
-    rules_of,
-)
+from multipaxos.client.member_list import Member, MemberList, read_member_list, with_members
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import pack
 from multipaxos.machines import charter
@@ -41,6 +33,9 @@ AFTERWARDS = "nothing could be decided after this change"
 """The beginnings of the reasons for refusing a change."""
 CONFLICT = CHANGED_MEANWHILE.partition("{")[0]
 
+Reconfiguration: TypeAlias = tuple[str, ...]
+"""A change of the members or rules: the words of its command, without the link it is based on."""
+
 
 class Access(NamedTuple):
     """
@@ -55,23 +50,16 @@ class Access(NamedTuple):
     pause: Callable[[float], Awaitable[None]]
 
 
-@dataclass(frozen=True, slots=True)
-class Reconfiguration:
+def _command_of(change: Reconfiguration, since: int, known: Sequence[Member] = ()) -> Command:
     """
-    A change of the members or rules: the *words* of its command, without the link it is based on.
+    Return the command for *change*, based on the state after the link *since*.
 
-    If *brings_server* is true, the command includes the addresses of the known members: until then,
-    the founders' addresses are only in the configuration.
+    One that brings a server includes the addresses of the *known* members: until then, the
+    founders' addresses are only in the configuration.
     """
-
-    words: tuple[str, ...]
-    brings_server: bool = False
-
-    def command(self, since: int, known: Sequence[Member] = ()) -> Command:
-        """Return the command, based on the state after the link *since* and the *known* members."""
-        addresses = (f"{m.uid},{m.peer},{m.client}" for m in known if m.peer and m.client)
-        told = addresses if self.brings_server else ()
-        return (MULTIPAXOS, *self.words[:2], str(since), *self.words[2:], *told)
+    addresses = (f"{m.uid},{m.peer},{m.client}" for m in known if m.peer and m.client)
+    told = addresses if change[1] in ("ADD", "REPLACE") else ()
+    return (MULTIPAXOS, *change[:2], str(since), *change[2:], *told)
 
 
 async def reconfigure(
@@ -86,9 +74,8 @@ async def reconfigure(
     seen = await server.look(asks_around=not force)
     if not force:
         await _check(server, change, patience_seconds)
-    basis = charter_of(seen)
-    known = members_of(seen)
-    outcome = await server.execute(change.command(basis.since, known))
+    basis, known = charter_of(seen), seen.members
+    outcome = await server.execute(_command_of(change, basis.since, known))
     while _is_conflict(outcome):
         now = charter_of(await server.look(asks_around=False))
         if _plan_of(now) != _plan_of(basis):
@@ -96,14 +83,13 @@ async def reconfigure(
         # The only difference is an expected server that arrived, or a member that came back.
         basis = now
         await server.pause(FIRST_PAUSE_SECONDS)
-        outcome = await server.execute(change.command(basis.since, known))
+        outcome = await server.execute(_command_of(change, basis.since, known))
     return chosen_in(outcome).link
 
 
 def charter_of(member_list: MemberList) -> Charter:
     """Return the charter in *member_list*; CommandError if the chain has none yet."""
-    if member_list.since is None:
-        raise CommandError(NO_MEMBERS)
+    known = with_members(member_list)
     members = tuple(
         charter.Member(
             uid=member.uid,
@@ -112,9 +98,9 @@ def charter_of(member_list: MemberList) -> Charter:
             client=member.client or "",
             replaces=member.replaces or "",
         )
-        for member in members_of(member_list)
+        for member in known.members
     )
-    return Charter(members=members, rules=Rules(**rules_of(member_list)), since=member_list.since)
+    return Charter(members=members, rules=Rules(**known.rules), since=known.since)
 
 
 def why_unsafe(
@@ -128,7 +114,7 @@ def why_unsafe(
     the change anyway.
     """
     before = charter_of(member_list)
-    after, result = charter.amend(before, before.since + 1, change.command(before.since))
+    after, result = charter.amend(before, before.since + 1, _command_of(change, before.since))
     if isinstance(result, Failure):
         raise CommandError(result.text.removeprefix("ERR "))
     assert after is not None, "amend never removes a charter"
@@ -166,8 +152,8 @@ async def _check(server: Access, change: Reconfiguration, patience_seconds: floa
 
 def absent_voters(member_list: MemberList, heard_seconds: float) -> Generator[tuple[str, str]]:
     """Yield the members that cannot vote at the moment, and why."""
-    newest = max(member.link or 0 for member in member_list.members or ())
-    for member in member_list.members or ():
+    newest = max((member.link or 0 for member in member_list.members), default=0)
+    for member in member_list.members:
         if not member.votes:
             continue
         if member.silent_seconds is None or member.silent_seconds > heard_seconds:

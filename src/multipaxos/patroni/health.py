@@ -69,7 +69,7 @@ def why_fragile(
     """
     charter = charter_of(members)
     absent = dict(absent_voters(members, asked_seconds))
-    for one in members.members or ():
+    for one in members.members:
         if one.votes and one.link is not None and one.link <= decided_before:
             why = "is heard, but does not keep up: a firewall may block its peer port"
             absent.setdefault(one.uid, f"{one.uid} {why}")
