@@ -17,7 +17,6 @@ from multipaxos.chain.links import (
     Unknown,
     Update,
 )
-from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, as_texts
 from multipaxos.client.errors import (
     AuthenticationError,
@@ -30,6 +29,7 @@ from multipaxos.client.errors import (
     UnknownOutcomeError,
 )
 from multipaxos.client.member_list import MemberList
+from multipaxos.client.methods import BlockingMethods
 from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.client.request_state import RequestState
 from multipaxos.client.servers import Progress, Servers, check_name, check_timeout, shown

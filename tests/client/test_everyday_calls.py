@@ -24,11 +24,11 @@ from multipaxos import (
     connect,
     connect_async,
 )
-from multipaxos.client import async_methods
-from multipaxos.client.async_methods import AsyncMethods
+from multipaxos.client import methods
 from multipaxos.client.asynchronous import Streams
 from multipaxos.client.blocking import BlockingShell
 from multipaxos.client.cluster import pool_for
+from multipaxos.client.methods import AsyncMethods
 from multipaxos.client.servers import Endpoint, Identity
 from multipaxos.configuration.config import built_in_config
 from multipaxos.machines.dictionary import Dictionary
@@ -88,7 +88,7 @@ def test_calls_without_keys_do_nothing(store: Value) -> None:
 
 def test_a_prefix_is_not_a_pattern(store: Value, monkeypatch: pytest.MonkeyPatch) -> None:
     """Bytes work too, and a deletion may take several steps."""
-    monkeypatch.setattr(async_methods, "DELETED_TOGETHER", 2)
+    monkeypatch.setattr(methods, "DELETED_TOGETHER", 2)
     store.set_many({"a*/1": "x", "a*/2": "y", "a*/3": "z", "ab/1": "other"})
     store.set(b"\xff/1", b"\xfe")
 

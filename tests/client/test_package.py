@@ -14,7 +14,6 @@ from tests.client.cluster import SocketCluster
 import multipaxos
 from multipaxos import client
 from multipaxos.client import (
-    async_methods,
     async_value,
     base_value,
     calls,
@@ -22,6 +21,7 @@ from multipaxos.client import (
     connect_async,
     errors,
     mapping,
+    methods,
     servers,
     value,
 )
@@ -65,7 +65,7 @@ def test_all_errors_share_one_base_class() -> None:
 
 
 @pytest.mark.parametrize(
-    "module", [client, value, base_value, async_methods, async_value, mapping, calls, servers]
+    "module", [client, value, base_value, methods, async_value, mapping, calls, servers]
 )
 def test_examples_in_docstrings_hold(module: ModuleType) -> None:
     """Every example is run as it stands; each docstring has a cluster of its own."""

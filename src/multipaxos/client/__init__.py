@@ -13,7 +13,7 @@ stronger promise: a missing answer does not mean that nothing happened.
 
 Reading order:
 
-1. The API: ``value`` and ``async_value``. Their methods are in ``async_methods`` and
+1. The API: ``value`` and ``async_value``. Their methods are in ``methods`` and
    ``base_value``, and ``calls`` converts their arguments.
 2. The core, which decides but never waits: ``session``, ``request_state``, ``servers``,
    ``watching`` and ``reconfiguration``.

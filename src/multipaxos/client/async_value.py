@@ -7,13 +7,13 @@ from typing import Any, Self
 from typing_extensions import override
 
 from multipaxos.client.async_coalescing import AsyncCoalescer
-from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_streams
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
 from multipaxos.client.calls import Text, as_words
 from multipaxos.client.cluster import File, Where, pool_for
 from multipaxos.client.coalescing import Coalescer
 from multipaxos.client.errors import ClosedError
+from multipaxos.client.methods import AsyncMethods
 from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Identity, check_timeout
 from multipaxos.client.streams import Subscription

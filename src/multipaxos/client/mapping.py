@@ -7,7 +7,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.client.blocking_methods import BlockingMethods
+from multipaxos.client.methods import BlockingMethods
 from multipaxos.machines.patterns import literal
 
 _MISSING: Any = object()

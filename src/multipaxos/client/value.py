@@ -12,10 +12,10 @@ from typing_extensions import override
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
 from multipaxos.client.blocking import BlockingShell, Connect
-from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Text
 from multipaxos.client.cluster import File, Where, pool_for
 from multipaxos.client.errors import ClosedError
+from multipaxos.client.methods import BlockingMethods
 from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Identity, check_timeout, shown
 from multipaxos.client.shell import blocking, finish

@@ -10,9 +10,9 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.client import Change, ClosedError, StaleValue, UnknownOutcomeError
-from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, Text
 from multipaxos.client.member_list import MemberList
+from multipaxos.client.methods import BlockingMethods
 from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.client.value import BaseWatch
 from multipaxos.embedding.event_loop import NotRunningError, close_reactors

@@ -16,10 +16,10 @@ from typing_extensions import override
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
-from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.calls import Argument, Text, as_words, get_command, result_of
 from multipaxos.client.member_list import MemberList, read_member_list
+from multipaxos.client.methods import AsyncMethods
 from multipaxos.client.reconfiguration import SHARE_FOR_CHECKS, Access, Reconfiguration, reconfigure
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.wire import given, has_bytes, in_bytes, refusal_of

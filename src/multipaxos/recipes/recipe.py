@@ -6,9 +6,8 @@ from inspect import iscoroutinefunction
 from typing import Any, ClassVar, TypeAlias, TypedDict, Unpack
 from weakref import WeakValueDictionary
 
-from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import as_texts
+from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.calls import Call, Runner, is_outage, log
 from multipaxos.recipes.crowds import Gate

@@ -1,11 +1,11 @@
 """
 The methods of a store, written once, as coroutines. All of them build on ``execute``.
 
-:mod:`~multipaxos.client.blocking_methods` derives the blocking ones, which the examples show.
+:class:`BlockingMethods` derives the blocking ones, which the examples show.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from itertools import chain, starmap
 from math import inf
 from types import NoneType
@@ -36,6 +36,7 @@ from multipaxos.client.calls import (
 )
 from multipaxos.client.member_list import Member, MemberList, with_members
 from multipaxos.client.reconfiguration import Reconfiguration
+from multipaxos.client.shell import blocking, finish
 from multipaxos.machines.expiry import NO_END, NO_KEY
 from multipaxos.machines.patterns import literal
 from multipaxos.machines.pipelines import pack_conditional
@@ -377,3 +378,46 @@ class AsyncMethods(Store):
     async def set_rule(self, name: str, value: int, *, force: bool = False) -> int:
         """Change the rule *name* from the next link on; return the link that holds the change."""
         return await self._reconfigure(("RULES", "SET", name, str(value)), force=force)
+
+
+class BlockingMethods(Store):
+    """The methods of :class:`AsyncMethods`, for a store whose :meth:`execute` blocks."""
+
+    @abstractmethod
+    def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
+        """Return the outcome of any *command* as a value, even if it failed."""
+
+    @override
+    async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
+        return self.execute(*command, timeout_seconds=seconds)
+
+    def scan(self, pattern: Text = "*", *, timeout_seconds: Timeout = None) -> Iterator[Any]:
+        """Yield the keys that match *pattern*, fetched in batches."""
+        keys = AsyncMethods.scan(self, pattern, timeout_seconds=timeout_seconds)  # type: ignore[arg-type]
+        while (key := finish(anext(keys, None))) is not None:
+            yield key
+
+    set = blocking(AsyncMethods.set)
+    get = blocking(AsyncMethods.get)
+    compare_and_set = blocking(AsyncMethods.compare_and_set)
+    delete = blocking(AsyncMethods.delete)
+    exists = blocking(AsyncMethods.exists)
+    expire = blocking(AsyncMethods.expire)
+    seconds_left = blocking(AsyncMethods.seconds_left)
+    increment = blocking(AsyncMethods.increment)
+    append = blocking(AsyncMethods.append)
+    set_many = blocking(AsyncMethods.set_many)
+    get_many = blocking(AsyncMethods.get_many)
+    get_versions = blocking(AsyncMethods.get_versions)
+    get_prefix = blocking(AsyncMethods.get_prefix)
+    delete_prefix = blocking(AsyncMethods.delete_prefix)
+    transaction = blocking(AsyncMethods.transaction)
+    keys = blocking(AsyncMethods.keys)
+    size = blocking(AsyncMethods.size)
+    call = blocking(AsyncMethods.call)
+    members = blocking(AsyncMethods.members)
+    add_member = blocking(AsyncMethods.add_member)
+    remove_member = blocking(AsyncMethods.remove_member)
+    replace_member = blocking(AsyncMethods.replace_member)
+    rules = blocking(AsyncMethods.rules)
+    set_rule = blocking(AsyncMethods.set_rule)
