@@ -9,6 +9,12 @@ from multipaxos.runtime.operations.cautions import why_unreachable
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 
+@pytest.fixture(autouse=True)
+def on_debian(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Look names up as Debian would."""
+    monkeypatch.setattr("multipaxos.runtime.operations.cautions.look_up_own", debian)
+
+
 def cluster_on(*hosts: str) -> Config:
     """Return a cluster of A, B and so on, at these hosts."""
     return Config(
@@ -32,7 +38,7 @@ def debian(address: Address) -> tuple[int, SocketAddress]:
 
 def test_a_host_name_that_resolves_to_loopback_gives_a_warning() -> None:
     """Debian does so by default, and the cluster would silently fail to form."""
-    said = why_unreachable(cluster_on("one", "two"), "A", look_up=debian)
+    said = why_unreachable(cluster_on("one", "two"), "A")
 
     assert said is not None
     assert said.startswith("one is 127.0.1.1 here, which only this machine can reach")
@@ -41,7 +47,7 @@ def test_a_host_name_that_resolves_to_loopback_gives_a_warning() -> None:
 
 def test_a_loopback_address_among_remote_ones_gives_a_warning() -> None:
     """Somebody edited the example for B, and not for A."""
-    said = why_unreachable(cluster_on("127.0.0.1", "10.0.0.2"), "A", look_up=debian)
+    said = why_unreachable(cluster_on("127.0.0.1", "10.0.0.2"), "A")
 
     assert said is not None
     assert "servers.A.peer" in said
@@ -60,4 +66,4 @@ def test_a_loopback_address_among_remote_ones_gives_a_warning() -> None:
 )
 def test_reachable_addresses_give_no_warning(hosts: tuple[str, ...]) -> None:
     """All on one machine, or each where the others find it."""
-    assert why_unreachable(cluster_on(*hosts), "A", look_up=debian) is None
+    assert why_unreachable(cluster_on(*hosts), "A") is None

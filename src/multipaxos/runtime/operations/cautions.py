@@ -1,21 +1,16 @@
 """Warnings about settings that may be unintended, for whoever starts a server."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from ipaddress import ip_address
 
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
+from multipaxos.runtime.peers.resolver import look_up_own
 
 
-def why_unreachable(
-    config: Config,
-    uid: str,
-    *,
-    look_up: Callable[[Address], tuple[int, SocketAddress]] = look_up_own,
-) -> str | None:
+def why_unreachable(config: Config, uid: str) -> str | None:
     """
     Say why servers on other machines cannot reach *uid*; None if they can, or if there are none.
 
@@ -26,7 +21,7 @@ def why_unreachable(
     others = [other.peer.host for other in config.servers.values() if other.peer.host != own.host]
     if all(_is_loopback(host) for host in others):
         return None
-    _, (numeric, _) = look_up(own)
+    _, (numeric, _) = look_up_own(own)
     if not _is_loopback(numeric):
         return None
     if numeric == own.host:

@@ -50,12 +50,8 @@ def line_of_json(
 
 def speak_json(server: str) -> None:
     """Convert all further output on standard output and standard error to JSON lines."""
-    sys.stdout = _as_text(JsonLines(sys.stdout, server=server, level="info"))
-    sys.stderr = _as_text(JsonLines(sys.stderr, server=server, level="error"))
-
-
-def _as_text(lines: "JsonLines") -> TextIO:
-    return cast("TextIO", lines)
+    sys.stdout = cast("TextIO", JsonLines(sys.stdout, server=server, level="info"))
+    sys.stderr = cast("TextIO", JsonLines(sys.stderr, server=server, level="error"))
 
 
 class JsonLines(io.TextIOBase):
