@@ -214,7 +214,7 @@ class Subscribe:
 
 
 class Ask(NamedTuple):
-    """Have the port answer the command *name* about the server, which has these *words*."""
+    """Have the port answer the command *name*, which has these *words*."""
 
     name: str
     words: tuple[str, ...]
@@ -228,13 +228,6 @@ class WatchKeys:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Execute:
-    """Perform *actions* atomically, unless a watched key has changed."""
-
-    actions: tuple["Action", ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Quit:
     """Reply and close the connection."""
 
@@ -245,17 +238,7 @@ Question: TypeAlias = resp.Reply | ReadStale | Ask
 """An action that a transaction may hold, and that needs no link. A reply is sent as it is."""
 
 Action: TypeAlias = (
-    Question
-    | Become
-    | LogIn
-    | Propose
-    | Block
-    | Evaluate
-    | Subscribe
-    | Watch
-    | WatchKeys
-    | Execute
-    | Quit
+    Question | Become | LogIn | Propose | Block | Evaluate | Subscribe | Watch | WatchKeys | Quit
 )
 
 Queued: TypeAlias = tuple[()] | tuple["Queued", Action]

@@ -24,7 +24,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Become,
     Block,
     Evaluate,
-    Execute,
     LogIn,
     Propose,
     Quit,
@@ -70,7 +69,7 @@ def permitted(  # noqa: C901 - a case for each action
             _listening(names, rights, "pattern" if is_pattern else "channel")
         case Ask("PUBSUB|NUMSUB", names):
             require(rights.refusal_of_keys(names, reads=True))
-        case Subscribe() | bytes() | Ask() | Become() | LogIn() | Quit() | Execute():
+        case Subscribe() | bytes() | Ask() | Become() | LogIn() | Quit():
             pass  # These name no keys. The actions of a transaction were checked one by one.
         case _:
             assert_never(action)

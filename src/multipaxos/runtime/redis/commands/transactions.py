@@ -19,7 +19,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Become,
     ConnectionState,
     Evaluate,
-    Execute,
     LogIn,
     Propose,
     Queued,
@@ -30,7 +29,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Watch,
     WatchKeys,
 )
-from multipaxos.runtime.redis.commands.command_table import Request, Table, values
+from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, values
 
 SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED", "NOPERM")
 """Prefixes of the errors that abort a transaction; other errors become their command's reply."""
@@ -48,7 +47,7 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = Become, LogIn, Subscribe, Watch, Quit, Execute, WatchKeys
+_ALONE = Become, LogIn, Subscribe, Watch, Quit
 """Actions not allowed in a transaction: they change the connection or use the protocol directly."""
 _ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
 
@@ -100,7 +99,8 @@ def _size_of(action: Action) -> int:
             return COMMAND_OVERHEAD_BYTES + len(repr(action))
 
 
-def _actions(queued: Queued) -> tuple[Action, ...]:
+def in_order(queued: Queued | None) -> tuple[Action, ...]:
+    """Return the *queued* actions, oldest first."""
     newest_first = []
     while queued:
         queued, action = queued
@@ -124,7 +124,7 @@ def _exec(request: Request) -> Action:
     if session.queued is None:
         raise RefusedError("ERR EXEC without MULTI")
     if not session.is_spoilt:
-        return Execute(actions=_actions(session.queued))
+        return ask(request)
     reply = resp.error("EXECABORT Transaction discarded because of previous errors.")
     return Become(session=session.without_transaction(), reply=reply)
 

@@ -18,7 +18,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Become,
     Block,
     Evaluate,
-    Execute,
     LogIn,
     Propose,
     Question,
@@ -65,11 +64,7 @@ class Dispatcher:
         close: Callable[[], None],
     ) -> None:
         """*on_push* hears of each push."""
-        self._port, self._intake, self._on_reply = (
-            proposals.port,
-            proposals.intake,
-            proposals.on_reply,
-        )
+        self._port, self._intake = proposals.port, proposals.intake
         self._proposals, self._output, self._subscriber = proposals, output, subscriber
         self._on_push, self._close = on_push, close
         self._backups = BackupSender(proposals, output)
@@ -87,8 +82,8 @@ class Dispatcher:
                 self._propose(action)
             case Become():
                 self._become(action)
-            case Execute():
-                execute(self._proposals, action)
+            case Ask("EXEC"):
+                execute(self._proposals)
             case Block(propose):
                 self._block(propose)
             case Subscribe():
@@ -148,7 +143,7 @@ class Dispatcher:
             self.end_waiting = None
             if login is not None:
                 self.perform(replace(asked.then, session=asked.then.session._replace(login=login)))
-            self._on_reply(WRONG_PASSWORD if login is None else b"", None)
+            self._proposals.on_reply(WRONG_PASSWORD if login is None else b"", None)
 
         logins = self._port.service.logins
         attempt = Attempt(asked.user, asked.password, self._intake.session.peer, judged)
@@ -167,7 +162,7 @@ class Dispatcher:
     def _read_ended(self, read: Chosen | None) -> None:
         self.end_waiting = None
         reply = stale_reply(read, is_packed=self._intake.session.is_packed)
-        self._on_reply(reply, None if read is None else read.result)
+        self._proposals.on_reply(reply, None if read is None else read.result)
 
     def _greet(self, words: tuple[str, ...]) -> None:
         """Reply with the link in progress, unless *words* name another cluster or server."""
@@ -202,7 +197,7 @@ class Dispatcher:
             self.end_waiting = self.waiter = None
             note_pop(self._proposals, wait.keys, were_empty=outcome is None)
             reply = no_array(session) if outcome is None else replies_to([propose], outcome)
-            self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
+            self._proposals.on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
         if port.has_lost_majority and port.service.lacks_majority:
             ended(Refused(reason=NO_MAJORITY))

@@ -13,11 +13,10 @@ from multipaxos.runtime.redis.commands.actions import (
     Action,
     ConnectionState,
     Evaluate,
-    Execute,
     Propose,
     Question,
 )
-from multipaxos.runtime.redis.commands.transactions import size_in_transaction
+from multipaxos.runtime.redis.commands.transactions import in_order, size_in_transaction
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.evaluation import error_of, job_of
 from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
@@ -107,9 +106,10 @@ def _condition(name: str, key: str, result: Result) -> Command:
 # --------------------------------------------------------------------------------------------- EXEC
 
 
-def execute(proposals: Proposals, transaction: Execute) -> None:
-    """Propose the commands of *transaction* as one, if there are any, and reply to EXEC."""
-    session, port, actions = proposals.intake.session, proposals.port, transaction.actions
+def execute(proposals: Proposals) -> None:
+    """Propose the queued commands as one, if there are any, and reply to EXEC."""
+    session, port = proposals.intake.session, proposals.port
+    actions = in_order(session.queued)
     proposals.intake.become(session.without_transaction())
     port.requests += len(actions)
     # Time stands still in a transaction, and that time is now.
