@@ -210,7 +210,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "What a server keeps": [
         (
-            "History: <configuration.keys.HISTORY_MAX> links by default, and "
+            "History: <configuration.limits.HISTORY_MAX> links by default, and "
             "<runtime.storage.log_storage.HISTORY_BYTES_MAX> bytes; with SQLite "
             "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes."
         ),

@@ -31,7 +31,6 @@ from multipaxos.composition import (
     strategy_names,
     timers_of,
 )
-from multipaxos.configuration.keys import KEYS
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.exploration.chain.case import explored_strategies
@@ -258,11 +257,6 @@ def _syntax_of(commands: Iterable[str], *, by_kind: bool = False) -> str:
     )
 
 
-def keys() -> str:
-    """List the keys of a configuration file."""
-    return _table(("key", "default", "meaning"), [(f"`{k}`", *says) for k, says in KEYS.items()])
-
-
 def settings() -> str:
     """List the settings."""
     says = _docs_of_attributes(Settings)
@@ -463,7 +457,6 @@ GENERATED: Mapping[str, Callable[[], str]] = {
         collections,
         commands,
         hooks,
-        keys,
         metrics,
         script_commands,
         script_settings,

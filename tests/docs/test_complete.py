@@ -4,7 +4,9 @@ import dataclasses
 import json
 import re
 import shlex
+import tomllib
 from collections import Counter
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -21,8 +23,8 @@ from multipaxos.chain.messages import SHARED
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import MASTER_ONLY, NOT_PLAIN, ON_REQUEST, compose, strategy_names
-from multipaxos.configuration.keys import keys_under
-from multipaxos.configuration.tls_files import KEYS
+from multipaxos.configuration.config import ConfigError, read_config
+from multipaxos.configuration.limits import HISTORY_MAX, TABLES, VALUE_BYTES_DEFAULT
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import FirstRegister, Register
@@ -53,9 +55,25 @@ def code_words(text: str) -> list[str]:
 # -------------------------------------------------------------------------------- settings and keys
 
 
-def test_the_keys_for_tls_are_those_that_are_read() -> None:
-    """The parser takes all other names from the same table as the reference."""
-    assert keys_under("tls.") == KEYS
+def accepted_keys(table: str = "") -> set[str]:
+    """Return the keys in *table* and below it, as the parser lists them for an unknown one."""
+    server = 'servers.UID.peer = "a:1"\nservers.UID.client = "a:2"'
+    document = tomllib.loads(f'cluster = "main"\n{server}\n{table}unknown = 1')
+    with pytest.raises(ConfigError, match="the keys are ") as refused:
+        read_config(document, Path(), reads_password=False)
+    keys = {table + name for name in str(refused.value).partition("the keys are ")[2].split(", ")}
+    tables = [f"{key}." for key in keys & {*TABLES} - {"servers", "settings"}]
+    return keys.union(*map(accepted_keys, tables)) - {*TABLES}
+
+
+def test_the_keys_of_a_configuration_are_those_that_are_read() -> None:
+    """The manual lists each with its default. The settings have a table of their own."""
+    text = read("docs/reference/configuration.md").partition("## Addresses")[0]
+    defaults = dict(re.findall(r"(?m)^\| `([\w.]+)` \| (.+?) \|", text))
+
+    assert defaults.keys() == {"settings.NAME", *accepted_keys(), *accepted_keys("servers.UID.")}
+    assert defaults["history.links_max"] == str(HISTORY_MAX)
+    assert defaults["limits.value_bytes_max"] == str(VALUE_BYTES_DEFAULT)
 
 
 # ----------------------------------------------------------------------------------------- commands

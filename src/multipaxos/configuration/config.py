@@ -39,8 +39,9 @@ from pathlib import Path
 
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.configuration.address import Address, ConfigError, parse_address
-from multipaxos.configuration.keys import HISTORY_MAX, keys_under
 from multipaxos.configuration.limits import (
+    HISTORY_MAX,
+    TOP_KEYS,
     VALUE_BYTES_DEFAULT,
     VALUE_BYTES_MAX,
     is_cluster_name,
@@ -225,9 +226,9 @@ def _errors_named(path: Path | str) -> Iterator[None]:
 
 def read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
     """Return the cluster that *document*, the content of the file *path*, describes."""
-    read_table(document, "", keys_under(""))
-    history = read_table(document.get("history", {}), "history", keys_under("history."))
-    limits = read_table(document.get("limits", {}), "limits", keys_under("limits."))
+    read_table(document, "", TOP_KEYS)
+    history = read_table(document.get("history", {}), "history", ["links_max"])
+    limits = read_table(document.get("limits", {}), "limits", ["value_bytes_max"])
     user = document.get("client_user")
     return Config(
         cluster=_read_cluster(document),
@@ -298,7 +299,7 @@ def _read_server(uid: str, value: object) -> ServerConfig:
         raise ConfigError(
             f"servers.{uid!r} is not a valid server name: use 1 to 16 letters, digits, '_' or '-'"
         )
-    table = read_table(value, f"servers.{uid}", keys_under("servers.UID."))
+    table = read_table(value, f"servers.{uid}", ["peer", "client", "metrics"])
     return ServerConfig(
         uid=uid,
         peer=_read_address(table, "peer", uid),

@@ -12,6 +12,13 @@ VALUE_BYTES_MAX = 64 * 2**20
 """The highest configurable limit on the size of a client's value, as JSON."""
 VALUE_BYTES_DEFAULT = sizes.VALUE_BYTES_DEFAULT
 """The default limit; a larger value is refused."""
+HISTORY_MAX = 10_000
+"""How many links a server keeps for ``multipaxos history``, by default."""
+
+FILE_KEYS = ("client_password_file", "users_file", "audit_file", "cluster_key_file")
+TABLES = ("servers", "options", "settings", "history", "limits", "tls")
+TOP_KEYS = ("cluster", "client_user", "hold_version", *FILE_KEYS, *TABLES)
+"""The keys at the top level of a configuration."""
 
 END_OF_LINK = 2**53 - 1
 """In the position of a watch, the index that comes after all changes of a link."""

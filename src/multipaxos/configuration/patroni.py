@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.keys import keys_under
+from multipaxos.configuration.limits import TOP_KEYS
 from multipaxos.configuration.toml_values import read_table
 from multipaxos.configuration.users import check_name
 from multipaxos.text_file import read_text, user_path
@@ -46,7 +46,7 @@ def parse_section(section: object) -> PatroniSection:
     if not isinstance(section, Mapping) or sum(place in section for place in PLACES) != 1:
         raise ConfigError(f"the section needs exactly one of {', '.join(PLACES)}")
     own = {key: value for key, value in section.items() if key not in PATRONIS}
-    read_table(own, "", ("hosts", *TEXTS, *(keys_under("") if "servers" in own else ())))
+    read_table(own, "", ("hosts", *TEXTS, *(TOP_KEYS if "servers" in own else ())))
     for key in TEXTS:
         if key in own and not (isinstance(own[key], str) and own[key]):
             raise ConfigError(f"{key} must be a text: put it in quotes")

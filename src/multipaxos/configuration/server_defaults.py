@@ -2,12 +2,11 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from ipaddress import ip_address
 from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.keys import keys_under
 from multipaxos.configuration.toml_values import read_boolean, read_path, read_table
 
 TRANSPORTS = ("auto", "tcp")
@@ -29,7 +28,8 @@ class ServerDefaults:
 
 def read_defaults(document: Mapping[str, object], directory: Path) -> ServerDefaults:
     """Return the table ``[options]`` of *document*, whose paths are relative to *directory*."""
-    table = read_table(document.get("options", {}), "options", keys_under("options."))
+    known = [field.name for field in fields(ServerDefaults)]
+    table = read_table(document.get("options", {}), "options", known)
 
     def text(key: str, *choices: str) -> str | None:
         value = table.get(key)
