@@ -66,13 +66,16 @@ def shortened(text: str) -> str:
     return f'"{printable(text, length_max=SHOWN_LENGTH_MAX)}"'
 
 
-@Parsed
-def seconds(text: str, name: str) -> float:
-    """Parse a duration above 0 and at most a day."""
-    with suppress(ValueError):
-        if 0 < float(text) <= SECONDS_MAX:
-            return float(text)
-    raise must_be(name, f"a number of seconds above 0 and at most {SECONDS_MAX:.0f}", text)
+def real_number(wanted: str, accepts: Callable[[float], bool]) -> Parsed[float]:
+    """Return the type of a number that *accepts* holds for; *wanted* says which those are."""
+
+    def number(text: str, name: str) -> float:
+        with suppress(ValueError):
+            if accepts(float(text)):
+                return float(text)
+        raise must_be(name, wanted, text)
+
+    return Parsed(number)
 
 
 def whole_number(minimum: int, maximum: int) -> Parsed[int]:
@@ -212,6 +215,9 @@ def number_option(*names: str, within: tuple[int, int], **attributes: Any) -> Ca
     return option(*names, **{"metavar": "N", "type": whole_number(*within), **attributes})
 
 
+seconds = real_number(
+    f"a number of seconds above 0 and at most {SECONDS_MAX:.0f}", lambda s: 0 < s <= SECONDS_MAX
+)
 FILE = FilePath(what="file", dir_okay=False)
 file_option = partial(option, metavar="FILE", type=FILE)
 directory_option = partial(option, metavar="DIR", type=FilePath(what="directory", file_okay=False))

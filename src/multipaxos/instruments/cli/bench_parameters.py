@@ -8,11 +8,13 @@ from typing import TypeVar
 
 from multipaxos.cli.connections import read_via
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import Parsed, host_and_port, must_be
+from multipaxos.cli.parameters import Parsed, host_and_port, must_be, real_number
 from multipaxos.client.addresses import Addresses
 
 LIST_LENGTH_MAX = 20
 T = TypeVar("T")
+
+share = real_number("a number from 0 to 1, such as 0.5", lambda share: 0 <= share <= 1)
 
 
 def list_of(one: Parsed[T]) -> Parsed[tuple[T, ...]]:
@@ -25,14 +27,6 @@ def list_of(one: Parsed[T]) -> Parsed[tuple[T, ...]]:
         return tuple(dict.fromkeys(one.parse(part.strip(), name) for part in parts))
 
     return Parsed(values)
-
-
-@Parsed
-def share(text: str, name: str) -> float:
-    """Parse a share, from 0 to 1."""
-    if not re.fullmatch(r"0|1|[01]\.0{1,6}|0?\.[0-9]{1,6}", text):
-        raise must_be(name, "a number from 0 to 1, such as 0.5", text)
-    return float(text)
 
 
 @Parsed

@@ -1,19 +1,12 @@
 """``multipaxos diagram``: the space-time diagram of a trace."""
 
 import math
-from contextlib import suppress
 from pathlib import Path
 
 import click
 
 from multipaxos.cli.entry import BadInputError, writing
-from multipaxos.cli.parameters import (
-    Parsed,
-    file_option,
-    must_be,
-    number_option,
-    refuse_overwriting,
-)
+from multipaxos.cli.parameters import file_option, number_option, real_number, refuse_overwriting
 from multipaxos.instruments import diagram as drawing
 from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
 from multipaxos.instruments.cli.page import Page
@@ -22,14 +15,7 @@ from multipaxos.trace import TraceError
 WIDTH_MIN, WIDTH_MAX = 60, 400
 LINK_MAX = 999_999_999
 
-
-@Parsed
-def instant(text: str, name: str) -> float:
-    """Parse a time within a trace."""
-    with suppress(ValueError):
-        if 0 <= float(text) < math.inf:
-            return float(text)
-    raise must_be(name, "a number of seconds, 0 or more", text)
+instant = real_number("a number of seconds, 0 or more", lambda seconds: 0 <= seconds < math.inf)
 
 
 @click.command()

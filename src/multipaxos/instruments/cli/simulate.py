@@ -1,7 +1,6 @@
 """``multipaxos simulate``: run whole clusters in virtual time, each from a seed."""
 
 import os
-import re
 import sys
 from dataclasses import fields, replace
 from random import SystemRandom
@@ -18,9 +17,9 @@ from multipaxos.cli.parameters import (
     file_option,
     is_given,
     machine_option,
-    must_be,
     number_option,
     option,
+    real_number,
     refuse_options,
     seconds_option,
 )
@@ -62,13 +61,10 @@ BUG_RUNS = 2_000
 """The number of runs to try to find a bug, if there is no seed."""
 RECIPE_OPTIONS = ("recipes", "seed", "runs", "jobs", "bug")
 
-
-@Parsed
-def rate(text: str, name: str) -> float:
-    """Parse a number of requests per second."""
-    if re.fullmatch(r"[0-9]{0,9}\.?[0-9]{1,9}", text) and 0 < float(text) <= RATE_MAX:
-        return float(text)
-    raise must_be(name, f"a number of requests per second above 0 and at most {RATE_MAX:.0f}", text)
+rate = real_number(
+    f"a number of requests per second above 0 and at most {RATE_MAX:.0f}",
+    lambda r: 0 < r <= RATE_MAX,
+)
 
 
 @Parsed
