@@ -10,16 +10,12 @@ import msgspec
 import pytest
 from tests.bench.examples import histogram_of, measurement, observation, result_of
 
+from multipaxos.cli.entry import BadInputError
 from multipaxos.instruments.bench.figures import over_time_figure, throughput_figure, write_plots
-from multipaxos.instruments.bench.files import (
-    check_directory,
-    loads_csv,
-    over_time_csv,
-    write_files,
-)
+from multipaxos.instruments.bench.files import loads_csv, over_time_csv, write_files
 from multipaxos.instruments.bench.machine import this_machine
 from multipaxos.instruments.bench.measurement import measurement_of
-from multipaxos.instruments.bench.plan import BenchError, Load
+from multipaxos.instruments.bench.plan import Load
 from multipaxos.instruments.bench.table import client_rows, cost_rows, server_rows
 from multipaxos.instruments.cli.bench_output import check_output, write_output
 
@@ -79,7 +75,7 @@ def test_csv_has_a_line_for_each_load() -> None:
 
 def test_json_has_everything(tmp_path: Path) -> None:
     """With the machine, without which figures say nothing."""
-    check_directory(tmp_path / "new")
+    check_output(tmp_path / "new")
 
     write_files(
         tmp_path / "new",
@@ -95,7 +91,7 @@ def test_json_has_everything(tmp_path: Path) -> None:
     [one] = document["measurements"]
     assert one["load"] == {"clients": 1, "pipeline": 1, "reads": 0.0}
     assert len(one["slices"]) == 2
-    check_directory(tmp_path / "new")
+    check_output(tmp_path / "new")
 
 
 def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
@@ -104,8 +100,8 @@ def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
     for text in ('{"kind": "holiday"}', '{"accuracy": 0.9}', "[]", "no JSON"):
         path.write_text(text, encoding="utf-8")
 
-        with pytest.raises(BenchError, match="is left as it is"):
-            check_directory(tmp_path)
+        with pytest.raises(BadInputError, match="was not overwritten"):
+            check_output(tmp_path)
 
         assert path.read_text(encoding="utf-8") == text
 

@@ -80,7 +80,7 @@ def test_an_unusable_output_directory_is_refused_before_measuring(
 
     assert (blocked.exit_code, foreign.exit_code) == (2, 2)
     assert "cannot be written: Not a directory." in blocked.output
-    assert "is not the result of a benchmark: it is left as it is" in foreign.output
+    assert "is not the result of a benchmark, so it was not overwritten" in foreign.output
     assert (tmp_path / "results.json").read_text(encoding="utf-8") == "{}["
 
 

@@ -10,7 +10,6 @@ import msgspec
 
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.measurement import Measurement, Slice
-from multipaxos.instruments.bench.plan import BenchError
 
 KIND = "multipaxos bench"
 VERSION = 1
@@ -19,24 +18,6 @@ LOADS = "loads.csv"
 OVER_TIME = "over-time.csv"
 
 LATENCY_FIELDS = ("p50_seconds", "p99_seconds", "p999_seconds", "max_seconds")
-
-
-def check_directory(directory: Path) -> None:
-    """
-    Create *directory* if necessary, and check that the results can be written there.
-
-    Raises BenchError if they would overwrite an unrelated file, and OSError if they cannot
-    be written.
-    """
-    directory.mkdir(parents=True, exist_ok=True)
-    path = directory / RESULTS
-    if path.exists() and not _is_ours(path):
-        raise BenchError(
-            f"{path} exists and is not the result of a benchmark: it is left as it is. Name "
-            "another directory"
-        )
-    for name in (RESULTS, LOADS, OVER_TIME):
-        (directory / name).open("ab").close()
 
 
 def write_files(
@@ -74,17 +55,6 @@ def over_time_csv(measurements: Sequence[Measurement]) -> str:
             for each in one.slices
         ]
     )
-
-
-def _is_ours(path: Path) -> bool:
-    content = path.read_bytes()
-    if not content:
-        return True  # An interrupted run leaves an empty file behind.
-    try:
-        document = msgspec.json.decode(content)
-    except msgspec.DecodeError:
-        return False
-    return isinstance(document, dict) and document.get("kind") == KIND
 
 
 def _load_cells(one: Measurement) -> dict[str, object]:

@@ -47,7 +47,7 @@ from multipaxos.instruments.attack.run import REAL_TIME_SECONDS, Run
 from multipaxos.instruments.attack.shrink import script_of
 from multipaxos.instruments.attack.steps import FAULTS, USUAL_FAULTS, Action, Setup
 from multipaxos.instruments.cli.lab_page import open_lab
-from multipaxos.instruments.cli.options import PAGE_OPTIONS, port_option
+from multipaxos.instruments.cli.options import PAGE_OPTIONS, check_replaceable, port_option
 from multipaxos.instruments.course.milestones import MILESTONES
 from multipaxos.instruments.diagram.text import draw_text, legend
 from multipaxos.trace import printable
@@ -227,9 +227,8 @@ def _setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[Setup]:
 
 def _save(program: Program, outcome: Outcome) -> None:
     click.echo(f"\n{found_in_words(outcome)}")
+    check_replaceable(FAILURE_FILE, "a saved run", MARK, FailedError)
     with writing(FAILURE_FILE):
-        if FAILURE_FILE.exists() and MARK not in FAILURE_FILE.read_bytes():
-            raise FailedError(f"{FAILURE_FILE} is not a saved run, so it was not overwritten.")
         FAILURE_FILE.write_bytes(to_file(outcome.last))
     again = f"multipaxos attack --replay {FAILURE_FILE}"
     if outcome.last.is_lockstep:

@@ -8,13 +8,13 @@ import click
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.cli.entry import BadInputError, refusing, writing
+from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.cli.output import table
-from multipaxos.instruments.bench.files import check_directory, write_files
+from multipaxos.instruments.bench.files import KIND, LOADS, OVER_TIME, RESULTS, write_files
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.plan import BenchError
 from multipaxos.instruments.bench.table import Row, client_rows, cost_rows, server_rows
+from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.trace.colours import AMBER, GREEN, RED
 
 
@@ -80,8 +80,11 @@ def _tell_consistency(console: Console, measurements: Sequence[Measurement]) -> 
 
 def check_output(directory: Path) -> None:
     """Refuse a *directory* that cannot be written; warn before the run if plots are impossible."""
-    with writing(directory, BadInputError), refusing(BenchError):
-        check_directory(directory)
+    with writing(directory, BadInputError):
+        directory.mkdir(parents=True, exist_ok=True)
+        check_replaceable(directory / RESULTS, "the result of a benchmark", KIND.encode())
+        for name in (LOADS, OVER_TIME):
+            (directory / name).open("ab").close()
     if find_spec("matplotlib") is None:
         click.echo(
             "There are no plots without matplotlib: pip install 'multipaxos[bench]'.", err=True

@@ -48,7 +48,7 @@ def explore_cases(
     """
     page = Page()
     if path is not None:
-        check_replaceable(path, "exploration")
+        check_replaceable(path, "the trace of an exploration", b'"engine": "exploration"')
     interrupt_at_end()
     for number, case in enumerate(cases, start=1):
         if len(cases) > 1:

@@ -1,7 +1,6 @@
 """What several commands of the instruments take: traces, bugs, and the lab's page."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -10,9 +9,9 @@ import click
 from multipaxos.cli.entry import BadInputError, refusing, writing
 from multipaxos.cli.parameters import FilePath, number_option, option
 from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
-from multipaxos.trace.file import parse_line
-from multipaxos.trace.schema import TraceError
 
+MARK_BYTES_MAX = 200
+"""A file that a command has written says so within this many bytes."""
 PORT = 7800
 PAGE_OPTIONS = ("port", "no_browser")
 """The options that only make sense where the lab's page is served."""
@@ -36,20 +35,13 @@ def refuse_repeated(paths: Sequence[Path]) -> None:
         raise BadInputError("A trace is given twice: give one file per server.")
 
 
-def check_replaceable(path: Path, engine: str) -> None:
-    """Refuse a *path* that cannot be written, or holds anything but a trace of this *engine*."""
-    with writing(path, BadInputError):
-        if path.exists() and path.stat().st_size > 0 and _engine_of(path) != engine:
-            article = "an" if engine == "exploration" else "a"
-            raise BadInputError(
-                f"{path} exists and is not the trace of {article} {engine}, so it was not "
-                "overwritten. Name another file."
-            )
+def check_replaceable(
+    path: Path, what: str, mark: bytes, failure: type[click.ClickException] = BadInputError
+) -> None:
+    """Refuse a *path* that cannot be written, or holds anything but *what*, known by its *mark*."""
+    with writing(path, failure):
+        if path.exists() and path.stat().st_size > 0:
+            with path.open("rb") as file:
+                if mark not in file.read(MARK_BYTES_MAX):
+                    raise failure(f"{path} exists and is not {what}, so it was not overwritten.")
         path.open("ab").close()
-
-
-def _engine_of(path: Path) -> object:
-    with path.open(encoding="ascii", errors="replace") as file, suppress(TraceError):
-        header = parse_line(file.readline())
-        return header.kind == "trace" and header.fields.get("engine")
-    return None

@@ -8,9 +8,10 @@ from textwrap import dedent
 import click
 from rich.text import Text
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError, refusing
+from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError, refusing, writing
 from multipaxos.cli.output import table
 from multipaxos.cli.parameters import read_user_text
+from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import INDENT, WIDTH_MAX, Page, labelled
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import ExerciseError, exercises
@@ -113,26 +114,14 @@ def _check(exercises: Exercises, name: str) -> None:
         note_progress(Path(), name, source, assessment.outcome)
     except OSError as error:
         click.echo(f"Your progress cannot be saved here: {error.strerror}.", err=True)
-    script = _save_script(name, assessment.script)
+    script = Path(f"{name}.run.txt") if assessment.script else None
+    if script is not None:
+        check_replaceable(script, f"a run of {path}", f"# What {path}".encode(), FailedError)
+        with writing(script):
+            script.write_text(assessment.script, encoding="utf-8")
     following = next((other for other in exercises if not Path(f"{other}.py").exists()), "")
     tell_assessment(assessment, printed=printed, script=script, following=following)
     sys.exit(0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED)
-
-
-def _save_script(name: str, script: str) -> Path | None:
-    """Write the run that shows a mistake next to the solution; never overwrite a foreign file."""
-    path = Path(f"{name}.run.txt")
-    if not script:
-        return None
-    try:
-        if path.exists() and not path.read_text(encoding="utf-8").startswith(f"# What {name}.py"):
-            raise FailedError(
-                f"{path} exists and is not a run of {name}.py, so it was not overwritten."
-            )
-        path.write_text(script, encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        raise FailedError(f"The run cannot be written to {path}: {error}.") from error
-    return path
 
 
 def _list(exercises: Exercises) -> None:

@@ -33,7 +33,7 @@ DIAGRAM_LINES_MAX = 120
 def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
     """Run *plan*, print the result, and return the exit code."""
     if trace is not None:
-        check_replaceable(trace, "simulation")
+        check_replaceable(trace, "the trace of a simulation", b'"engine": "simulation"')
     _tell_plan(page, plan)
     counting = Counting()
     run = real_run(replace(plan, traced=trace is not None), observers=(counting,))
