@@ -161,7 +161,7 @@ def test_a_copy_into_a_file_is_refused(tmp_path: Path) -> None:
     refused = CliRunner().invoke(main, ["example", str(tmp_path / "file")])
 
     assert refused.exit_code == 1
-    assert "cannot be written to" in refused.output
+    assert "cannot be written" in refused.output
 
 
 def test_a_wheel_writes_a_copy_too(tmp_path: Path) -> None:

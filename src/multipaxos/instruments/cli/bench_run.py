@@ -10,7 +10,14 @@ from pathlib import Path
 import click
 from rich.progress import BarColumn, MofNCompleteColumn
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
+from multipaxos.cli.entry import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    BadInputError,
+    FailedError,
+    sentence,
+    writing,
+)
 from multipaxos.cli.output import open_console
 from multipaxos.instruments.bench.access import Access
 from multipaxos.instruments.bench.admin_client import AdminClient, find_master
@@ -120,14 +127,12 @@ class Bench:
 
     def _directory(self) -> tempfile.TemporaryDirectory[str]:
         parent = self.options.directory
-        try:
+        with writing(parent or Path(tempfile.gettempdir()), BadInputError):
             if parent is not None:
                 parent.mkdir(parents=True, exist_ok=True)
             directory = tempfile.TemporaryDirectory(
                 prefix="multipaxos-bench-", dir=parent, ignore_cleanup_errors=True
             )
-        except OSError as error:
-            raise BadInputError(f"Cannot keep files in {parent}: {error.strerror}.") from error
         if is_in_memory(Path(directory.name)):
             click.echo(
                 f"{directory.name} is in memory, where saves cost nothing and survive nothing: "

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError
+from multipaxos.cli.entry import EXIT_FAILED, BadInputError, writing
 from multipaxos.cli.parameters import (
     CONFIG_VARIABLE,
     config_option,
@@ -137,11 +137,9 @@ def _prepare(
     )
     directory = state_directory(config, directory)
     path = directory / "cluster.toml"
-    try:
+    with writing(path, BadInputError):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_config(path, config)
-    except OSError as error:
-        raise BadInputError(f"Cannot write {path}: {error.strerror}.") from error
     click.echo(f"To use other commands with this cluster, add --config {path}")
     return config, ["--config", str(path), "--state-dir", str(directory)]
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.entry import BadInputError, FailedError, writing
+from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.cli.parameters import (
     directory_option,
     file_option,
@@ -122,11 +122,9 @@ def _start(name: str) -> None:
     if os.path.lexists(plumbing):
         raise BadInputError(f"{plumbing} exists, so nothing was written. Use an empty folder.")
     has_server = os.path.lexists(server)
-    try:
-        for file in language.files[1:] if has_server else language.files:
+    for file in language.files[1:] if has_server else language.files:
+        with writing(Path(file.name)):
             shutil.copyfile(file, file.name)
-    except OSError as error:
-        raise FailedError(f"{error.filename} cannot be written: {error.strerror}.") from error
     first = (
         f"Kept your {server}, and wrote" if has_server else f"Wrote {server}, which is yours, and"
     )

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import BadInputError, FailedError
+from multipaxos.cli.entry import BadInputError, FailedError, writing
 from multipaxos.instruments.example import FILES, example_folder
 
 
@@ -45,11 +45,9 @@ def _write(target: Path) -> None:
         raise BadInputError(
             f"{target} has {taken[0]} already, so nothing was written. Name another directory."
         )
-    try:
+    with writing(target):
         target.mkdir(parents=True, exist_ok=True)
         for name in FILES:
             (target / name).write_bytes((example_folder() / name).read_bytes())
-    except OSError as error:
-        raise FailedError(f"The example cannot be written to {target}: {error.strerror}.") from None
     click.echo(f"Wrote the example to {target}. Read its README.md, or start a server there:")
     click.echo(f"  {sys.executable} server.py A")

@@ -11,8 +11,8 @@ from rich.status import Status
 from multipaxos.cli.entry import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
-    BadInputError,
     FailedError,
+    refusing,
     sentence,
     writing,
 )
@@ -68,11 +68,9 @@ def _explore_case(
     if case.warning:
         click.echo(case.warning, err=True)
     try:
-        with status_line() as line:
+        with refusing(UncopiableError, UnexploredChanceError), status_line() as line:
             show = partial(_show_progress, line)
             found = explore(case.model, jobs=jobs, states_max=states_max, on_progress=show)
-    except (UncopiableError, UnexploredChanceError) as error:
-        raise BadInputError(sentence(error)) from error
     except (WorkerLostError, BoundsError) as error:
         raise FailedError(sentence(error)) from error
     _tell_counts(page, found)

@@ -1,5 +1,6 @@
 """``multipaxos practice``: write a part of the protocol, and have it attacked."""
 
+import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -88,15 +89,12 @@ def _known(exercises: Exercises, typed: str) -> str:
 
 def _start(exercises: Exercises, name: str) -> None:
     path = Path(f"{name}.py")
-    try:
-        with path.open("x", encoding="utf-8") as file:
-            file.write(exercises[name].skeleton)
-    except FileExistsError as error:
+    if os.path.lexists(path):
         raise BadInputError(
             f"{path} exists, so it was not overwritten. To start over, rename it first."
-        ) from error
-    except OSError as error:
-        raise FailedError(f"{path} cannot be written: {error.strerror}.") from error
+        )
+    with writing(path), path.open("x", encoding="utf-8") as file:
+        file.write(exercises[name].skeleton)
     functions = ", ".join(exercises[name].functions)
     click.echo(f"Wrote {path}: read it, and write {functions}.")
     click.echo(f"Then: multipaxos practice check {name}")
