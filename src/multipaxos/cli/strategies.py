@@ -3,10 +3,8 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from traceback import walk_tb
-from typing import Any
 
 import click
-from typing_extensions import override
 
 from multipaxos.chain.strategy import StrategyError
 from multipaxos.cli.entry import BadInputError, FailedError
@@ -24,21 +22,16 @@ from multipaxos.composition import (
 from multipaxos.trace import printable
 from multipaxos.trace.words.values import capitalized
 
-PLAIN = f"{__name__}.plain"
-"""The key in the context that records ``--plain``."""
-
-
-class LeftOutStrategy(click.Option):
-    """``--without``, which ``--plain`` extends by all shortcuts."""
-
-    @override
-    def process_value(self, ctx: click.Context, value: Any) -> Any:
-        names: tuple[str, ...] = super().process_value(ctx, value)
-        return (*names, SHORTCUTS) if ctx.meta.get(PLAIN) else names
-
 
 def _note_plain(ctx: click.Context, _option: click.Parameter, is_plain: bool) -> None:
-    ctx.meta[PLAIN] = is_plain
+    ctx.meta["plain"] = is_plain
+
+
+def _with_plain(
+    ctx: click.Context, _option: click.Parameter, names: Sequence[str]
+) -> Sequence[str]:
+    """Return the *names* after ``--without``, which ``--plain`` extends by all shortcuts."""
+    return (*names, SHORTCUTS) if ctx.meta.get("plain") else names
 
 
 def strategy_options(command: F) -> F:
@@ -66,7 +59,7 @@ def strategy_options(command: F) -> F:
         "--without",
         metavar="STRATEGY",
         multiple=True,
-        cls=LeftOutStrategy,
+        callback=_with_plain,
         help="Leave out a strategy, to see what it is for.",
     )
     return added(left_out(plain(command)))
@@ -94,14 +87,6 @@ def check_strategies(
         sentence = f"Strategy {text}" if text.startswith("'") else capitalized(text)
         raise BadInputError(f"{sentence}.") from error
     return names
-
-
-def written(*, without: Sequence[str], extra: Sequence[str]) -> list[str]:
-    """Return the options as command-line arguments."""
-    return [
-        *(word for name in extra for word in ("--with", name)),
-        *(word for name in without for word in ("--without", name)),
-    ]
 
 
 @contextmanager

@@ -4,8 +4,9 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -26,7 +27,7 @@ from multipaxos.cli.parameters import (
     transport_option,
     verbose_option,
 )
-from multipaxos.cli.strategies import check_strategies, strategy_options, written
+from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.composition import compose, describe
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.instruments.cli.cluster_children import Children
@@ -68,21 +69,14 @@ CLIENT_PORTS = 7000
 @click.option(
     "--no-browser", is_flag=True, help="With --lab: print the URL without opening a browser."
 )
-def cluster(  # noqa: PLR0917 - click passes them by name
+def cluster(
     servers: int | None,
-    master: bool,
     config_path: Path | None,
     directory: Path | None,
-    storage: str | None,
-    state: str,
-    transport: str,
-    extra: tuple[str, ...],
-    without: tuple[str, ...],
-    is_quiet: bool,
-    is_verbose: bool,
     with_lab: bool,
     port: int,
     no_browser: bool,
+    **for_servers: Any,
 ) -> None:
     """
     Run a whole cluster on this machine until Ctrl+C.
@@ -98,22 +92,30 @@ def cluster(  # noqa: PLR0917 - click passes them by name
         raise BadInputError("--config already sets the number of servers: leave out --servers.")
     if not with_lab:
         refuse_options(PAGE_OPTIONS, "{option} needs --lab: add it, or leave out {option}.")
-    strategies = check_strategies(master=master, without=without, extra=extra)
+    stack = {name: for_servers[name] for name in ("master", "without", "extra")}
+    strategies = check_strategies(**stack)
     config, options = _prepare(servers, config_path, directory)
     # All servers have the same strategies, so they are printed once, here.
-    options += [] if storage is None else ["--storage-format", storage]
-    options += ["--state-machine", state, "--transport", transport]
-    options += ["--brief"] + ["--elect-master"] * master + ["--quiet"] * is_quiet
-    options += ["--verbose"] * is_verbose
-    options += written(without=without, extra=extra)
+    options += ["--brief", *_typed(for_servers)]
     # A reader that blocks this program's output must not block its servers.
     free_output()
     if with_lab:
         from multipaxos.instruments.cli.cluster_lab import run_with_lab
 
+        state = for_servers["state"]
         sys.exit(run_with_lab(config, options, state, port=port, opens_browser=not no_browser))
     interrupt_at_end()
     sys.exit(_run(config, options, strategies))
+
+
+def _typed(values: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the arguments that give a server these *values* of this command's options."""
+    for each in click.get_current_context().command.params:
+        value = values.get(each.name or "")
+        if value is True:
+            yield each.opts[0]
+        elif value:
+            yield from (f"{each.opts[0]}={one}" for one in (value if each.multiple else [value]))
 
 
 def _prepare(
