@@ -11,22 +11,7 @@ from inspect import getdoc
 
 from multipaxos.chain.messages import snake_name
 from multipaxos.composition import MESSAGES
-from multipaxos.instruments.invariants.names import (
-    ACCEPTED_WITHIN_PROMISE,
-    AGREEMENT,
-    APPLIED_ONCE,
-    LINEARIZABLE,
-    NOTHING_ENDS_EARLY,
-    ONE_READER,
-    ONE_VALUE_PER_NUMBER,
-    PROGRESS,
-    PROMISE_KEPT,
-    QUORUMS_INTERSECT,
-    RESOLVED_MEANS_CHOSEN,
-    SAVED_BEFORE_SENT,
-    VALUE_IS_SAFE,
-)
-from multipaxos.instruments.lab.explain.bug_rules import say_what_breaks
+from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug, say_what_breaks
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import by_id
 from multipaxos.instruments.lab.explain.topics import (
@@ -99,27 +84,12 @@ def _why_message(now: EventContext, *stages: str) -> Why | None:
 
 
 def _why_violated(now: EventContext) -> Why:
+    """Cite the bug that is switched on, or else the first rule that protects the invariant."""
+    guards = (rule for rule in RULES.values() if rule.invariant == now.fields["name"])
+    rule = rule_of_bug(now.past.bug) if now.past.bug else next(guards, RULES["chosen"])
     at = "" if now.fields["link"] is None else f" in link {now.fields['link']}"
-    return _RULES_OF_INVARIANTS.get(now.fields["name"], "chosen"), (
+    return rule.id, (
         f"{text(now.fields['name'], 60)} does not hold{at}: "
         f"{text(now.fields['explanation'], 1000)}. This cannot happen if every rule is kept: look "
         "for the earlier event that broke one."
     )
-
-
-_RULES_OF_INVARIANTS: Mapping[str, str] = {
-    AGREEMENT: "chosen",
-    ONE_VALUE_PER_NUMBER: "prepare",
-    PROMISE_KEPT: "refuse-promised",
-    VALUE_IS_SAFE: "bound-choice",
-    ACCEPTED_WITHIN_PROMISE: "accept",
-    QUORUMS_INTERSECT: "count-promise",
-    RESOLVED_MEANS_CHOSEN: "resolved-by-counting",
-    SAVED_BEFORE_SENT: "save-before-send",
-    APPLIED_ONCE: "answer",
-    ONE_READER: "lease-began",
-    LINEARIZABLE: "local-read",
-    PROGRESS: "retransmission",
-    NOTHING_ENDS_EARLY: "chains-time",
-}
-"""The rule that should have kept each invariant."""
