@@ -15,7 +15,6 @@ from multipaxos.instruments.invariants.linearizability import (
     check_linearizable,
 )
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS, STEPS_ALLOWED
-from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.workloads.clients import history_of
 
@@ -23,23 +22,16 @@ CALLS_MAX = 60
 """Maximum calls to check; the search could take too long for more."""
 
 
-def check_calls(cluster: SimulatedCluster) -> bool:
-    """Raise InvariantViolation if the history is not linearizable; return False if unknown."""
-    if len(cluster.calls) <= CALLS_MAX:
-        with suppress(UndecidedError):
-            check_linearizable(_in_order_of_events(cluster), cluster.machine)
-            return True
-    return False
-
-
-def checked_invariants(cluster: SimulatedCluster) -> list[str]:
-    """Return the names of the invariants that are checked for a run on *cluster*."""
-    left_out = {PROGRESS}  # A finite run cannot show liveness.
+def check_at_the_end(cluster: SimulatedCluster) -> list[str]:
+    """Check the clients' history if possible; return all invariants that were checked."""
+    left_out = {PROGRESS, LINEARIZABLE}  # A finite run cannot show liveness.
     if cluster.audit is None:
         left_out.add(STEPS_ALLOWED)
-    with suppress(InvariantViolation):
-        if not check_calls(cluster):
-            left_out.add(LINEARIZABLE)
+    if len(cluster.calls) <= CALLS_MAX:
+        with suppress(UndecidedError):
+            history = _in_order_of_events(cluster)
+            cluster.invariants.run_check(lambda: check_linearizable(history, cluster.machine))
+            left_out.remove(LINEARIZABLE)
     return [name for name in NAMES if name not in left_out]
 
 

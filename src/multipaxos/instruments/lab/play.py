@@ -1,12 +1,12 @@
 """Play a script, within limits on its length and running time."""
 
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.lab.linearizability import check_calls
+from multipaxos.instruments.lab.linearizability import check_at_the_end
 from multipaxos.instruments.simulation.clock import TooManyStepsError
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of, script_in
@@ -41,12 +41,13 @@ class Played:
     """
     A script that was played on *stage*.
 
-    *lines* holds the commands that the stage performed, in order.
+    *lines* holds the commands that the stage performed, and *judged* the invariants checked.
     """
 
     script: str
     lines: tuple[Line, ...]
     stage: Stage
+    judged: Sequence[str] = ()
 
 
 def play(script: str, *, clock: Callable[[], float] = time.monotonic) -> Played:
@@ -88,9 +89,7 @@ def go_on(played: Played, command: str) -> Played:
 
 def with_calls_checked(played: Played) -> Played:
     """Check the finished run *played* for linearizability, and return it."""
-    cluster = played.stage.cluster
-    cluster.invariants.run_check(lambda: check_calls(cluster))
-    return played
+    return replace(played, judged=check_at_the_end(played.stage.cluster))
 
 
 def read_lines(script: str) -> tuple[Line, ...]:

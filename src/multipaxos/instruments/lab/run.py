@@ -48,7 +48,6 @@ from typing import Any, TypeAlias
 from multipaxos.instruments.invariants.names import HARMS, RULES
 from multipaxos.instruments.lab.corrections import votes_first, with_what_is_trusted
 from multipaxos.instruments.lab.explain import explain
-from multipaxos.instruments.lab.linearizability import checked_invariants
 from multipaxos.instruments.lab.play import OFFSTAGE, Played
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceEvent
@@ -64,8 +63,8 @@ Run: TypeAlias = dict[str, Any]
 def run_of(played: Played) -> Run:
     """Return the run of the script in *played*."""
     stage = played.stage
-    judged = checked_invariants(stage.cluster)
-    run = run_of_trace(stage.events, title=title_of(played.script), judged=judged, source="script")
+    title = title_of(played.script)
+    run = run_of_trace(stage.events, title=title, judged=played.judged, source="script")
     under_way = {stage.delivery.number(envelope) for envelope in stage.delivery.on_their_way()}
     run["messages"] = [m for m in run["messages"] if m["ended"] is not None or m["id"] in under_way]
     offstage = _offstage(played)
