@@ -4,8 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.lab.confined_exercises import check_confined
-from multipaxos.instruments.lab.exercises import check_told
+from multipaxos.instruments.lab.exercises import check_confined, check_told
 from multipaxos.instruments.lab.service import NoSuchPageError, Service
 
 NOTHING_REMEMBERED = """

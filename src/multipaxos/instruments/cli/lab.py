@@ -19,7 +19,7 @@ from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.cli.lab_page import open_lab
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option, traces_argument
-from multipaxos.instruments.lab.confined_exercises import check_confined
+from multipaxos.instruments.lab.exercises import check_confined
 from multipaxos.instruments.lab.export import page_of
 from multipaxos.instruments.lab.forking import with_strategies
 from multipaxos.instruments.lab.in_browser.building import write_worker
