@@ -14,8 +14,6 @@ from hashlib import sha256
 from importlib.resources import files
 from typing import NamedTuple
 
-from multipaxos.instruments.lab.run import Run
-
 IMPORT = re.compile(r'^import\s*\{([^}]*)\}\s*from\s*"\./([\w-]+\.js)";\s*\n', re.MULTILINE)
 EXPORT = re.compile(r"^export (?=(?:async )?(?:function|class|const|let)\b)", re.MULTILINE)
 STYLESHEET = re.compile(r'<link rel="stylesheet" href="([\w-]+\.css)"\s*/?>\s*')
@@ -37,16 +35,11 @@ class Frame(NamedTuple):
     after: str
 
 
-def page_of(run: Run) -> str:
-    """Return the HTML file that shows *run*."""
-    before, after = frame()
-    return f"{before}{data_of(run)}{after}"
-
-
-def data_of(held: object) -> str:
-    """Return *held* as JSON that is safe inside a script element."""
+def page_of(held: object, name: str = "index.html", *, holds: str = "run", site: str = "") -> str:
+    """Return the page in :func:`frame` as one HTML file, with the data *held* in it."""
+    before, after = frame(name, holds=holds, site=site)
     # "</" could end the element and "<!--" could hide its end, so escape every "<".
-    return json.dumps(held, separators=(",", ":")).replace("<", "\\u003c")
+    return before + json.dumps(held, separators=(",", ":")).replace("<", "\\u003c") + after
 
 
 def frame(name: str = "index.html", *, holds: str = "run", site: str = "") -> Frame:

@@ -9,7 +9,7 @@ pictures and runs can be changed as in the served lab; without it, or from a dis
 from collections.abc import Iterator
 from pathlib import Path
 
-from multipaxos.instruments.lab.export import data_of, frame
+from multipaxos.instruments.lab.export import page_of
 from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
@@ -36,15 +36,12 @@ def write_site(directory: Path, *, worker: str = "") -> int:
 
 def _pages(worker: str) -> Iterator[tuple[str, str]]:
     chapters = [told(chapter.number) for chapter in reading.chapters()]
-    before, after = frame("story.html", holds="story", site=_elements(worker, ""))
-    yield "index.html", f"{before}{data_of(chapters)}{after}"
-    before, after = frame(site=_elements(worker, ""))
-    yield LAB, f"{before}{data_of(run_of(play(scenarios()[0].script)))}{after}"
-    before, after = frame(site=_elements(worker, "../"))
+    yield "index.html", page_of(chapters, "story.html", holds="story", site=_elements(worker, ""))
+    yield LAB, page_of(run_of(play(scenarios()[0].script)), site=_elements(worker, ""))
     for chapter in chapters:
         for place, script in enumerate(chapter["runs"]):
-            run = data_of(run_of(play(script)))
-            yield f"runs/{chapter['number']}-{place}.html", f"{before}{run}{after}"
+            page = page_of(run_of(play(script)), site=_elements(worker, "../"))
+            yield f"runs/{chapter['number']}-{place}.html", page
 
 
 def _elements(worker: str, root: str) -> str:
