@@ -9,7 +9,7 @@ import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from multipaxos.client.lookup import open_in_time
+from multipaxos.client.blocking import open_in_time
 from multipaxos.client.servers import Endpoint
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.tls_files import TlsFiles

@@ -9,8 +9,7 @@ import hiredis
 from typing_extensions import override
 
 from multipaxos.client import ClientError
-from multipaxos.client.blocking import BlockingShell
-from multipaxos.client.lookup import open_in_time
+from multipaxos.client.blocking import BlockingShell, open_in_time
 from multipaxos.client.shell import finish
 from multipaxos.client.wire import pack
 from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
