@@ -2,7 +2,7 @@
 
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any
 
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
@@ -27,37 +27,12 @@ CHATTER = {
 _TOLD_OF_LINK = frozenset({"chosen", "resolved", "learned", "accepted"})
 
 
-class Routine:
-    """
-    Identifies routine traffic: position reports, and links that only renew the master's lease.
-
-    It is built once from the whole trace, and is immutable.
-    """
-
-    def __init__(self, events: Sequence[TraceEvent]) -> None:
-        """Find the renewals among the links of *events*."""
-        links: dict[int, Any] = {}
-        for event in events:
-            if event.kind in _TOLD_OF_LINK:
-                fields = event.fields
-                links[fields["instance"]] = fields.get("link") or fields["value"]
-        self.renewals: set[int] = set()
-        master = None
-        for instance in sorted(links):
-            named = master_in(links[instance])
-            if named is not None and named == master:
-                self.renewals.add(instance)
-            master = named or master
-
-    def of_message(self, message: Mapping[str, Any], instance: int | None) -> str:
-        """Return the purpose of a routine *message* about *instance*, otherwise ""."""
-        if "proposal_id" in message:
-            return self.of_link(instance)
-        return CHATTER.get(str(message["type"]), "")
-
-    def of_link(self, instance: int | None) -> str:
-        """Return the purpose of link *instance* if it is routine, otherwise ""."""
-        return RENEWAL if instance in self.renewals else ""
+def renewals_in(events: Sequence[TraceEvent]) -> set[int]:
+    """Return the links in *events* that only renew the master's lease."""
+    told = (event.fields for event in events if event.kind in _TOLD_OF_LINK)
+    links = {fields["instance"]: fields.get("link") or fields["value"] for fields in told}
+    named = [(link, master) for link in sorted(links) if (master := master_in(links[link]))]
+    return {link for (_, before), (link, master) in pairwise(named) if master == before}
 
 
 TRIGGERS = frozenset(

@@ -4,12 +4,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from multipaxos.instruments.diagram.index import (
+    CHATTER,
     LATE_VOTES,
     RENEWAL,
     SYNC,
     TRIGGERS,
-    Routine,
     TraceIndex,
+    renewals_in,
 )
 from multipaxos.instruments.diagram.matching import Fate, Transmission
 from multipaxos.instruments.diagram.steps import (
@@ -60,7 +61,7 @@ class _Stager:
     def __init__(self, events: list[TraceEvent]) -> None:
         self.events = events
         self.index = TraceIndex(events)
-        self.routine = Routine(events)
+        self.renewals = renewals_in(events)
         self.link: int | None = None
         self.down: set[str] = set()
         self.paused: set[str] = set()
@@ -144,7 +145,12 @@ class _Stager:
             is_over = (sent.receiver, sent.instance) in self._over
             if is_over and sent.message["type"] in ("Promise", "Accepted", "Nack"):
                 return LATE_VOTES
-        return self.routine.of_message(sent.message, sent.instance)
+        if "proposal_id" in sent.message:
+            return self._routine_of_link(sent.instance)
+        return CHATTER.get(sent.message["type"], "")
+
+    def _routine_of_link(self, instance: int | None) -> str:
+        return RENEWAL if instance in self.renewals else ""
 
     def _turn_to(self, place: int, instance: int, routine: str) -> Iterator[Banner]:
         if self.link is None or instance > self.link:
@@ -193,7 +199,7 @@ class _Stager:
 
     def _chosen(self, place: int, event: TraceEvent) -> Iterator[Banner]:
         instance = event.fields["instance"]
-        routine = self.routine.of_link(instance)
+        routine = self._routine_of_link(instance)
         yield from self._turn_to(place, instance, routine)
         placed = self._placed(place, instance, routine)
         first = self._chosen_values.setdefault(instance, event.fields["value"])
@@ -256,11 +262,11 @@ class _Stager:
                 self._respected[event.server] = fields["master"]
                 return RENEWAL if before == fields["master"] else ""
             case "promised" | "accepted" | "resolved" | "learned":
-                return self.routine.of_link(fields["instance"])
+                return self._routine_of_link(fields["instance"])
             case "saved" if fields["decided"]:
                 # This save holds no vote, only decided links that no other save included.
-                whats = {self.routine.of_link(decided["number"]) for decided in fields["decided"]}
-                return RENEWAL if whats == {RENEWAL} else ""
+                numbers = {decided["number"] for decided in fields["decided"]}
+                return RENEWAL if numbers <= self.renewals else ""
             case _:
                 return ""
 
