@@ -30,14 +30,14 @@ WRAPPED_ROWS_MAX = 4
 LIFELINES = {Life.UP: "|", Life.DOWN: " ", Life.PAUSED: ":", Life.TRUSTING: "M", Life.OUTSIDE: "."}
 TIPS = {Tip.LOST: "x", Tip.LEAVES: "~", Tip.UNDER_WAY: "~", Tip.UNSEEN: "?"}
 
-BANNER_STYLES = {
-    BannerKind.CHOSEN: f"bold {GREEN}",
-    BannerKind.CHOSEN_AGAIN: f"bold {RED}",
-    BannerKind.BROKEN: f"bold {RED}",
-    BannerKind.WIRES: f"bold {AMBER}",
-    BannerKind.MEMBERS: f"bold {GREEN}",
-    BannerKind.SKIPPED: "dim",
+BANNERS = {
+    BannerKind.CHOSEN: ("=", f"bold {GREEN}"),
+    BannerKind.CHOSEN_AGAIN: ("!", f"bold {RED}"),
+    BannerKind.BROKEN: ("!", f"bold {RED}"),
+    BannerKind.WIRES: ("~", f"bold {AMBER}"),
+    BannerKind.MEMBERS: ("-", f"bold {GREEN}"),
 }
+"""The character that fills each kind of banner, and its style."""
 LEGEND: Sequence[tuple[Callable[[DiagramStep], bool], str]] = (
     (lambda step: isinstance(step, Arrow | Note) and step.saved, "# saved first"),
     (lambda step: isinstance(step, Arrow) and step.refused, "! refused"),
@@ -50,14 +50,6 @@ LEGEND: Sequence[tuple[Callable[[DiagramStep], bool], str]] = (
     (lambda step: Life.OUTSIDE in step.lives.values(), ". no member"),
 )
 """The legend's entries, each with a test for whether a step uses its mark."""
-
-FILLS = {
-    BannerKind.CHOSEN: "=",
-    BannerKind.CHOSEN_AGAIN: "!",
-    BannerKind.BROKEN: "!",
-    BannerKind.WIRES: "~",
-    BannerKind.MEMBERS: "-",
-}
 
 
 def text_diagram(
@@ -164,13 +156,13 @@ class _Pen:
             words = f"... {banner.words}"
             if len(words) > room:
                 words = words.removesuffix(NOTHING_ELSE)
-            row.write(start, f"{shortened(words, room)} ", BANNER_STYLES[banner.kind])
+            row.write(start, f"{shortened(words, room)} ", "dim")
             return
         words = shortened(f" {banner.words} ", room - 2)
-        fill = FILLS[banner.kind]
+        fill, style = BANNERS[banner.kind]
         missing = room - len(cells_of(words))
         line = fill * (missing // 2) + words + fill * (missing - missing // 2)
-        row.write(start, line, BANNER_STYLES[banner.kind])
+        row.write(start, line, style)
 
     def _note(self, note: Note) -> None:
         column = self.layout.columns[note.server]
