@@ -11,7 +11,7 @@ import click
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.failures import NoResultError
 from multipaxos.cli.output import table_lines
-from multipaxos.cli.parameters import T, host_and_port, seconds_option
+from multipaxos.cli.parameters import T, host_and_port, refuse_options, seconds_option
 from multipaxos.cli.requests import asking, tell
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, CommandError, Member, RefusedError, Value
@@ -85,9 +85,11 @@ def members(
     Exit code 0: done. Exit code 1: the servers refused, no server answered, or the new server does
     not vote yet. Exit code 2: the command is invalid.
     """
+    if change in (None, "remove"):
+        why = "--peer and --client describe a new server: use them with add or replace."
+        refuse_options(("peer", "client"), why)
     match change, uids:
         case None, ():
-            _refuse_addresses(peer, client, "describe a new server: use them with add or replace")
             found = ask_chain(targets, Value.members, is_read=True)
             table, plain = "\n".join(lines_of(found)), list(map(asdict, found))
             tell(targets, table, done="The members were read", members=plain)
@@ -100,9 +102,6 @@ def members(
             ask_chain(targets, lambda value: value.replace_member(old, uid, **where, force=force))
             _await_vote(targets, uid, wait_seconds)
         case "remove", (uid,):
-            _refuse_addresses(
-                peer, client, "describe a new server: to remove one, give only its name"
-            )
             link = ask_chain(targets, lambda value: value.remove_member(uid, force=force))
             _await_next_link(targets, uid, link, wait_seconds)
         case _:
@@ -154,11 +153,6 @@ def _addresses(
     if peer == client:
         raise BadInputError(f"--peer and --client are both {peer}: {uid} needs two addresses.")
     return {"peer": str(peer), "client": str(client)}
-
-
-def _refuse_addresses(peer: Address | None, client: Address | None, why: str) -> None:
-    if peer is not None or client is not None:
-        raise BadInputError(f"--peer and --client {why}.")
 
 
 def ask_chain(targets: Targets, ask: Callable[[Value], T], *, is_read: bool = False) -> T:

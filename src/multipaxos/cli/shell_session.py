@@ -1,6 +1,6 @@
 """Execute one line of the shell, from a prompt or a pipe."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 
 import click
@@ -44,13 +44,6 @@ class ShellSession:
         self.targets = targets
         self.value = value
         self.console = open_console()
-        self._own: Mapping[str, Callable[[Sequence[str]], int]] = {
-            "help": self._help,
-            "quit": self._quit,
-            "exit": self._quit,
-            "status": self._status,
-            "watch": self._watch,
-        }
 
     @cached_property
     def usages(self) -> dict[str, str]:
@@ -71,9 +64,18 @@ class ShellSession:
         if not words:
             return 0
         self.value.timeout_seconds = self.targets.timeout_seconds
-        name, *arguments = words
-        own = self._own.get(name.lower())
-        return self._execute(words) if own is None else own(arguments)
+        match [words[0].lower(), *words[1:]]:
+            case ["help", *names]:
+                return self._help(names)
+            case ["quit" | "exit", *_]:
+                raise EndOfShellError
+            case ["status"]:
+                return self._status()
+            case ["watch"] | ["watch", _]:
+                return self._watch(*words[1:])
+            case ["status" | "watch" as name, *_]:
+                raise BadInputError(f"Usage: {OWN_USAGES[name]}")
+        return self._execute(words)
 
     # -- the state machine's -----------------------------------------------------------------------
 
@@ -107,27 +109,16 @@ class ShellSession:
             click.echo(usage)
         return 0
 
-    def _quit(self, _: Sequence[str]) -> int:
-        raise EndOfShellError
-
-    def _status(self, arguments: Sequence[str]) -> int:
-        _refuse_surplus("status", arguments, 0)
+    def _status(self) -> int:
         _, found = survey(self.targets)
         print_statuses(found, as_json=self.targets.as_json)
         return 0 if answered(found) else EXIT_FAILED
 
-    def _watch(self, arguments: Sequence[str]) -> int:
-        _refuse_surplus("watch", arguments, 1)
-        check_texts(self.targets, *arguments)
-        key = arguments[0] if arguments else None
+    def _watch(self, key: str | None = None) -> int:
+        check_texts(self.targets, key or "")
         try:
             with keys_explained(self.value, key):
                 print_changes(self.value, key, targets=self.targets)
         except ClientError as error:
             raise failure_of(error, is_read=True) from error
         return 0
-
-
-def _refuse_surplus(name: str, arguments: Sequence[str], count_max: int) -> None:
-    if len(arguments) > count_max:
-        raise BadInputError(f"Usage: {OWN_USAGES[name]}")
