@@ -97,7 +97,7 @@ def lab(
     if save_path is not None:
         _save(opened, save_path)
         return
-    _serve(opened, port, opens_browser=not no_browser)
+    open_lab(Service(opened=opened, check=check_confined), port, opens_browser=not no_browser).run()
 
 
 def _opened(
@@ -150,8 +150,3 @@ def _export(directory: Path) -> None:
         click.echo("Runs can be changed where a web server hands them out, also a plain one.")
     else:
         click.echo(f"Runs can be looked at, and not changed: {why_not}.")
-
-
-def _serve(opened: Run | None, port: int, *, opens_browser: bool) -> None:
-    service = Service(opened=opened, check=check_confined)
-    open_lab(service, port, opens_browser=opens_browser).run()

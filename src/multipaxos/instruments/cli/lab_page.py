@@ -41,17 +41,20 @@ def open_lab(
     from twisted.internet import reactor
     from twisted.internet.error import CannotListenError
 
-    from multipaxos.instruments.lab.web.port import LabPort, why_not_listening
+    from multipaxos.instruments.lab.web.port import HOST, LabPort
 
     loop: Any = reactor
     try:
         listening = LabPort(service, reactor=loop, port=port)
     except CannotListenError as error:
-        raise FailedError(why_not_listening(error, port)) from error
-    click.echo(f"The lab is at {listening.link}")
+        raise FailedError(
+            f"The lab cannot listen on port {port} of {HOST}: {error.socketError.strerror}. Choose "
+            "another one with --port, or let it find a free one with --port 0."
+        ) from error
+    click.echo(f"The lab is at {listening.guard.link}")
     click.echo(notice)
     sys.stdout.flush()
     if opens_browser:
-        loop.callInThread(open_browser, listening.link)
+        loop.callInThread(open_browser, listening.guard.link)
     loop.addSystemEventTrigger("before", "shutdown", listening.close)
     return loop

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Any
 
-from twisted.internet.error import CannotListenError
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
@@ -46,11 +45,6 @@ class LabPort:
         self.guard.port = self._port.getHost().port
         self._threads.start()
 
-    @property
-    def link(self) -> str:
-        """The link that opens the page."""
-        return self.guard.link
-
     def close(self) -> None:
         """Stop listening, close all connections, and wait for the current run."""
         self._is_closed = True
@@ -67,11 +61,3 @@ class LabPort:
         deferred.addCallback(finish)
         # The client disconnected while the answer was being written.
         deferred.addErrback(lambda _failure: None)
-
-
-def why_not_listening(error: CannotListenError, port: int) -> str:
-    """Return a sentence that says why nothing can listen on *port*, and what to do."""
-    return (
-        f"The lab cannot listen on port {port} of {HOST}: {error.socketError.strerror}. Choose "
-        "another one with --port, or let it find a free one with --port 0."
-    )
