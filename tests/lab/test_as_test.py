@@ -34,7 +34,7 @@ def test_a_run_with_a_bug_becomes_a_test_that_finds_it() -> None:
     """What broke is part of what it asserts; the title cannot break out of its docstring."""
     source = source_of_test(BROKEN)
 
-    assert "'I1 Agreement'" in source
+    assert "!!! I1 Agreement" in source
     assert "def test_quotes_and_in_a_title_3_servers()" in source
     run(source)
 

@@ -3,8 +3,7 @@
 import re
 from collections.abc import Iterable
 
-from multipaxos.instruments.invariants.names import LINEARIZABLE
-from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.play import play, play_unchecked
 from multipaxos.instruments.lab.run import title_of
 from multipaxos.instruments.simulation.scenario import SEPARATOR, script_in
 
@@ -17,8 +16,12 @@ def scenario_of(script: str) -> str:
 
 TITLE_LENGTH_MAX = 80
 NAME_LENGTH_MAX = 60
+NOTABLE = "[*]{3}| refuses |!!!"
+"""Finds the lines of a run that say what was chosen, refused or broken."""
 TEMPLATE = '''\
 """Holds a run that was played in the lab."""
+
+import re
 
 from multipaxos.instruments.simulation.scenario import Stage
 
@@ -31,46 +34,22 @@ def test_{name}() -> None:
     for command in SCRIPT:
         stage.perform(command)
 
-    events = stage.events
-    chosen = [
-        (event.fields["instance"], event.fields["proposal_id"], event.fields["acceptors"])
-        for event in events
-        if event.kind == "chosen"
-    ]
-    refused = [(event.server, event.fields["text"]) for event in events if event.kind == "refused"]
-    broken = [event.fields["name"] for event in events if event.kind == "violated"]
-
-    assert chosen == [{chosen}]
-    assert refused == [{refused}]
-    assert broken == [{broken}]
-    assert len(events) == {count}
+    assert [line.strip() for line in stage.lines if re.search({notable!r}, line)] == [{told}]
+    assert len(stage.events) == {count}
 '''
 
 
 def source_of_test(script: str) -> str:
     """Return the source of a pytest that passes: it plays *script*. Raises ScriptError."""
-    played = play(script)
     # The lab checks linearizability at the end of a run; a bare stage does not.
-    events = [
-        event
-        for event in played.stage.events
-        if not (event.kind == "violated" and event.fields["name"] == LINEARIZABLE)
-    ]
-    title = title_of(script)
+    played, title = play_unchecked(script), title_of(script)
     return TEMPLATE.format(
         title=_sentence(title),
         name=_identifier(title),
         script=_lines(line.command for line in played.lines),
-        chosen=_lines(
-            (event.fields["instance"], event.fields["proposal_id"], event.fields["acceptors"])
-            for event in events
-            if event.kind == "chosen"
-        ),
-        refused=_lines(
-            (event.server, event.fields["text"]) for event in events if event.kind == "refused"
-        ),
-        broken=_lines(event.fields["name"] for event in events if event.kind == "violated"),
-        count=len(events),
+        notable=NOTABLE,
+        told=_lines(line.strip() for line in played.stage.lines if re.search(NOTABLE, line)),
+        count=len(played.stage.events),
     )
 
 
