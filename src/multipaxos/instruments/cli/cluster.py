@@ -1,7 +1,6 @@
 """``multipaxos cluster``: several servers in one terminal."""
 
 import os
-import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -32,7 +31,7 @@ from multipaxos.composition import compose, describe
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option
-from multipaxos.instruments.cli.processes import POLL_SECONDS, interrupt_at_end, write_config
+from multipaxos.instruments.cli.processes import POLL_SECONDS, interrupt_once, write_config
 from multipaxos.runtime.operations.log_output import free_output
 from multipaxos.trace.console import more_with_verbose, stack_lines
 
@@ -104,7 +103,7 @@ def cluster(
 
         state = for_servers["state"]
         sys.exit(run_with_lab(config, options, state, port=port, opens_browser=not no_browser))
-    interrupt_at_end()
+    interrupt_once()
     sys.exit(_run(config, options, strategies))
 
 
@@ -162,8 +161,6 @@ def _run(config: Config, options: Sequence[str], strategies: Sequence[str]) -> i
         while children.report_ends():
             time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
-        # A second Ctrl+C must not stop us from ending the children.
-        signal.signal(signal.SIGINT, signal.SIG_IGN)
         return 0
     finally:
         children.end()

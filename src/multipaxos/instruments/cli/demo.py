@@ -12,7 +12,7 @@ from multipaxos.cli.entry import EXIT_FAILED
 from multipaxos.instruments.cli.demo_cluster import DemoCluster, StepFailedError
 from multipaxos.instruments.cli.demo_steps import STEPS
 from multipaxos.instruments.cli.narration import INDENT, Narrator
-from multipaxos.instruments.cli.processes import has_colour, interrupt_at_end
+from multipaxos.instruments.cli.processes import has_colour, interrupt_once
 from multipaxos.instruments.example import example_folder
 from multipaxos.trace.colours import GREEN, RED
 
@@ -26,7 +26,7 @@ def demo() -> None:
     directory. Every claim is verified by asking the servers. Exit code 0: every step succeeded.
     Exit code 1: a step failed.
     """
-    interrupt_at_end()
+    interrupt_once()
     sys.exit(_run(Narrator()))
 
 
