@@ -262,21 +262,6 @@ def acceptance(proposal_id: object, link: Any) -> str:
     return f"{number(proposal_id)} with {value(link)}"
 
 
-def votes_in_words(saved: Mapping[str, Any], *, none: str) -> str:
-    """Return what a *saved* state has promised and accepted in its link; *none* if nothing."""
-    promised, accepted = saved["promised"], saved["accepted"]
-    if promised == NOTHING:
-        return none
-    return f"promised {number(promised)}, accepted {acceptance(accepted, saved['value'])}"
-
-
-def founders_in_words(fields: Mapping[str, Any]) -> str:
-    """List the founders in the *fields* of a ``founded`` event, without their births."""
-    return joined(
-        [one[0] if isinstance(one, list | tuple) and one else one for one in fields["founders"]]
-    )
-
-
 def call(fields: Mapping[str, Any], *, length_max: int = VALUE_LENGTH_MAX) -> str:
     """Return what a client asks for: ``set "hello"``."""
     arguments = list(fields["arguments"])

@@ -53,7 +53,7 @@ class Ballot:
     proposal_id: str
     promised: dict[str, Report] = field(default_factory=dict)
     accepted: dict[str, int] = field(default_factory=dict)
-    refused: dict[str, str] = field(default_factory=dict)
+    refused: set[str] = field(default_factory=set)
     value: Any = None
     asked: int | None = None
 
@@ -67,10 +67,10 @@ class Ballot:
         if len(self.accepted) < VOTERS_MAX:
             self.accepted.setdefault(uid, place)
 
-    def refuse(self, uid: str, promised: str) -> None:
-        """Record that the proposer heard a refusal from *uid*, which *promised* a higher number."""
+    def refuse(self, uid: str) -> None:
+        """Record that the proposer heard a refusal from *uid*."""
         if len(self.refused) < VOTERS_MAX:
-            self.refused[uid] = promised
+            self.refused.add(uid)
 
     @property
     def proposer(self) -> str:
@@ -111,10 +111,6 @@ class Ballots:
                 ballots[proposal_id] = ballot
                 insort(self._sorted.setdefault(link, []), ballot, key=_rank_of)
         return ballot
-
-    def find(self, link: int, proposal_id: str) -> Ballot | None:
-        """Return that ballot if it exists."""
-        return self._by_link.get(link, {}).get(proposal_id)
 
     def in_link(self, link: int) -> Mapping[str, Ballot]:
         """Return all ballots of *link*."""

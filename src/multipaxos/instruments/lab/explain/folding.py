@@ -38,8 +38,7 @@ def _take_round(past: ClusterState, server: ServerState, event: TraceEvent, plac
             _accepted(past, server, fields, place)
         # A refusal by the proposer's own acceptor never crosses the network.
         case "refused" if fields["reason"] == "promised" and fields["sender"] == server.uid:
-            ballot = past.ballots.of(fields["instance"], fields["message"]["proposal_id"])
-            ballot.refuse(server.uid, fields["promised_id"])
+            past.ballots.of(fields["instance"], fields["message"]["proposal_id"]).refuse(server.uid)
         case "round lost":
             server.lost += 1
         case "chosen":
@@ -142,8 +141,7 @@ def _delivered(past: ClusterState, server: ServerState, fields: Fields, place: i
             ballot.accept(message["acceptor"], place)
             server.count(link, message["proposal_id"])[message["acceptor"]] = None
         case "Nack" if link == server.link:
-            ballot = past.ballots.of(link, message["proposal_id"])
-            ballot.refuse(message["acceptor"], message["promised_id"])
+            past.ballots.of(link, message["proposal_id"]).refuse(message["acceptor"])
 
 
 def _promise_arrived(

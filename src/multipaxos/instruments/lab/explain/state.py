@@ -188,7 +188,7 @@ class ClusterState:
         """Return whether a quorum is known to have accepted *proposal_id*."""
         if any(choice.proposal_id == proposal_id for choice in self.chosen.get(link, ())):
             return True
-        ballot = self.ballots.find(link, proposal_id)
+        ballot = self.ballots.in_link(link).get(proposal_id)
         return ballot is not None and self.quorums.of(link).have_accepted(ballot.accepted)
 
     def is_decided(self, link: int) -> bool:

@@ -9,7 +9,7 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.trace.plain import voters_in
-from multipaxos.trace.words.values import counted, founders_in_words, joined, name, text
+from multipaxos.trace.words.values import counted, joined, name, text
 
 _REJOIN = "multipaxos.strategies.rejoin:Rejoining"
 
@@ -147,7 +147,8 @@ def why_waiting(now: EventContext) -> Why:
 
 def why_founded(now: EventContext) -> Why:
     """Explain why servers may begin a chain."""
-    founders = founders_in_words(now.fields)
+    lives = now.fields["founders"]
+    founders = joined([one[0] if isinstance(one, list | tuple) and one else one for one in lives])
     if not now.past.quorums.tells_members:
         return "founded", (
             f"{founders} have no memory, that is a quorum, and nobody who answered has any: no "

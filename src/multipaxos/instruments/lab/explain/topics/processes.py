@@ -13,13 +13,13 @@ from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.trace.words.values import (
     NOTHING,
+    acceptance,
     call,
     duration,
     name,
     number,
     phrase,
     text,
-    votes_in_words,
 )
 
 _DRIVER = "multipaxos.runtime.driver:Driver"
@@ -131,7 +131,10 @@ def why_started(now: EventContext) -> Why:
 
 
 def _votes(disk: Mapping[str, Any]) -> str:
-    return votes_in_words(disk, none="no votes there")
+    if disk["promised"] == NOTHING:
+        return "no votes there"
+    accepted = acceptance(disk["accepted"], disk["value"])
+    return f"promised {number(disk['promised'])}, accepted {accepted}"
 
 
 def why_crashed(now: EventContext) -> Why:

@@ -280,7 +280,7 @@ def _overwritten(accepted: str | None, before: object) -> str:
 
 
 def _count(now: EventContext, link: int, proposal_id: str) -> str:
-    ballot = now.past.ballots.find(link, proposal_id)
+    ballot = now.past.ballots.in_link(link).get(proposal_id)
     accepted = {*(() if ballot is None else ballot.accepted), now.event.server}
     if ballot is not None and ballot.value not in (None, now.fields["value"]):
         return (
