@@ -5,7 +5,6 @@ However a mistake was found, it is replayed here on the real servers, as the lab
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
 from multipaxos.instruments.invariants.names import HARMS
@@ -51,10 +50,7 @@ def play_run(head: Sequence[str], run: Run) -> Harm | None:
 
 def replay(harm: Harm) -> None:
     """Play the script of *harm* again, as far as it goes."""
-    stage = Stage(tolerant=True, on_step=lambda: _check_length(stage))
-    with suppress(BadCommandError, NoSuchMessageError, _EndlessError):
-        for command in filter(None, map(command_of, harm.commands)):
-            stage.perform(command)
+    _play(harm.commands, Run(script="", hint=harm.hint))
 
 
 def broken_on(stage: Stage) -> str:
