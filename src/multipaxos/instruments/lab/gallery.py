@@ -9,7 +9,8 @@ from itertools import takewhile
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.simulation.scenario import script_in
 
-PARTS = ("Why", "Look at", "Question", "Answer")
+PARTS = {"Why": "why", "Look at": "look", "Question": "question", "Answer": "answer"}
+"""The word that begins each part of a scenario's comment, and its field in a story."""
 NUMBER = re.compile(r"0*(\d+\w?)_")
 SHOWN_MAX = 60
 
@@ -64,29 +65,13 @@ def story_of(name: str, text: str) -> Story:
     """Return the story in the *text* of a scenario file, called *name*."""
     script = script_in(text)
     top = takewhile(lambda line: line.startswith("#"), script.splitlines())
-    parts = _parts([line.lstrip("#").strip() for line in top])
-    number = NUMBER.match(name)
-    return Story(
-        name=name,
-        number=number[1] if number else "",
-        title=parts[""].rstrip("."),
-        why=parts.get("Why", ""),
-        look=parts.get("Look at", ""),
-        question=parts.get("Question", ""),
-        answer=parts.get("Answer", ""),
-        script=script,
-    )
-
-
-def _parts(lines: list[str]) -> dict[str, str]:
-    """Return the parts of a comment: each begins with its name; the first one has none."""
-    found: dict[str, list[str]] = {"": []}
-    name = ""
-    for line in lines:
-        word, colon, rest = line.partition(":")
+    parts, part = dict.fromkeys(("title", *PARTS.values()), ""), "title"
+    for line in top:
+        said = line.lstrip("#").strip()
+        word, colon, rest = said.partition(":")
         if colon and word in PARTS:
-            name = word
-            found[name] = [rest.strip()]
-        else:
-            found[name].append(line)
-    return {part: " ".join(said).strip() for part, said in found.items()}
+            part, said = PARTS[word], rest.strip()
+        parts[part] = f"{parts[part]} {said}".strip()
+    parts["title"] = parts["title"].rstrip(".")
+    number = NUMBER.match(name)
+    return Story(name=name, number=number[1] if number else "", script=script, **parts)
