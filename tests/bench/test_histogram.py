@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multipaxos.instruments.bench.histogram import Histogram, bucket_of, longest_in
+from multipaxos.instruments.bench.histogram import Histogram, bucket_of, longest_in, merged
 
 TIMES = st.lists(st.integers(0, 10**12), min_size=1, max_size=200)
 WIDTH = 1 / 128
@@ -37,11 +37,9 @@ def test_merged_histograms_equal_one_built_from_all_samples(
     first: list[int], second: list[int]
 ) -> None:
     """It does not matter which load process measured a time."""
-    merged = histogram_of(first)
+    whole = merged([histogram_of(first), histogram_of(second)])
 
-    merged.merge(histogram_of(second))
-
-    assert merged == histogram_of(first + second)
+    assert whole == histogram_of(first + second)
 
 
 @given(st.integers(0, 10**15))

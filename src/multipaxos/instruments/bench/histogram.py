@@ -1,6 +1,7 @@
 """A latency histogram with bounded relative error."""
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 MANTISSA_BITS = 8
@@ -36,11 +37,6 @@ class Histogram:
         self.counts[bucket] = self.counts.get(bucket, 0) + count
         self.longest = max(self.longest, nanoseconds)
 
-    def merge(self, other: "Histogram") -> None:
-        """Add the samples of *other*."""
-        self.counts = dict(Counter(self.counts) + Counter(other.counts))
-        self.longest = max(self.longest, other.longest)
-
     @property
     def total(self) -> int:
         """The number of samples."""
@@ -62,3 +58,9 @@ class Histogram:
             if seen >= rank - 1e-6:
                 return min(longest_in(bucket), self.longest) / 1e9
         raise AssertionError("the last bucket holds the last rank")
+
+
+def merged(histograms: Sequence[Histogram]) -> Histogram:
+    """Return one histogram with the samples of all *histograms*."""
+    counts = sum((Counter(one.counts) for one in histograms), Counter[int]())
+    return Histogram(dict(counts), max(one.longest for one in histograms))

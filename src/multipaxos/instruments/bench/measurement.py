@@ -3,8 +3,9 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import zip_longest
 
-from multipaxos.instruments.bench.histogram import Histogram
+from multipaxos.instruments.bench.histogram import Histogram, merged
 from multipaxos.instruments.bench.machine import Usage
 from multipaxos.instruments.bench.metrics import Counts
 from multipaxos.instruments.bench.plan import Load
@@ -125,10 +126,9 @@ def measurement_of(
 
     The given *faults* are listed first.
     """
-    slices = _merged([result.slices for result in results])
-    whole = Histogram()
-    for one in slices:
-        whole.merge(one)
+    by_slice = zip_longest(*(result.slices for result in results), fillvalue=Histogram())
+    slices = [merged(histograms) for histograms in by_slice]
+    whole = merged(slices)
     seconds = max(result.seconds for result in results)
     writes = sum(result.writes for result in results)
     unknown = sum(result.unknown for result in results)
@@ -157,14 +157,6 @@ def measurement_of(
         failover=_failover(results, observed),
         faults=[*faults, *_faults(seen, unknown, counts)],
     )
-
-
-def _merged(slices_of: Sequence[Sequence[Histogram]]) -> list[Histogram]:
-    merged = [Histogram() for _ in range(max(len(slices) for slices in slices_of))]
-    for slices in slices_of:
-        for place, one in enumerate(slices):
-            merged[place].merge(one)
-    return merged
 
 
 def _work(
