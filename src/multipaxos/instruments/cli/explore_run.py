@@ -1,12 +1,10 @@
 """Run ``multipaxos explore``, and print what it finds."""
 
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
-from rich.status import Status
 
 from multipaxos.cli.entry import (
     EXIT_FAILED,
@@ -34,51 +32,41 @@ from multipaxos.trace.words.values import counted
 
 
 def explore_cases(
-    cases: Sequence[Case],
-    bug: Bug | None,
-    *,
-    jobs: int,
-    states_max: int | None,
-    path: Path | None,
+    cases: Sequence[Case], bug: Bug | None, *, jobs: int, states_max: int | None, path: Path | None
 ) -> int:
-    """
-    Explore *cases* up to the first that fails, and return its exit code.
-
-    Prints the progress and the result of each.
-    """
+    """Explore *cases* up to the first that fails, print each result, and return the exit code."""
     page = Page()
     if path is not None:
         check_replaceable(path, "the trace of an exploration", b'"engine": "exploration"')
     interrupt_at_end()
     for number, case in enumerate(cases, start=1):
+        if number > 1:
+            page.say()
         if len(cases) > 1:
             page.say(f"Part {number} of {len(cases)}")
-        code = _explore_case(page, case, bug, jobs=jobs, states_max=states_max, path=path)
-        if code:
+        _tell_case(page, case, bug)
+        found = _explore(case, jobs=jobs, states_max=states_max)
+        _tell_counts(page, found)
+        if found.violation is not None:
+            _tell_counterexample(page, case, found, path)
+            return EXIT_FAILED
+        if code := _tell_safety(page, found, bug):
             return code
-        if number < len(cases):
-            page.say()
     return 0
 
 
-def _explore_case(
-    page: Page, case: Case, bug: Bug | None, *, jobs: int, states_max: int | None, path: Path | None
-) -> int:
-    _tell_case(page, case, bug)
-    if case.warning:
-        click.echo(case.warning, err=True)
+def _explore(case: Case, *, jobs: int, states_max: int | None) -> Exploration[Any, Any]:
+    def show(progress: Progress) -> None:
+        line.update(
+            f"{progress.states:,} states, depth {progress.depth}, "
+            f"{progress.states_per_second:,.0f} states/s, {progress.memory_bytes / 1e6:,.0f} MB"
+        )
+
     try:
         with refusing(UncopiableError, UnexploredChanceError), status_line() as line:
-            show = partial(_show_progress, line)
-            found = explore(case.model, jobs=jobs, states_max=states_max, on_progress=show)
+            return explore(case.model, jobs=jobs, states_max=states_max, on_progress=show)
     except (WorkerLostError, BoundsError) as error:
         raise FailedError(sentence(error)) from error
-    _tell_counts(page, found)
-    page.say()
-    if found.violation is None:
-        return _tell_safety(page, found, bug)
-    _tell_counterexample(page, case, found, path)
-    return EXIT_FAILED
 
 
 # -- before and after ------------------------------------------------------------------------------
@@ -89,6 +77,8 @@ def _tell_case(page: Page, case: Case, bug: Bug | None) -> None:
     page.label("bounds", ", ".join(f"{name} {number}" for name, number in case.bounds.items()))
     if bug is not None:
         page.label("bug", f"{bug.name}: {bug.summary}", style=AMBER)
+    if case.warning:
+        click.echo(case.warning, err=True)
 
 
 def _tell_counts(page: Page, found: Exploration[Any, Any]) -> None:
@@ -97,6 +87,7 @@ def _tell_counts(page: Page, found: Exploration[Any, Any]) -> None:
     page.label("depth", f"{found.depth}, the longest of the shortest paths to a state")
     page.label("speed", f"{found.states_per_second:,.0f} states/s, {found.seconds:.1f} s in total")
     page.label("memory", f"{found.bytes_per_state:.0f} bytes per state")
+    page.say()
 
 
 def _tell_safety(page: Page, found: Exploration[Any, Any], bug: Bug | None) -> int:
@@ -142,13 +133,3 @@ def _tell_counterexample(
     if path is not None:
         page.say()
         page.say(f"wrote {path}")
-
-
-# -- while it runs ---------------------------------------------------------------------------------
-
-
-def _show_progress(line: Status, progress: Progress) -> None:
-    line.update(
-        f"{progress.states:,} states, depth {progress.depth}, "
-        f"{progress.states_per_second:,.0f} states/s, {progress.memory_bytes / 1e6:,.0f} MB"
-    )
