@@ -15,8 +15,7 @@ from multipaxos.cli.parameters import read_user_text
 from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import INDENT, WIDTH_MAX, Page, labelled
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
-from multipaxos.instruments.practice.catalogue import ExerciseError, exercises
-from multipaxos.instruments.practice.exercise import Exercises
+from multipaxos.instruments.practice.catalogue import ExerciseError, exercises, find_exercise
 from multipaxos.instruments.practice.grading import HEAD, as_csv, grade
 from multipaxos.instruments.practice.progress import note_progress, progress
 from multipaxos.instruments.practice.subprocess_check import check_apart
@@ -45,6 +44,7 @@ STYLES = {
 @click.argument("action", metavar="[start|check|grade]", required=False)
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--csv", "is_csv", is_flag=True, help="Print grades for a spreadsheet.")
+@refusing(ExerciseError)
 def practice(action: str | None, names: tuple[str, ...], is_csv: bool) -> None:
     """
     List the exercises, and your progress in the current folder.
@@ -62,45 +62,39 @@ def practice(action: str | None, names: tuple[str, ...], is_csv: bool) -> None:
     """
     if is_csv and action != "grade":
         raise BadInputError("--csv is only for grades: use it with 'practice grade FOLDER'.")
-    with refusing(ExerciseError):
-        known = exercises()
     match action, names:
         case None, ():
-            _list(known)
+            _list()
         case "start", (name,):
-            _start(known, _known(known, name))
+            _start(_known(name))
         case "check", (name,):
-            _check(known, _known(known, name))
+            _check(_known(name))
         case "grade", (folder, *wanted):
-            _grade(known, Path(folder), [_known(known, name) for name in wanted], is_csv=is_csv)
+            _grade(Path(folder), [_known(name) for name in wanted], is_csv=is_csv)
         case _:
             raise BadInputError(USAGE.format(typed=printable(" ".join([action or "", *names]))))
 
 
-def _known(exercises: Exercises, typed: str) -> str:
+def _known(typed: str) -> str:
     """Return the exercise that the user *typed*, perhaps as its file name."""
-    name = typed.removesuffix(".py")
-    if name not in exercises:
-        raise BadInputError(
-            f'There is no exercise "{printable(name)}"; choose from: {", ".join(exercises)}.'
-        )
+    find_exercise(name := typed.removesuffix(".py"))
     return name
 
 
-def _start(exercises: Exercises, name: str) -> None:
+def _start(name: str) -> None:
     path = Path(f"{name}.py")
     if os.path.lexists(path):
         raise BadInputError(
             f"{path} exists, so it was not overwritten. To start over, rename it first."
         )
     with writing(path), path.open("x", encoding="utf-8") as file:
-        file.write(exercises[name].skeleton)
-    functions = ", ".join(exercises[name].functions)
+        file.write(find_exercise(name).skeleton)
+    functions = ", ".join(find_exercise(name).functions)
     click.echo(f"Wrote {path}: read it, and write {functions}.")
     click.echo(f"Then: multipaxos practice check {name}")
 
 
-def _check(exercises: Exercises, name: str) -> None:
+def _check(name: str) -> None:
     path = Path(f"{name}.py")
     if not path.exists():
         raise BadInputError(
@@ -117,26 +111,26 @@ def _check(exercises: Exercises, name: str) -> None:
         check_replaceable(script, f"a run of {path}", f"# What {path}".encode(), FailedError)
         with writing(script):
             script.write_text(assessment.script, encoding="utf-8")
-    following = next((other for other in exercises if not Path(f"{other}.py").exists()), "")
+    following = next((other for other in exercises() if not Path(f"{other}.py").exists()), "")
     tell_assessment(assessment, printed=printed, script=script, following=following)
     sys.exit(0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED)
 
 
-def _list(exercises: Exercises) -> None:
+def _list() -> None:
     """Print the exercises: name, title, and the user's progress."""
-    rows = [(name, each.title, progress(Path(), name)) for name, each in exercises.items()]
+    rows = [(name, each.title, progress(Path(), name)) for name, each in exercises().items()]
     _tell_table([("exercise", "what you write", "progress"), *rows])
     name, _, so_far = next((row for row in rows if row[2] != Outcome.RIGHT), ("", "", ""))
     if name:
         click.echo(f"\nNext: multipaxos practice {'check' if so_far else 'start'} {name}")
 
 
-def _grade(exercises: Exercises, folder: Path, names: Sequence[str], *, is_csv: bool) -> None:
+def _grade(folder: Path, names: Sequence[str], *, is_csv: bool) -> None:
     """Print the grades of the solutions in *folder*, and how many are right."""
     if not folder.is_dir():
         shown = printable(str(folder))
         raise BadInputError(f"{shown} is not a folder: name the one with the students' solutions.")
-    grades = grade(folder, exercises, names)
+    grades = grade(folder, exercises(), names)
     if is_csv:
         click.echo(as_csv(grades), nl=False)
         return

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.practice.exercise import Exercise, Exercises
+from multipaxos.trace import printable
 
 OURS = Path(__file__).with_name("exercises")
 VARIABLE = "MULTIPAXOS_EXERCISES"
@@ -27,7 +28,9 @@ def find_exercise(name: str) -> Exercise:
     """Return the exercise called *name*. Raises ExerciseError."""
     found = exercises()
     if name not in found:
-        raise ExerciseError(f"There is no exercise {name!r}; choose from: {', '.join(found)}.")
+        raise ExerciseError(
+            f'There is no exercise "{printable(name)}"; choose from: {", ".join(found)}.'
+        )
     return found[name]
 
 
