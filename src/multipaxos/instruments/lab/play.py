@@ -12,6 +12,7 @@ from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of, script_in
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
 from multipaxos.trace import printable
+from multipaxos.trace.words.values import clipped
 
 LINES_MAX = 2_000
 LINE_LENGTH_MAX = 2_000
@@ -156,9 +157,5 @@ def _too_long(line: Line, why: str) -> ScriptError:
 
 
 def _refused(line: Line, why: object) -> ScriptError:
-    return ScriptError(f"line {line.number}, {_shown(line.command)}: {why}")
-
-
-def _shown(command: str) -> str:
-    shown = printable(command[:SHOWN_LENGTH_MAX])
-    return shown if len(command) <= SHOWN_LENGTH_MAX else f"{shown}..."
+    shown = clipped(printable(line.command), SHOWN_LENGTH_MAX)
+    return ScriptError(f"line {line.number}, {shown}: {why}")
