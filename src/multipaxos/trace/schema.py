@@ -212,17 +212,6 @@ _CONSTRAINTS = {"refused": _check_refusal, "trace": _check_quorums}
 """The checks between the fields of an event, by kind."""
 
 
-def check_header(event: TraceEvent) -> None:
-    """Raise TraceError unless *event* is the header of a trace of this version."""
-    if event.kind != "trace":
-        raise TraceError("a trace begins with an event of kind 'trace', which says its version")
-    version = event.fields.get("version")
-    if version != VERSION or isinstance(version, bool):
-        raise TraceError(
-            f"it is a trace of version {version!r}; this program reads version {VERSION}"
-        )
-
-
 def check_trace(events: Iterable[TraceEvent]) -> Iterator[TraceEvent]:
     """
     Validate and yield *events*; the first must be a header.
@@ -241,9 +230,15 @@ def check_trace(events: Iterable[TraceEvent]) -> Iterator[TraceEvent]:
 
 
 def check_next(event: TraceEvent, *, is_first: bool) -> None:
-    """Raise TraceError unless *event* may come next; the first one must be a header."""
-    if is_first or event.kind == "trace":
-        check_header(event)
+    """Raise TraceError unless *event* may come next; the first must be a header of this version."""
+    if event.kind == "trace":
+        version = event.fields.get("version")
+        if version != VERSION or isinstance(version, bool):
+            raise TraceError(
+                f"it is a trace of version {version!r}; this program reads version {VERSION}"
+            )
+    elif is_first:
+        raise TraceError("a trace begins with an event of kind 'trace', which says its version")
     check_event(event)
 
 
