@@ -1,6 +1,6 @@
 """From trace events to the steps of a diagram."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from multipaxos.instruments.diagram.index import (
@@ -32,6 +32,13 @@ from multipaxos.trace.words.values import BRIEF_VALUE_MAX, brief, call, text
 NOTES = {kind: words.note for kind, words in EVENTS.items() if words.note is not None}
 NOTED_LATER = NOTES.keys() - {"saved", "timer set", *TRIGGERS}
 """Notes that follow their event's save, so that their row can carry the save mark."""
+CONDITIONS: dict[Life, tuple[Collection[str], Collection[str]]] = {
+    Life.DOWN: ({"crashed", "stopped", "halted"}, {"started"}),
+    Life.PAUSED: ({"paused"}, {"resumed", "started"}),
+    Life.TRUSTING: ({"lease began"}, {"lease ended", "started"}),
+    Life.OUTSIDE: ((), ()),
+}
+"""The kinds of events that begin and end each condition. A lifeline shows the first that holds."""
 
 
 def stage(events: Iterable[TraceEvent]) -> Scene:
@@ -63,10 +70,7 @@ class _Stager:
         self.index = TraceIndex(events)
         self.renewals = renewals_in(events)
         self.link: int | None = None
-        self.down: set[str] = set()
-        self.paused: set[str] = set()
-        self.trusting: set[str] = set()
-        self.outside: set[str] = set()
+        self.servers_in: dict[Life, set[str]] = {life: set() for life in CONDITIONS}
         self.lives = self._lives()
         self._tags: dict[int, int] = {}
         self._unmarked: dict[str, int] = {}
@@ -212,10 +216,10 @@ class _Stager:
         if self._changed_in is not None and charter["since"] <= self._changed_in:
             return
         is_first, self._changed_in = self._changed_in is None, charter["since"]
-        self.outside = {*self.index.servers} - {*voters_in(charter)}
+        outside = self.servers_in[Life.OUTSIDE] = {*self.index.servers} - {*voters_in(charter)}
         self.lives = self._lives()
         # Skip the first banner if all servers are members.
-        if self.outside or not is_first:
+        if outside or not is_first:
             since = "" if is_first else f"from link {charter['since'] + 1} on "
             words = f"{since}{text(event.fields['text'])}"
             yield Banner(**self._placed(place), words=words, kind=BannerKind.MEMBERS)
@@ -256,7 +260,7 @@ class _Stager:
         fields = event.fields
         match event.kind:
             case "lease began":
-                return RENEWAL if event.server in self.trusting else ""
+                return RENEWAL if event.server in self.servers_in[Life.TRUSTING] else ""
             case "foreign lease":
                 before = self._respected.get(event.server)
                 self._respected[event.server] = fields["master"]
@@ -273,39 +277,18 @@ class _Stager:
     # -- server conditions -------------------------------------------------------------------------
 
     def _live(self, event: TraceEvent) -> None:
-        server = {event.server}
-        match event.kind:
-            case "crashed" | "stopped" | "halted":
-                self.down |= server
-                self.trusting -= server
-                self._respected.pop(event.server, None)
-            case "started":
-                self.down -= server
-                self.paused -= server
-                self.trusting -= server
-            case "paused":
-                self.paused |= server
-            case "resumed":
-                self.paused -= server
-            case "lease began":
-                self.trusting |= server
-            case "lease ended":
-                self.trusting -= server
-            case _:
-                return
+        for life, (beginnings, ends) in CONDITIONS.items():
+            if event.kind in beginnings:
+                self.servers_in[life].add(event.server)
+            elif event.kind in ends:
+                self.servers_in[life].discard(event.server)
+        if event.kind == "started":
+            self._respected.pop(event.server, None)
         self.lives = self._lives()
 
     def _lives(self) -> Mapping[str, Life]:
-        return {uid: self._life(uid) for uid in self.index.servers}
-
-    def _life(self, uid: str) -> Life:
-        if uid in self.down:
-            return Life.DOWN
-        if uid in self.paused:
-            return Life.PAUSED
-        if uid in self.trusting:
-            return Life.TRUSTING
-        return Life.OUTSIDE if uid in self.outside else Life.UP
+        held = {uid: life for life in reversed(CONDITIONS) for uid in self.servers_in[life]}
+        return dict.fromkeys(self.index.servers, Life.UP) | held
 
     def _mark(self, server: str) -> bool:
         return self._unmarked.pop(server, None) is not None
