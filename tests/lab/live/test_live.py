@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from multipaxos.instruments.lab.live import LiveCluster
-from multipaxos.instruments.lab.live.stream import SETTLE_SECONDS, Stream
-from multipaxos.instruments.lab.live.tail import TraceTail
+from multipaxos.instruments.lab.live.stream import SETTLE_SECONDS, Stream, TraceTail
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.trace import TraceEvent, plain
 from multipaxos.trace.events import VERSION
@@ -141,7 +140,7 @@ def test_a_line_longer_than_a_block_is_read_as_a_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And the lines behind it."""
-    monkeypatch.setattr("multipaxos.instruments.lab.live.tail.BLOCK_BYTES_MAX", 10)
+    monkeypatch.setattr("multipaxos.instruments.lab.live.stream.BLOCK_BYTES_MAX", 10)
     path = tmp_path / "A.ndjson"
     lines = [format_line(event(seconds)).encode() + b"\n" for seconds in (1.0, 2.0)]
     path.write_bytes(b"".join(lines))

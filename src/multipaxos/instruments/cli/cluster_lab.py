@@ -19,8 +19,7 @@ from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.lab_page import open_lab
 from multipaxos.instruments.cli.processes import take_ends
 from multipaxos.instruments.lab.live import LiveCluster
-from multipaxos.instruments.lab.live.stream import Stream
-from multipaxos.instruments.lab.live.tail import TraceTail
+from multipaxos.instruments.lab.live.stream import Stream, TraceTail
 from multipaxos.instruments.lab.service import Service
 from multipaxos.machines.register import Register
 from multipaxos.system.clock import boot_seconds

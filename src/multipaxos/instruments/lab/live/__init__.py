@@ -1,7 +1,7 @@
 """
 Watch a running cluster of real processes, and inject faults by hand.
 
-Reading order: tail, stream, cluster.
+Reading order: stream, cluster.
 """
 
 from multipaxos.instruments.lab.live.cluster import LiveCluster, Processes
