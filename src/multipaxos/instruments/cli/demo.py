@@ -8,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED
-from multipaxos.instruments.cli.demo_cluster import DemoCluster, StepFailedError
+from multipaxos.cli.entry import EXIT_FAILED, FailedError
+from multipaxos.instruments.cli.demo_cluster import DemoCluster
 from multipaxos.instruments.cli.demo_steps import STEPS
 from multipaxos.instruments.cli.narration import INDENT, Narrator
 from multipaxos.instruments.cli.processes import has_colour, interrupt_once
@@ -41,7 +41,7 @@ def _run(narrator: Narrator) -> int:
             narrator.step(number, title)
             try:
                 play(cluster, narrator)
-            except StepFailedError as error:
+            except FailedError as error:
                 narrator.say(f"Step {number} failed: {error}.", f"bold {RED}", head=INDENT)
                 return EXIT_FAILED
     verified = f"All {len(STEPS)} steps were verified by asking the servers."

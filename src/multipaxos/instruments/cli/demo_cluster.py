@@ -9,6 +9,7 @@ from rich.text import Text
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen
+from multipaxos.cli.entry import FailedError
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
@@ -25,10 +26,6 @@ WAIT_SECONDS_MAX = 120.0
 HISTORY_COUNT = 1000
 
 T = TypeVar("T")
-
-
-class StepFailedError(Exception):
-    """A step did not go as announced; the message says why."""
 
 
 class DemoCluster(AbstractContextManager["DemoCluster"]):
@@ -88,7 +85,7 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
         with self._client(uid) as client:
             outcome = client.execute(*command, timeout_seconds=WAIT_SECONDS_MAX)
         if not isinstance(outcome, Chosen):
-            raise StepFailedError(f"server {uid} did not apply the update: {outcome}")
+            raise FailedError(f"server {uid} did not apply the update: {outcome}")
         return outcome
 
     def history(self, uid: str) -> list[HistoryLink]:
@@ -100,7 +97,7 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
         """Return the first true result of *find*; fail the step if none comes in time."""
         if found := wait_until(find, seconds=WAIT_SECONDS_MAX):
             return found
-        raise StepFailedError(f"{otherwise} in {WAIT_SECONDS_MAX:.0f} seconds")
+        raise FailedError(f"{otherwise} in {WAIT_SECONDS_MAX:.0f} seconds")
 
     def wait_for_status(
         self, uid: str, condition: Callable[[dict[str, Any]], bool], otherwise: str
@@ -142,4 +139,4 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
 def check(holds: bool, otherwise: str) -> None:
     """Fail the step with the message *otherwise* unless the claim *holds*."""
     if not holds:
-        raise StepFailedError(otherwise)
+        raise FailedError(otherwise)
