@@ -39,7 +39,7 @@ def test_the_real_clock_takes_seconds() -> None:
     fired: list[float] = []
     clock = BootTimeClock(reactor, seconds=reactor.seconds)
 
-    clock.call_later(1.0, lambda: fired.append(clock.seconds()))
+    clock.call_at(clock.seconds() + 1.0, lambda _: fired.append(clock.seconds()), "lease")
     reactor.advance(0.9)
     before = list(fired)
     reactor.advance(0.1)

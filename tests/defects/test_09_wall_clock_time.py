@@ -28,7 +28,7 @@ def test_a_jump_of_the_reactors_time_fires_nothing_early() -> None:
     boot = [500.0]
     fired: list[float] = []
     clock = BootTimeClock(reactor, seconds=lambda: boot[0])
-    clock.call_later(10.0, lambda: fired.append(boot[0]))
+    clock.call_at(clock.seconds() + 10.0, lambda _: fired.append(boot[0]), "lease")
 
     boot[0] += 1.0
     reactor.advance(3600.0)
@@ -47,7 +47,7 @@ def test_a_real_reactor_counts_boot_time() -> None:
     reactor = IdleReactor()
     make_count(reactor, lambda: boot[0])
     clock = BootTimeClock(reactor, seconds=lambda: boot[0])
-    clock.call_later(10.0, lambda: fired.append(boot[0]))
+    clock.call_at(clock.seconds() + 10.0, lambda _: fired.append(boot[0]), "lease")
 
     boot[0] += 9.0
     reactor.runUntilCurrent()

@@ -21,7 +21,7 @@ class TwoClocks:
         self.clock = BootTimeClock(self.reactor, seconds=lambda: self.boot_seconds)
         self.fired: list[float] = []
 
-    def fire(self) -> None:
+    def fire(self, _key: str) -> None:
         """Note when an action runs."""
         self.fired.append(self.clock.seconds())
 
@@ -62,7 +62,7 @@ def test_the_lease_clock_counts_suspended_time(
 def test_an_action_runs_once_when_it_is_due() -> None:
     """Neither before nor twice."""
     two = TwoClocks()
-    two.clock.call_later(2.0, two.fire)
+    two.clock.call_at(1002.0, two.fire, "lease")
 
     two.advance(reactor=1.9, boot=1.9)
     assert two.fired == []
@@ -76,7 +76,7 @@ def test_an_action_runs_once_when_it_is_due() -> None:
 def test_a_reactor_that_wakes_too_early_does_not_shorten_a_lease() -> None:
     """The wall clock may jump ahead by an hour: the action waits for the machine's own time."""
     two = TwoClocks()
-    two.clock.call_later(2.0, two.fire)
+    two.clock.call_at(1002.0, two.fire, "lease")
 
     two.advance(reactor=3600, boot=0.5)
     two.advance(reactor=1.4, boot=1.4)
@@ -88,7 +88,7 @@ def test_a_reactor_that_wakes_too_early_does_not_shorten_a_lease() -> None:
 def test_after_a_suspension_the_action_runs_at_once() -> None:
     """No more delay is added after the machine slept through the deadline."""
     two = TwoClocks()
-    two.clock.call_later(2.0, two.fire)
+    two.clock.call_at(1002.0, two.fire, "lease")
 
     two.advance(reactor=2.0, boot=500.0)
 
@@ -99,7 +99,7 @@ def test_after_a_suspension_the_action_runs_at_once() -> None:
 def test_an_action_that_is_due_runs_in_the_next_turn(delay_seconds: float) -> None:
     """Never inside the call itself, and never refused."""
     two = TwoClocks()
-    two.clock.call_later(delay_seconds, two.fire)
+    two.clock.call_at(1000.0 + delay_seconds, two.fire, "lease")
     assert two.fired == []
 
     two.advance(reactor=0, boot=0)
@@ -110,11 +110,11 @@ def test_an_action_that_is_due_runs_in_the_next_turn(delay_seconds: float) -> No
 def test_a_cancelled_action_never_runs() -> None:
     """Also not after the reactor woke us too early; and cancelling again does nothing."""
     two = TwoClocks()
-    cancel = two.clock.call_later(2.0, two.fire)
+    two.clock.call_at(1002.0, two.fire, "lease")
     two.advance(reactor=2.0, boot=1.0)
 
-    cancel()
-    cancel()
+    two.clock.cancel("lease")
+    two.clock.cancel("lease")
     two.advance(reactor=100, boot=100)
 
     assert two.fired == []
@@ -124,10 +124,10 @@ def test_a_cancelled_action_never_runs() -> None:
 def test_cancelling_a_finished_action_does_nothing() -> None:
     """The driver need not know whether the timer has fired."""
     two = TwoClocks()
-    cancel = two.clock.call_later(1.0, two.fire)
+    two.clock.call_at(1001.0, two.fire, "lease")
     two.advance(reactor=1, boot=1)
 
-    cancel()
+    two.clock.cancel("lease")
 
     assert len(two.fired) == 1
 
@@ -136,16 +136,28 @@ def test_an_action_may_cancel_itself_and_set_another() -> None:
     """As a timer does that starts anew when it fires."""
     two = TwoClocks()
 
-    def again() -> None:
-        cancel()
-        two.clock.call_later(1.0, two.fire)
+    def again(_key: str) -> None:
+        two.clock.cancel("lease")
+        two.clock.call_at(1002.0, two.fire, "lease")
 
-    cancel = two.clock.call_later(1.0, again)
+    two.clock.call_at(1001.0, again, "lease")
 
     two.advance(reactor=1, boot=1)
     two.advance(reactor=1, boot=1)
 
     assert two.fired == [1002.0]
+
+
+def test_a_call_replaces_the_earlier_one_for_its_key() -> None:
+    """Even one that is due in the same turn: a timer that was restarted must not fire early."""
+    two = TwoClocks()
+    two.clock.call_at(1002.0, two.fire, "lease")
+    two.clock.call_at(1001.0, lambda _: two.clock.call_at(1005.0, two.fire, "lease"), "renewal")
+
+    two.advance(reactor=3, boot=3)
+    two.advance(reactor=2, boot=2)
+
+    assert two.fired == [1005.0]
 
 
 def test_a_real_reactor_is_made_to_count_boot_time() -> None:
@@ -159,7 +171,7 @@ def test_a_real_reactor_is_made_to_count_boot_time() -> None:
     make_count(reactor, seconds)
     clock = BootTimeClock(reactor, seconds=seconds)
     fired: list[str] = []
-    clock.call_later(10.0, lambda: fired.append("fired"))
+    clock.call_at(15.0, fired.append, "fired")
 
     reactor.runUntilCurrent()
     assert fired == []

@@ -121,7 +121,8 @@ class WatchedDriver(Driver):
 
     def plan_look(self) -> None:
         """Look again after the time that a real server waits."""
-        self.clock.call_later(self.replica.settings.retransmit_seconds, self.look)
+        deadline = self.clock.seconds() + self.replica.settings.retransmit_seconds
+        self.clock.call_at(deadline, WatchedDriver.look, self)
 
     def look(self) -> None:
         """Look, for as long as the server runs."""

@@ -136,7 +136,7 @@ class TwinDriver(Driver):
     def timers_changed(self, outbox: Outbox) -> list[tuple[Timer, float | None]]:
         """Return the changes of timers in order, but no cancellation of one that does not run."""
         changes = outbox.timers.items()
-        return [(timer, at) for timer, at in changes if at is not None or timer in self._timers]
+        return [(timer, at) for timer, at in changes if at is not None or timer in self._deadlines]
 
     def take_outbox(self) -> Outbox:
         """Return the server's outbox, if the twin has the same."""

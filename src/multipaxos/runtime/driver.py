@@ -48,6 +48,9 @@ SUSPECTING = frozenset(
 DELAY_SECONDS_MAX = 60.0
 """... and they wait for busy peers, but not for longer than this."""
 
+_START, _SAVE = object(), object()
+"""The clock's keys for the driver's own waits, which no timer's name can equal."""
+
 
 class Observer(Protocol):
     """Observes a driver without changing anything: a trace writer or a checker."""
@@ -84,9 +87,10 @@ class Driver:
     """
     Runs one server's protocol object on its ports.
 
-    State: each running timer's deadline, and the function that cancels it; *is_saving*, true during
-    a save and its early effects; *halted*, true once it neither handles nor causes events; and
-    *halted_for_good*, true if the protocol asked for the halt, so that a restart would not help.
+    State: each running timer's deadline; *is_starting*, true while the protocol waits for the
+    alarm; *is_saving*, true during a save and its early effects; *halted*, true once it neither
+    handles nor causes events; and *halted_for_good*, true if the protocol asked for the halt, so
+    that a restart would not help.
     Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
     protocol marks as early.
 
@@ -121,26 +125,21 @@ class Driver:
         self.alarm = alarm
         self.halted = False
         self.halted_for_good = False
+        self.is_starting = False
         self.is_saving = False
         self.event_began = 0.0
         """When the current event began; its timers count from then."""
-        self._timers: dict[Timer, tuple[float, Callable[[], None]]] = {}
+        self._deadlines: dict[Timer, float] = {}
         self._save_seconds = 0.0
         self._slow_seconds = SLOW_SECONDS
-        self._background: tuple[Outbox, Callable[[], None]] | None = None
+        self._background: Outbox | None = None
         self._backlog: deque[Callable[[], None]] = deque()
         self._arrived: list[Envelope] = []
-        self._cancel_late_start: Callable[[], None] | None = None
 
     @property
     def is_busy(self) -> bool:
         """Whether a new request would have to wait for a save, or for the link in flight."""
         return self.is_saving or bool(self.replica.paxos.asked_to_accept)
-
-    @property
-    def is_starting(self) -> bool:
-        """Whether the protocol still waits for the alarm."""
-        return self._cancel_late_start is not None
 
     def start(self) -> None:
         """Start the protocol; first give the peers a moment to expose an old copy of the disk."""
@@ -194,9 +193,8 @@ class Driver:
         """
         self.halted = True
         self._end_wait()
-        for _, cancel in self._timers.values():
-            cancel()
-        self._timers.clear()
+        _each(self.clock.cancel, self._deadlines)
+        self._deadlines.clear()
         self.wait_for_save()
         if self.worker is not None:
             self.worker.close()
@@ -205,14 +203,14 @@ class Driver:
 
     def seconds_left(self, timer: Timer) -> float:
         """Return the seconds until *timer* expires; zero or less if it is not running."""
-        running = self._timers.get(timer)
-        return 0.0 if running is None else running[0] - self.clock.seconds()
+        deadline = self._deadlines.get(timer)
+        return 0.0 if deadline is None else deadline - self.clock.seconds()
 
     def run(self, event: Callable[[*Ts], None], *arguments: *Ts) -> None:
         """Call *event*, a method of the protocol object, and perform its effects."""
         if self.halted:
             return
-        if self._background or self._cancel_late_start:
+        if self._background or self.is_starting:
             self._backlog.append(partial(self.run, event, *arguments))
             return
         assert not self.is_saving, "SavedBeforeSent: an event began during another's save"
@@ -248,7 +246,7 @@ class Driver:
     def wait_for_save(self) -> None:
         """Return when no save runs in the background."""
         while self._background is not None:
-            self._finish_save(self._background[0])
+            self._finish_save(self._background)
 
     def _stop_for_fault(self) -> None:
         # A bug has left an event half done. Nothing may be built on that state.
@@ -343,29 +341,28 @@ class Driver:
 
     def _change_timers(self, timers: Mapping[Timer, float | None], started_at: float) -> None:
         for timer, seconds in timers.items():
-            if running := self._timers.pop(timer, None):
-                running[1]()
             if seconds is not None:
-                deadline = started_at + seconds
-                delay, fire = deadline - self.clock.seconds(), partial(self._fire, timer)
-                self._timers[timer] = deadline, self.clock.call_later(delay, fire)
+                deadline = self._deadlines[timer] = started_at + seconds
+                self.clock.call_at(deadline, self._fire, timer)
                 if self.observer is not None:
                     self.observer.timer_set(timer, seconds)
-            elif running and self.observer is not None:
-                self.observer.timer_cancelled(timer)
+            elif timer in self._deadlines:
+                del self._deadlines[timer]
+                self.clock.cancel(timer)
+                if self.observer is not None:
+                    self.observer.timer_cancelled(timer)
 
     def _fire(self, timer: Timer) -> None:
-        running = self._timers[timer]
+        self.clock.cancel(timer)  # A lease may be found over before the clock calls.
         if self._background is not None:
-            self._backlog.append(partial(self._fire_if_unchanged, timer, running))
+            self._backlog.append(partial(self._fire_if_unchanged, timer, self._deadlines[timer]))
             return
         if timer in SUSPECTING and (seconds := self.host.peers_busy_seconds()) > 0:
-            seconds = min(seconds, DELAY_SECONDS_MAX + self.seconds_left(timer))
-            if seconds > 0:
-                cancel = self.clock.call_later(seconds, partial(self._fire, timer))
-                self._timers[timer] = running[0], cancel
+            now, latest = self.clock.seconds(), self._deadlines[timer] + DELAY_SECONDS_MAX
+            if now < latest:
+                self.clock.call_at(min(now + seconds, latest), self._fire, timer)
                 return
-        del self._timers[timer]
+        del self._deadlines[timer]
         if self.observer is not None:
             self.observer.timer_fired(timer)
         self.run(self.replica.timeout, timer)
@@ -376,8 +373,7 @@ class Driver:
         if self.seconds_left(lease) > 0:
             self.run(_each, self.replica.release_read, reads)
             return
-        if lease in self._timers:
-            self._timers[lease][1]()
+        if lease in self._deadlines:
             self._fire(lease)
         self.run(_each, self.replica.retry_read, reads)
 
@@ -388,7 +384,8 @@ class Driver:
         self._send([alarm.question(uid, now) for uid in self.replica.peers if alarm.awaits(uid)])
         if alarm.wait_seconds:
             go_on = partial(self._ask, alarm, asks_left - 1) if asks_left > 1 else self._begin
-            self._cancel_late_start = self.clock.call_later(alarm.wait_seconds / ASKS, go_on)
+            self.is_starting = True
+            self.clock.call_at(now + alarm.wait_seconds / ASKS, lambda _: go_on(), _START)
         else:
             self._begin()
 
@@ -398,7 +395,7 @@ class Driver:
             uid = envelope.sender
             if alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):
                 self._send([alarm.question(uid, now)])
-        if self._cancel_late_start is not None:
+        if self.is_starting:
             if not alarm.awaits_answers:
                 self._begin()
         elif alarm.witness is not None:
@@ -416,9 +413,8 @@ class Driver:
         self._work_off_backlog()
 
     def _end_wait(self) -> None:
-        cancel, self._cancel_late_start = self._cancel_late_start, None
-        if cancel is not None:
-            cancel()
+        self.is_starting = False
+        self.clock.cancel(_START)
 
     # -- saving in the background ------------------------------------------------------------------
 
@@ -426,7 +422,8 @@ class Driver:
         assert outbox.save is not None
         finish = partial(self._finish_save, outbox)
         patience = LONG_PATIENCE_SECONDS if outbox.is_save_long else PATIENCE_SECONDS
-        self._background = outbox, self.clock.call_later(patience, finish)
+        self._background = outbox
+        self.clock.call_at(self.clock.seconds() + patience, lambda _: finish(), _SAVE)
         worker.begin(partial(self._timed_save, outbox.save), finish)
         # Anything that sees the new state must also have seen the changes that led to it.
         changes, outbox.changes = outbox.changes, ()
@@ -434,11 +431,10 @@ class Driver:
 
     def _finish_save(self, outbox: Outbox) -> None:
         """Wait for the save of *outbox*, perform the other effects, and work off the backlog."""
-        if self._background is None or self._background[0] is not outbox:
+        if self._background is not outbox:
             return
-        (_, cancel), self._background = self._background, None
-        cancel()
-        worker = self.worker
+        worker, self._background = self.worker, None
+        self.clock.cancel(_SAVE)
         assert worker is not None, "only a worker saves in the background"
         assert outbox.save is not None
         try:
@@ -466,9 +462,9 @@ class Driver:
         arrived, self._arrived = self._arrived, []
         self.receive(*arrived)
 
-    def _fire_if_unchanged(self, timer: Timer, running: object) -> None:
+    def _fire_if_unchanged(self, timer: Timer, deadline: float) -> None:
         # An event before this one may have restarted the timer, or stopped it.
-        if self._timers.get(timer) is running:
+        if self._deadlines.get(timer) == deadline:
             self._fire(timer)
 
 

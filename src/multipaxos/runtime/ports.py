@@ -1,14 +1,16 @@
 """The ports through which the driver acts; each has a twin in the simulator."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from multipaxos.chain.effects import Answer, Applied, Changes, Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link
 from multipaxos.chain.messages import Envelope
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.charter import Charter
+
+K = TypeVar("K", bound=Hashable)
 
 
 class StorageError(MultipaxosError):
@@ -73,8 +75,11 @@ class Clock(Protocol):
     def seconds(self) -> float:
         """Return the current time, counting any time that the machine was suspended."""
 
-    def call_later(self, delay_seconds: float, action: Callable[[], None]) -> Callable[[], None]:
-        """Call *action* after *delay_seconds*, which may be negative; return what cancels it."""
+    def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
+        """Call ``action(key)`` once *deadline* has passed, instead of an earlier call for *key*."""
+
+    def cancel(self, key: Hashable) -> None:
+        """Cancel the call for *key*, if there is one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

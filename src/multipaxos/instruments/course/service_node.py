@@ -4,14 +4,13 @@ import random
 import sys
 from collections.abc import Callable
 from functools import partial
-from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 from typing_extensions import override
 
-from multipaxos.chain.effects import Answer, Save
+from multipaxos.chain.effects import Answer, Save, Timer
 from multipaxos.chain.links import Chosen, DurableState, RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Membership, Settings
@@ -40,7 +39,6 @@ class ServiceNode(Node):
     @override
     def on_start(self, disk: Body) -> None:
         self._actions: dict[str, Callable[[], None]] = {}
-        self._timer_names = map(str, count(1))
         self._requests: dict[RequestID, Body] = {}
         replica = REPLICA_CLASS(
             membership=Membership(cluster=CLUSTER, uid=self.name, servers=tuple(self.nodes)),
@@ -50,7 +48,11 @@ class ServiceNode(Node):
             rng=random.Random(random.random()),
         )
         ports: Any = SimpleNamespace(
-            send=self._send, save=self._save, seconds=lambda: self.now, call_later=self._call_later
+            send=self._send,
+            save=self._save,
+            seconds=lambda: self.now,
+            call_at=self._call_at,
+            cancel=self._cancel,
         )
         self._driver = Driver(
             replica,
@@ -92,11 +94,13 @@ class ServiceNode(Node):
     def _save(self, save: Save) -> None:
         self.save("state", codec.encode_state(save.state).decode())
 
-    def _call_later(self, seconds: float, action: Callable[[], None]) -> Callable[[], None]:
-        name = next(self._timer_names)
-        self._actions[name] = action
-        self.set_timer(name, seconds)
-        return partial(self.cancel_timer, name)
+    def _call_at(self, deadline: float, action: Callable[[Timer], None], timer: Timer) -> None:
+        self._actions[timer] = partial(action, timer)
+        self.set_timer(timer, deadline - self.now)
+
+    def _cancel(self, timer: Timer) -> None:
+        if self._actions.pop(timer, None):
+            self.cancel_timer(timer)
 
     def _answer(self, answer: Answer) -> None:
         request, outcome = self._requests[answer.request_id], answer.outcome

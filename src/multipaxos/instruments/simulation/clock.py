@@ -3,14 +3,15 @@
 import heapq
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from composable_paxos import PeerID
 
+K = TypeVar("K", bound=Hashable)
 Action: TypeAlias = Callable[[], None]
 
 
@@ -150,6 +151,7 @@ class SimulatedClock:
         self._own_origin = origin_seconds
         self._calls: dict[int, tuple[float, Planned, Action]] = {}
         self._next_call = 0
+        self._call_for: dict[Hashable, int] = {}
         self._stalls: list[tuple[int, Action]] = []
         self.in_event = False
         """Whether the server reads this clock now; an observer's readings do not count."""
@@ -191,6 +193,17 @@ class SimulatedClock:
         self._next_call += 1
         self._plan(call, self.peek() + delay_seconds, action)
         return partial(self._cancel, call)
+
+    def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
+        """Call ``action(key)`` at *deadline*, instead of an earlier call for *key*."""
+        self.cancel(key)
+        self.call_later(deadline - self.seconds(), partial(action, key))
+        self._call_for[key] = self.last_call
+
+    def cancel(self, key: Hashable) -> None:
+        """Cancel the call for *key*, if there is one."""
+        if key in self._call_for:
+            self._cancel(self._call_for.pop(key))
 
     @property
     def last_call(self) -> int:

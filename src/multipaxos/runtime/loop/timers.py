@@ -1,13 +1,13 @@
 """Timers on the reactor that count boot time, not the time of day."""
 
-from collections.abc import Callable
-from functools import partial
-from itertools import count
+from collections.abc import Callable, Hashable
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
 from multipaxos.system.clock import boot_seconds
+
+K = TypeVar("K", bound=Hashable)
 
 
 class BootTimeClock:
@@ -22,19 +22,20 @@ class BootTimeClock:
         """Take the time from *seconds* and let *reactor* wake us."""
         self.seconds = seconds
         self._reactor = reactor
-        self._pending: dict[int, tuple[float, Callable[[], None]]] = {}
-        self._numbers = count()
+        self._pending: dict[Hashable, tuple[float, Callable[[Any], None]]] = {}
         self._alarm: DelayedCall | None = None
         self._alarm_at = inf
 
-    def call_later(self, delay_seconds: float, action: Callable[[], None]) -> Callable[[], None]:
-        """Call *action* in *delay_seconds* or later; return a function that cancels the call."""
-        number, deadline = next(self._numbers), self.seconds() + delay_seconds
-        self._pending[number] = deadline, action
+    def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
+        """Call ``action(key)`` at *deadline* or later, instead of an earlier call for *key*."""
+        self._pending[key] = deadline, action
         # Nearly all timers are cancelled long before they end. Those never reach the reactor.
         if deadline < self._alarm_at:
             self._set_alarm(deadline)
-        return partial(self._pending.pop, number, None)  # type: ignore[return-value]
+
+    def cancel(self, key: Hashable) -> None:
+        """Cancel the call for *key*, if there is one."""
+        self._pending.pop(key, None)
 
     def stop(self) -> None:
         """Cancel all calls, and leave nothing on the reactor."""
@@ -50,11 +51,11 @@ class BootTimeClock:
 
     def _wake(self) -> None:
         now, pending = self.seconds(), self._pending
-        due = sorted((at, number) for number, (at, _) in pending.items() if at <= now)
+        due = [(key, call) for key, call in pending.items() if call[0] <= now]
         try:
-            for _, number in due:
-                if number in pending:
-                    pending.pop(number)[1]()
+            for key, call in sorted(due, key=lambda item: item[1][0]):
+                if pending.get(key) is call:  # An earlier action may have replaced it.
+                    pending.pop(key)[1](key)
         finally:
             self._set_alarm(min((at for at, _ in pending.values()), default=inf))
 
