@@ -139,7 +139,7 @@ def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Comm
     tally = tally_of(machine.initial())
 
     for pipeline in pipelines:
-        tally = apply_within(1, machine, tally, pack(pipeline, reads=False))[0]
+        tally = apply_within(1, machine, tally, pack(pipeline, reads=False), time=0)[0]
         assert tally == tally_of(tally.state)
 
 
@@ -155,7 +155,7 @@ def test_writes_within_the_quota_do_what_the_machine_does(
     machine, state = find_machine(kind), Map(entries)
 
     for command in (commands[0], pack(commands[:2], reads=False), pack(commands, reads=False)):
-        after, result, _ = apply_within(1, machine, tally_of(state), command)
+        after, result, _ = apply_within(1, machine, tally_of(state), command, time=0)
         assert (after.state, result) == apply_safely(machine, state, command)
 
 
@@ -180,7 +180,7 @@ def test_a_custom_machine_has_a_quota_too() -> None:
     """Its whole state is measured."""
     machine, add = Pipelined(Log()), ("ADD", "x" * (MIB // 2))
 
-    state, result, _ = apply_within(1, machine, tally_of(()), add)
+    state, result, _ = apply_within(1, machine, tally_of(()), add, time=0)
 
     assert result is True
-    assert is_over_quota(apply_within(1, machine, state, add)[1])
+    assert is_over_quota(apply_within(1, machine, state, add, time=0)[1])

@@ -200,7 +200,7 @@ def test_a_full_state_gives_elements_but_takes_none() -> None:
     tally, machine = tally_of(filled(MANY)), find_machine("dictionary")
 
     def result(line: str) -> object:
-        return apply_within(1, machine, tally, tuple(line.split()))[1]
+        return apply_within(1, machine, tally, tuple(line.split()), time=0)[1]
 
     assert all(is_over_quota(result(line)) for line in ("LPUSH list x", "COPY set a"))
     assert [*map(result, ("LPOP list", "ZREM zset 7", "DEL hash"))] == ["0", 1, 1]

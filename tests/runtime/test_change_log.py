@@ -158,7 +158,7 @@ class Chain:
         before = self.state
         self.state, _ = self.machine.apply_all(before, commands)
         self.log.take(
-            Applied(link=self.link, commands=commands, before=before, machine=self.machine)
+            Applied(link=self.link, commands=commands, before=before, machine=self.machine, time=0)
         )
 
 
@@ -296,7 +296,9 @@ def test_the_values_that_links_replaced_count_towards_the_limit(command: Command
     log, before = ChangeLog(1), Map({"k": "x" * (change_log.CHARACTERS_MAX // 3)})
 
     for link in range(1, 6):
-        log.take(Applied(link=link, commands=(command,), before=before, machine=Dictionary()))
+        log.take(
+            Applied(link=link, commands=(command,), before=before, machine=Dictionary(), time=0)
+        )
 
     assert log.complete_after >= Position(2, END_OF_LINK)
 

@@ -169,7 +169,7 @@ def test_an_outgrown_key_order_is_rebuilt() -> None:
     many = [("SET", f"key {number}", "") for number in range(2000)]
     machine = reader.hand.value.machine
 
-    reader.log.take(Applied(link=1, commands=tuple(many), before=Map(), machine=machine))
+    reader.log.take(Applied(link=1, commands=tuple(many), before=Map(), machine=machine, time=0))
     reader.learn("SET", "b", "2")
     reader.ask("SCAN", "0")
     reader.confirm(Chosen(link=0, result=1))

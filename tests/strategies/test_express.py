@@ -23,7 +23,6 @@ from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
 from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.machines.units import inner
 from multipaxos.runtime.driver import Driver
 from multipaxos.speed.express import Express
 from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
@@ -90,9 +89,9 @@ def told(value: object) -> object:
 
 
 def without_machines(outbox: Outbox) -> Outbox:
-    """Return *outbox* with the times of machines in their place: they cannot be compared."""
+    """Return *outbox* without its machines: they cannot be compared."""
     changes: Any = [
-        replace(change, machine=vars(inner(change.machine)).get("time"))  # type: ignore[arg-type]
+        replace(change, machine=None)  # type: ignore[arg-type]
         if isinstance(change, Applied)
         else change
         for change in outbox.changes

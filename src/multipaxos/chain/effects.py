@@ -127,7 +127,7 @@ class Changes:
 @record
 class Applied:
     """
-    The *commands* that *link* applied to the state *before*, with *machine*.
+    The *commands* that *link* applied to the state *before*, with *machine* at *time*.
 
     :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
     quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
@@ -137,6 +137,7 @@ class Applied:
     commands: tuple[Command, ...]
     before: State
     machine: StateMachine
+    time: int
     after: State = None
     keys: tuple[str, ...] | None = field(default=None, compare=False)
 

@@ -23,7 +23,6 @@ from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amen
 from multipaxos.machines.conversions import SWITCHED, is_too_late, needs_no_conversion
 from multipaxos.machines.keyed import TAKING
 from multipaxos.machines.pipelines import PIPELINE, TRANSACTION, commands_of
-from multipaxos.machines.quota import Tally
 from multipaxos.machines.sizes import TOO_LARGE, characters_of, fits_message
 from multipaxos.machines.state_machine import (
     SIXTH_VERSION,
@@ -110,7 +109,7 @@ def _apply_updates(
     sessions = known.copy() if type(known) is dict else dict(known)
     time = snapshot.time + link.passed
     rules = Rules(sessions_max=sessions_max) if charter is None else charter.rules
-    machine, quota_mib = newest.of_version(rules.machine_version).at(time), rules.quota_mib
+    machine, quota_mib = newest.of_version(rules.machine_version), rules.quota_mib
     # Only a request that was under way at the last change of the rules can have missed a switch.
     changed_at = charter.since if charter is not None and charter.since else -1
     outcomes: list[tuple[RequestID, Outcome]] = []
@@ -127,9 +126,9 @@ def _apply_updates(
             elif update.since <= changed_at and is_too_late(machine, command):
                 result = SWITCHED
             elif is_read:
-                _, result = apply_safely(machine, tally.state, command)
+                _, result = apply_safely(machine.at(time), tally.state, command)
             else:
-                tally, result, changing = apply_within(quota_mib, machine, tally, command)
+                tally, result, changing = apply_within(quota_mib, machine, tally, command, time)
                 applied += changing
             outcome = Chosen(link=number, result=result)
             # A read needs no session: repeating it is harmless, and its result may be large.
@@ -154,7 +153,8 @@ def _apply_updates(
         digest=0 if charter is None else digest,
         time=time,
         tag=link.tag,
-        known=Tally(value, tally.bytes, tally.notable, named),
+        known=tally,
+        named=named,
     )
     if charter is not snapshot.charter and charter is not None:
         after = _amended(after, charter, machine, newest)
@@ -163,6 +163,7 @@ def _apply_updates(
         commands=tuple(applied),
         before=snapshot.value,
         machine=machine,
+        time=time,
         after=value,
         keys=named,
     )
@@ -173,11 +174,11 @@ def _amended(
     after: Snapshot, charter: Charter, old: StateMachine, newest: StateMachine
 ) -> Snapshot:
     """Adapt the snapshot *after* a link to its new *charter*; its state is that of *old*."""
-    value, new = after.value, newest.of_version(charter.rules.machine_version)
+    value, named, new = after.value, after.named, newest.of_version(charter.rules.machine_version)
     if not needs_no_conversion(old, after.tally()):
-        value = new.upgraded_from(old.version, value)
+        value, named = new.upgraded_from(old.version, value), None
     master = after.master if after.master and charter.member(after.master.uid) else None
-    return after.replaced(value=value, charter=charter, master=master)
+    return after.replaced(value=value, named=named, charter=charter, master=master)
 
 
 def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) -> bool:

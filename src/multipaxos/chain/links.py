@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import NamedTuple, Self, TypeAlias
+from typing import Any, NamedTuple, Self, TypeAlias
 
 from typing_extensions import override
 
@@ -20,6 +20,8 @@ UPDATE_BYTES_MAX = 200
 SHORTHAND = "renewals:"
 """The prefix of a bid in the history that stands for many. No server draws a name like it."""
 NO_VOTES = AcceptorState()
+_DERIVED: Any = {"default": None, "compare": False, "repr": False, "metadata": {"derived": True}}
+"""For a field that is never saved or sent."""
 
 # -- requests --------------------------------------------------------------------------------------
 
@@ -87,7 +89,7 @@ class Refused:
     """The request was not and will not be proposed by this server, for this *reason*."""
 
     reason: str
-    code: Code | None = field(default=None, compare=False, repr=False, metadata={"derived": True})
+    code: Code | None = field(**_DERIVED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +97,7 @@ class Unknown:
     """The server cannot tell whether the request was or will be applied, for this *reason*."""
 
     reason: str
-    code: Code | None = field(default=None, compare=False, repr=False, metadata={"derived": True})
+    code: Code | None = field(**_DERIVED)
 
 
 Outcome: TypeAlias = Chosen | Refused | Unknown
@@ -230,13 +232,15 @@ class Snapshot:
     digest: int = 0
     time: int = 0
     tag: str = ""
-    known: Tally | None = field(default=None, compare=False, repr=False, metadata={"derived": True})
-    """The tally of *value*, or of an older one, if there is any yet. It is never saved or sent."""
+    known: Tally | None = field(**_DERIVED)
+    """The tally of *value*, or of an older one, if there is any yet."""
+    named: tuple[str, ...] | None = field(**_DERIVED)
+    """The keys that the newest updates may have changed; None for any."""
 
     def replaced(self, **fields: object) -> Self:
         """Do what ``dataclasses.replace`` does, in a fraction of the time: each link needs it."""
         snapshot = object.__new__(type(self))
-        vars(snapshot).update(vars(self), **fields)
+        snapshot.__dict__.update(self.__dict__, **fields)
         return snapshot
 
     def tally(self) -> Tally:

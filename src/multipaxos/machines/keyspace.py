@@ -338,7 +338,7 @@ class Keyspace:
         left = dict(spared(self.time, entries, notable, self.coding))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
         self.growth = -(self._tally.bytes if self._tally else size_of(self._before))
-        self.notable = Map()
+        self.notable = self._tally and Map()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
             if not (self.coding.heads and head_in(entry)):  # Its pages are gone.

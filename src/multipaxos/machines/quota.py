@@ -29,14 +29,12 @@ class Tally:
     """
     What is known of a *state* without looking through it. Each write derives the next from it.
 
-    That is its size in *bytes*, and its *notable* keys. The newest link has *named* all keys that
-    it changed; None if it may have changed any.
+    That is its size in *bytes*, and its *notable* keys.
     """
 
     state: State
     bytes: int
     notable: Entries
-    named: tuple[str, ...] | None = None
 
 
 def tally_of(state: State) -> Tally:

@@ -89,8 +89,10 @@ class Register(KeyedMachine):
 
     @override
     def state_of(self, entries: Entries) -> State:
+        if len(entries) > 1:
+            return entries
         alone = entries.get("")
-        return entries if len(entries) > (alone is not None) or isinstance(alone, tuple) else alone
+        return alone if not entries or isinstance(alone, str) else entries
 
     @override
     def with_key(self, command: Command) -> Command:

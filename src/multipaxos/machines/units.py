@@ -14,7 +14,6 @@ from math import inf
 from operator import itemgetter
 from typing import Any
 
-from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines import earlier
@@ -212,41 +211,45 @@ def walk(
 # --------------------------------------------------------------------------------------- on a state
 
 
-def _run_unit(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
-    """Run *command* with a bound on its work. If the result is TOO_COSTLY, drop *keys*."""
-    if command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
-        return machine.results_in(keys, (command,))[0]
+def _run_unit(machine: KeyedMachine, keys: Keyspace, pipeline: Command) -> Result:
+    """Run *pipeline* with a bound on its work. If the result is TOO_COSTLY, drop *keys*."""
     if is_bounded(machine):
-        keys.work_max = work_allowed(command)
+        keys.work_max = work_allowed(pipeline)
     try:
-        return run(machine, keys, command)
+        return run(machine, keys, pipeline)
     except TooCostlyError:
         return TOO_COSTLY
 
 
 def _applied(
-    machine: StateMachine, before: Tally, command: Command
+    machine: StateMachine, before: Tally, command: Command, time: int
 ) -> tuple[Tally, Result, Keyspace | None]:
     """Return the tally after *command*, its result, and the keyspace that it ran in, if ours."""
     keyed: Any = inner(machine)  # isinstance is slow with an abstract class.
     state = before.state
-    # Commands are checked as they run, but for conditions and for the oldest versions.
-    is_checked = keyed.version >= FOURTH_VERSION and (
-        command[0] not in NAMES or (keyed is not machine and CONDITIONS.isdisjoint(command[2:3]))
-    )
+    # Our commands are checked as they run, except in the oldest versions.
     if not getattr(keyed, "is_ours", False) or (
-        not is_checked and machine.refusal(command) is not None
+        keyed.version < FOURTH_VERSION and machine.refusal(command)
     ):
-        after, result = apply_safely(machine, state, command)
+        after, result = apply_safely(machine.at(time), state, command)
         return before if after is state else tally_of(after), result, None
     keys = keyed.keyspace_of(state, before)
-    result = _run_unit(keyed, keys, command)
-    if command[0] in NAMES and not _has_succeeded(result) and (fault := machine.refusal(command)):
-        return before, Failure(fault), None
-    if result is TOO_COSTLY or (entries := keys.finish()) is None:
+    keys.time = time
+    if command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
+        (result,) = keyed.results_in(keys, (command,))
+    else:
+        is_checked = keyed is not machine and CONDITIONS.isdisjoint(command[2:3])
+        may_run = is_checked or not machine.refusal(command)
+        result = _run_unit(keyed, keys, command) if may_run else None
+        if not _has_succeeded(result) and (fault := machine.refusal(command)):
+            return before, Failure(fault), None
+        if result is TOO_COSTLY:
+            return before, result, keys
+    entries = keys.finish()
+    if entries is None:
         return before, result, keys
     after = keyed.state_of(entries)
-    if keys.notable is None or after is not entries or type(state) is not Map:
+    if keys.notable is None or after is not entries:
         # A register has, or had, only one value.
         return before if after is state else tally_of(after), result, keys
     return Tally(after, before.bytes + keys.growth, keys.notable), result, keys
@@ -258,17 +261,17 @@ def _has_succeeded(result: Result) -> bool:
 
 
 def apply_within(
-    quota_mib: int, machine: StateMachine, before: Tally, command: Command
+    quota_mib: int, machine: StateMachine, before: Tally, command: Command, time: int
 ) -> tuple[Tally, Result, tuple[Command, ...]]:
     """
-    Apply *command* to the state *before*, unless that grows beyond *quota_mib*; 0 means no limit.
+    Apply *command* at *time* to the state *before*, unless that grows beyond *quota_mib*, if any.
 
     Return the tally after it, its result, and those of its commands that were applied. A
     transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
     """
     room = quota_mib * MIB - before.bytes if quota_mib else inf
     if command[0] not in NAMES or not _exceeds_by_guess(machine, command, room):
-        after, result, keys = _applied(machine, before, command)
+        after, result, keys = _applied(machine, before, command, time)
         if after is before:
             return before, result, (command,) if has_published(machine, command, result) else ()
         if keys is None or machine.version < FOURTH_VERSION:
@@ -286,7 +289,7 @@ def apply_within(
     results: list[Result] = []
     applied: list[Command] = []
     for step in steps:
-        before, result, done = apply_within(quota_mib, machine, before, step)
+        before, result, done = apply_within(quota_mib, machine, before, step, time)
         results.append(result)
         applied += done
     return before, tuple(results), tuple(applied)

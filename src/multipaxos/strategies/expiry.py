@@ -194,7 +194,7 @@ class Expiring(BaseReplicatedValue):
         """Track the expiry of the newest link's keys. A value without a key never expires."""
         state: Any = self.snapshot.value
         if self.machine.keeps_time and (self._ends or isinstance(state, Map)):
-            keys = self.snapshot.tally().named
+            keys = self.snapshot.named
             if keys is None:
                 self._find_ends()
             elif (ends := self.machine.ends(state, keys)) or self._ends or self._tied:

@@ -115,10 +115,9 @@ class ChainModel:
                 self._sessions_max = self._charter.rules.sessions_max
             self._quota_mib = quota_mib_of(self._charter)
             time += link.passed
-            self.machine = self.machine.at(time)
             for update in link.updates:
                 met += (value,)
-                value = self._applied(number, value, update, changed)
+                value = self._applied(number, value, update, changed, time)
             value = self._upgraded(value)
             master = self._master_left(master)
         self.prefixes.append(
@@ -155,7 +154,9 @@ class ChainModel:
             return master
         return master if self._charter.member(master.uid) is not None else None
 
-    def _applied(self, number: int, value: State, update: Update, changed: list[str]) -> State:
+    def _applied(
+        self, number: int, value: State, update: Update, changed: list[str], time: int
+    ) -> State:
         if self.machine.is_read(update.command):
             return value
         client, sequence = update.request_id.client, update.request_id.sequence
@@ -172,7 +173,7 @@ class ChainModel:
         else:
             tally = self._tally if self._tally.state is value else tally_of(value)
             self._tally, result, _ = apply_within(
-                self._quota_mib, self.machine, tally, update.command
+                self._quota_mib, self.machine, tally, update.command, time
             )
             value = self._tally.state
         is_kept = is_kept_as_taken(self.machine, update.command, result)

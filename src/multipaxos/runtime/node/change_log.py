@@ -204,8 +204,9 @@ class ChangeLog:
         newest = Changes(link=0, changes=())
         while self._applied:
             applied, _, _ = self._applied.popleft()
-            found = changes_of(applied.commands, applied.before, applied.machine, applied.after)
-            newest = Changes(link=applied.link, changes=told_by(applied.machine, found))
+            machine = applied.machine.at(applied.time)
+            found = changes_of(applied.commands, applied.before, machine, applied.after)
+            newest = Changes(link=applied.link, changes=told_by(machine, found))
             self._remember(newest)
         self._applied_commands = self._applied_characters = 0
         return newest
