@@ -48,7 +48,7 @@ def messenger(
     return PeerMessenger(
         CONFIG,
         uid,
-        on_envelopes,
+        lambda *envelopes: on_envelopes(envelopes),
         lambda reason, _: said.append(reason),
         position=lambda: (FOUNDED_CHAIN, 1),
     )

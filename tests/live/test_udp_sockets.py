@@ -74,7 +74,7 @@ class Pair:
         return PeerMessenger(
             self.config,
             uid,
-            self.received[uid].extend,
+            lambda *envelopes: self.received[uid].extend(envelopes),
             lambda reason, _: self.refused[uid].append(reason),
             tcp_only=self.tcp_only,
         )

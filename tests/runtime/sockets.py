@@ -237,7 +237,7 @@ class Server:
         self.messenger = PeerMessenger(
             self.config,
             "A",
-            self.received.extend,
+            lambda *envelopes: self.received.extend(envelopes),
             lambda reason, address: self.refused.append((reason, address)),
             addresses=self.look_up
             and PeerAddresses(peers, run_in_thread=run_in_thread, look_up=self.look_up),

@@ -59,8 +59,8 @@ def loaded(where: SimulatedFileSystem | Path, **changes: Any) -> DurableState | 
 def holding(text: bytes, *, lock: bytes = b"") -> SimulatedFileSystem:
     """Return files with *text* as the log."""
     files = SimulatedFileSystem()
-    files.create(PATH).write(0, [text])
-    files.create(STATE / "A.lock").write(0, [lock])
+    files.create(PATH).write(0, text)
+    files.create(STATE / "A.lock").write(0, lock)
     return files
 
 
@@ -265,9 +265,7 @@ def test_a_start_without_room_says_how_much_it_needs() -> None:
 
 def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system may write fewer bytes than requested."""
-    monkeypatch.setattr(
-        os, "pwritev", lambda file, parts, at: os.pwrite(file, b"".join(parts)[:50], at)
-    )
+    monkeypatch.setattr(os, "pwrite", lambda file, data, at: os.pwritev(file, [data[:50]], at))
     *_, last = saves = list(usual_saves(3))
 
     with opened(tmp_path) as storage:

@@ -829,7 +829,7 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", witness.around(os.fsync))
         patch.setattr(os, "fdatasync", witness.around(os.fdatasync))
-        patch.setattr(os, "pwritev", witness.around(os.pwritev))
+        patch.setattr(os, "pwrite", witness.around(os.pwrite))
         patch.setattr(os, "open", witness.around(os.open))
         patch.setattr(Path, "replace", witness.around(Path.replace))
         patch.setattr(sqlite3, "connect", connect_and_watch)

@@ -30,7 +30,7 @@ from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 Ts = TypeVarTuple("Ts")
 
 OWN = {"_covers_server", "_number", "_complete", "_in_flight", "_foreseen", "save_decides"}
-OWN |= {"_is_uncounted", "take_outbox", "roles"}
+OWN |= {"_is_uncounted", "_reply", "take_outbox", "roles"}
 """What the twin lacks: the lane's state, and what this test and the audit have replaced."""
 CACHED = {"_durable", "_keys_by_link", "rng", "outbox"}
 """What may differ between events, and shows in what comes of them."""

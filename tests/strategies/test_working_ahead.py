@@ -79,7 +79,7 @@ def test_the_checker_notices_a_foreseen_effect_that_is_used_for_another_link(
 
     def carelessly(self: Any, link: Link) -> Effect:
         foreseen = vars(self)["_foreseen"]
-        return effect_of(self, foreseen[1] if foreseen else link)
+        return effect_of(self, foreseen[1] or link)
 
     monkeypatch.setattr(Express, "_effect_of", carelessly)
 

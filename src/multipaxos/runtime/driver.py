@@ -391,6 +391,7 @@ class Driver:
 
     def _follow_alarm(self, alarm: OldCopyAlarm, envelopes: Sequence[Envelope]) -> None:
         """Ask the senders that have yet to answer; act once the answers settle the question."""
+        alarm.judge(envelopes)
         for envelope in envelopes:
             uid = envelope.sender
             if alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):

@@ -85,19 +85,26 @@ class OldCopyAlarm:
         return envelope
 
     def hear(self, envelopes: Iterable[Envelope]) -> None:
-        """Remember the counts on the incoming *envelopes*; judge the disk by any answers."""
+        """Remember the counts on the incoming *envelopes*."""
         for envelope in envelopes:
             if count := envelope.save_count:
                 heard, run = self._heard[envelope.sender], count[:2]
-                if run not in heard and len(heard) == RUNS_KEPT:
-                    del heard[next(iter(heard))]
-                heard[run] = max(count, heard.pop(run, count))
+                if run not in heard:
+                    heard[run] = count
+                    if len(heard) > RUNS_KEPT:
+                        del heard[next(iter(heard))]
+                elif count > heard[run]:
+                    heard[run] = count
+
+    # -- for this server ---------------------------------------------------------------------------
+
+    def judge(self, envelopes: Iterable[Envelope]) -> None:
+        """Judge the disk by the answers among the incoming *envelopes*."""
+        for envelope in envelopes:
             if type(envelope.message) is IAmAt:
                 self._asked_at[envelope.sender] = inf
                 if any(self._exposes(SaveCount(*count)) for count in envelope.message.stamps):
                     self.suspect, self.witness = None, envelope.sender
-
-    # -- for this server ---------------------------------------------------------------------------
 
     @property
     def awaits_answers(self) -> bool:

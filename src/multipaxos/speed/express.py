@@ -64,6 +64,7 @@ K = TypeVar("K")
 HARMLESS = frozenset({"choose_quorums", "first_rules", "roles"})
 """Hooks that another strategy may extend: they are called here too, or much earlier."""
 _RESOLVED = Event(kind=EventKind.RESOLVED, template="a link is decided", details={})
+_UNFORESEEN = None, None, None
 
 
 class Express(
@@ -100,6 +101,7 @@ class Express(
     - *_number*: the master's proposal number while this server is steady; otherwise None.
     - *_complete*: what completes the outbox of this event; None if the strategies do that.
     - *_foreseen*: an instance's roles, the link that they accepted, and what that link would do.
+    - *_reply*: a follower's vote, which is the same for each link of one master.
     - *_is_uncounted*: true if a follower has not counted its own vote. Only the master gets others.
     """
 
@@ -125,7 +127,8 @@ class Express(
         self._covers_server = _is_covered(server)
         self._number: ProposalID | None = None
         self._complete: Callable[[], None] | None = None
-        self._foreseen: tuple[PaxosInstance, Link, Effect] | None = None
+        self._foreseen: tuple[PaxosInstance | None, Link | None, Any] = _UNFORESEEN
+        self._reply: Accepted | None = None
         self._is_uncounted = False
         self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
 
@@ -184,7 +187,7 @@ class Express(
 
     def _step_aside(self) -> None:
         """Leave the rest of this event to the strategies."""
-        self._number = self._complete = None
+        self._number = self._complete = self._reply = None
         self._count_own_vote()
 
     def _count_own_vote(self) -> None:
@@ -297,10 +300,8 @@ class Express(
 
     @override
     def _effect_of(self, link: Link) -> Effect:
-        foreseen, self._foreseen = self._foreseen, None
-        if foreseen and foreseen[0] is self.paxos and foreseen[1] is link:
-            return foreseen[2]
-        return super()._effect_of(link)
+        (paxos, accepted, effect), self._foreseen = self._foreseen, _UNFORESEEN
+        return effect if paxos is self.paxos and accepted is link else super()._effect_of(link)
 
     # -- reading between events --------------------------------------------------------------------
 
@@ -390,8 +391,9 @@ class Express(
         self._accept(message)
         self._is_uncounted = True
         self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
-        number = message.proposal_id
-        self.send(number.uid, Accepted(acceptor=self.uid, proposal_id=number, value=None))
+        if self._reply is None:
+            self._reply = Accepted(acceptor=self.uid, proposal_id=message.proposal_id, value=None)
+        self.send(message.proposal_id.uid, self._reply)
 
     def _accept(self, accept: Accept) -> Accepted:
         """Accept a link, and have the vote saved."""

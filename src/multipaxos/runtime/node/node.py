@@ -3,7 +3,7 @@
 import os
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -66,7 +66,6 @@ LOOKS_PER_ALARM = 10
 
 FAULT = "there is a bug in the program, shown in the log; please report it"
 """The reason that a server gives when an exception stops it."""
-_GREETINGS = frozenset({WhereAreYou, IAmAt})
 
 
 class Node:
@@ -108,7 +107,6 @@ class Node:
         self.observer = observer
         self.clock = clock
         self.reactor = reactor
-        self.last_heard: dict[str, float] = {}
         self.first_heard_at: dict[str, Position] = {}
         self._last_answered: dict[str, float] = {}
         self.tell = tell
@@ -121,7 +119,7 @@ class Node:
         self.messenger = PeerMessenger(
             self.config,
             options.uid,
-            self._receive,
+            lambda *_: None,  # There is no driver yet.
             self.observer.datagram_refused,
             position=lambda: (replica.chain_id, replica.instance),
             ask=self._ask_where,
@@ -129,7 +127,10 @@ class Node:
             own_messages=own_messages(replica),
             rng=replica.rng,
             on_transfer=self._long_messages.note,
+            on_greeting=self._greeted,
+            seconds=clock.seconds,
         )
+        self.last_heard = self.messenger.last_heard
         self.health = Health(replica, self._saves, self.messenger, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.logins = Logins(self.config, reactor, self.log)
@@ -186,6 +187,7 @@ class Node:
                 is_restored=options.is_restored,
             ),
         )
+        self.messenger.on_envelopes = self.driver.receive
         observer.began = lambda: self.driver.event_began
         self._majority = Majority(
             self.replica,
@@ -487,20 +489,12 @@ class Node:
         self.messenger.follow(charter)
         self.log.look_at_chain()
 
-    def _receive(self, envelopes: Sequence[Envelope]) -> None:
-        now = self.clock.seconds()
-        for envelope in envelopes:
-            if type(envelope.message) in _GREETINGS or envelope.sender not in self.last_heard:
-                self._note_news(envelope, now)
-            self.last_heard[envelope.sender] = now
-        self.driver.receive(*envelopes)
-
-    def _note_news(self, envelope: Envelope, now: float) -> None:
+    def _greeted(self, envelope: Envelope) -> None:
         """Note what a peer's first message tells of it, or a question, or an answer."""
         sender, message = envelope.sender, envelope.message
         self.first_heard_at.setdefault(sender, (envelope.chain_id, envelope.instance))
         if isinstance(message, IAmAt):
-            self._last_answered[sender] = now
+            self._last_answered[sender] = self.clock.seconds()
             self.health.heard(envelope, message)
         elif isinstance(message, WhereAreYou):
             # Only questions tell the true release: a holding peer answers with an older one.

@@ -6,7 +6,7 @@ Both transports use the host and port of the configured peer address.
 
 import socket
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from operator import attrgetter
 from random import Random, SystemRandom
@@ -57,9 +57,10 @@ class PeerMessenger:
     """
     Sends and receives envelopes as the server *uid* of the cluster in *config*.
 
-    *on_envelopes* receives incoming messages in batches. With *tcp_only* the messenger sends no
-    datagrams but still accepts them, so servers need not agree on this setting. *on_transfer* gets
-    the size of a message that is sent by TCP, and of one from a peer whenever more of it arrives.
+    *on_envelopes* receives incoming messages in batches. Before that, *on_greeting* sees a peer's
+    first message, and each WhereAreYou or IAmAt. With *tcp_only* the messenger sends no datagrams
+    but still accepts them, so servers need not agree on this setting. *on_transfer* gets the size
+    of a message that is sent by TCP, and of one from a peer whenever more of it arrives.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
     and come in its sender's own name, from an address that *address_book* accepts; *position*
@@ -67,16 +68,16 @@ class PeerMessenger:
     keeps out stray messages. With a cluster key, the *seals* also keep out attackers: a message
     without a valid seal is not even parsed.
 
-    State: counts of *refused* messages by reason, including those that could not be sent, and the
-    address *last_refused* for each reason. A refusal never raises or stops the server;
-    *on_refused* receives the reason and the remote address.
+    State: when each peer was *last heard*, in *seconds*; counts of *refused* messages by reason,
+    including those that could not be sent; and the address *last_refused* for each reason. A
+    refusal never raises or stops the server; *on_refused* receives the reason and the address.
     """
 
     def __init__(  # noqa: PLR0913 - its callbacks and options
         self,
         config: Config,
         uid: str,
-        on_envelopes: Callable[[Sequence[Envelope]], None],
+        on_envelopes: Callable[..., None],
         on_refused: Callable[[str, str], None],
         *,
         position: Callable[[], Position] = lambda: ("", 0),
@@ -86,6 +87,8 @@ class PeerMessenger:
         own_messages: tuple[type, ...] = (),
         rng: Random | None = None,
         on_transfer: Callable[[int], None] = lambda _: None,
+        on_greeting: Callable[[Envelope], None] = lambda _: None,
+        seconds: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._uid = uid
         self._own = config.server(uid).peer
@@ -97,7 +100,10 @@ class PeerMessenger:
         self._own_messages = own_messages
         self.seals = Seals(config.cluster, uid)
         self._questions = Questions(self._own.port)
-        self._on_envelopes = on_envelopes
+        self.on_envelopes = on_envelopes
+        self._on_greeting = on_greeting
+        self._seconds = seconds
+        self.last_heard: dict[str, float] = {}
         self._on_refused = on_refused
         self._ask = ask
         self.on_transfer = on_transfer
@@ -198,7 +204,7 @@ class PeerMessenger:
             except MalformedDatagramError as error:
                 self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
         if opened:
-            self._on_envelopes(opened)
+            self.on_envelopes(*opened)
 
     def is_known_host(self, host: str) -> bool:
         """Return whether some other server of the cluster has the address *host*."""
@@ -236,7 +242,10 @@ class PeerMessenger:
             self.on_transfer(work_in(text))
         if needs_seal:
             self.seals.note(sender, key)
-        return self._unmarked(envelope) if kind in _MARKED else envelope
+        if kind in _MARKED or sender not in self.last_heard:
+            self._on_greeting(envelope := self._unmarked(envelope))
+        self.last_heard[sender] = self._seconds()
+        return envelope
 
     def _unmarked(self, envelope: Envelope) -> Envelope:
         unmarked = self._questions.unmarked(envelope)

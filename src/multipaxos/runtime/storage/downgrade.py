@@ -23,7 +23,7 @@ def block_older_versions(log: Path, files: FileSystem) -> None:
     journal = log.with_suffix(".sqlite3-journal")
     if not files.exists(journal):
         with closing(files.create(journal)) as file:
-            file.write(0, [NOTICE])
+            file.write(0, NOTICE)
             file.sync()
         files.sync_directory(log.parent)
     # A server that used JSON would be started with it again. This makes its first save fail.

@@ -7,7 +7,7 @@ The simulator runs the same storage code on a file system that loses unsynced da
 import errno
 import os
 import stat
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
@@ -46,8 +46,8 @@ class OpenFile(Protocol):
     def read(self, offset: int, size: int) -> bytes:
         """Return at most *size* bytes from *offset* on."""
 
-    def write(self, offset: int, parts: Sequence[bytes]) -> None:
-        """Write *parts* one after the other, from *offset* on; they are not durable yet."""
+    def write(self, offset: int, data: bytes) -> None:
+        """Write *data* from *offset* on; it is not durable yet."""
 
     def clear(self) -> None:
         """Empty the file."""
@@ -260,11 +260,11 @@ class _RealFile:
     def clear(self) -> None:
         os.ftruncate(self._descriptor, 0)
 
-    def write(self, offset: int, parts: Sequence[bytes]) -> None:
-        written = os.pwritev(self._descriptor, parts, offset)
-        if written < sum(map(len, parts)):
+    def write(self, offset: int, data: bytes) -> None:
+        written = os.pwrite(self._descriptor, data, offset)
+        if written < len(data):
             # The disk is full, usually. Trying the rest tells.
-            self.write(offset + written, [b"".join(parts)[written:]])
+            self.write(offset + written, data[written:])
 
     def sync(self) -> None:
         if _FULL_SYNC is None:

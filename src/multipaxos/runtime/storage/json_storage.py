@@ -105,7 +105,7 @@ class JsonStorage(FileStorage):
 
     def _replace_file(self, text: bytes) -> None:
         with closing(self._create_new()) as file:
-            file.write(0, [text])
+            file.write(0, text)
             file.sync()
         self._stamp = self.files.stamp(self._beside(NEW))
         self._switch_to_new()

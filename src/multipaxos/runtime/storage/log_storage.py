@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 from typing_extensions import override
 
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState, updates_in
+from multipaxos.chain.links import DecidedLink, DurableState
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.storage.base import (
     NEW,
@@ -44,6 +44,8 @@ The least number of reviews between two checkpoints.
 A review brings the history up to date, and asks whether a checkpoint is due. To do that in every
 save would delay each vote.
 """
+
+_BETWEEN_WORDS = b'","'
 
 
 @dataclass(slots=True)
@@ -172,7 +174,7 @@ class LogStorage(FileStorage):
         text = save_text(save.state, before, save.decided)
         writer.append(SAVE, text, reserves=True)
         writer.file.sync()
-        self._words += WORDS_OF_A_SAVE
+        self._words += WORDS_OF_A_SAVE + text.count(_BETWEEN_WORDS)
         if self._next is None and writer.size < self._review_at:
             return
         self._review_at = writer.size + min(self.replay_words, self.replay_bytes) // REVIEWS
@@ -199,10 +201,9 @@ class LogStorage(FileStorage):
             writer.file.close()
 
     def _list_links(self) -> None:
-        """Add the newest links to the history, and their words to those that loading replays."""
+        """Add the newest links to the history."""
         links, self._unlisted = self._unlisted, []
         self._history.add_decided(links)
-        self._words += sum(len(one.command) for each in links for one in updates_in(each.link))
 
     def _can_append(self, save: Save, before: DurableState) -> bool:
         """Return whether a later process could derive the state of *save* from one more record."""

@@ -50,7 +50,7 @@ class Place:
     def note(self, file: str, saves: int) -> None:
         """Note that *file* was saved *saves* times."""
         try:
-            self.lock.write(0, [b"%10d %s %20d\n" % (self._process, file.encode(), saves)])
+            self.lock.write(0, b"%10d %s %20d\n" % (self._process, file.encode(), saves))
         except OSError:
             return  # A stale note only weakens the check.
 

@@ -55,17 +55,17 @@ class RecordWriter:
     def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
         """Write a record, which is not durable yet. With *reserves*, zeros may follow it."""
         self._checksum = crc32(text, crc32(kind, self._checksum))
-        self._head = b"\x1e%08x %08x %-8b " % (self._checksum, len(text), kind)
-        self._offset, zeros = self.size, b""
-        self.size += HEAD_BYTES + len(text) + 1
+        record = b"\x1e%08x %08x %-8b %b\n" % (self._checksum, len(text), kind, text)
+        self._offset, self._head = self.size, record[:HEAD_BYTES]
+        self.size += len(record)
         if self.size > self._reserved and reserves and len(text) < LARGE_BYTES:
-            zeros = bytes(min(self.size, RESERVE_BYTES))
-            self._reserved = self.size + len(zeros)
-        self.file.write(self._offset, (self._head, text, b"\n", zeros))
+            record += bytes(min(self.size, RESERVE_BYTES))
+            self._reserved = self._offset + len(record)
+        self.file.write(self._offset, record)
 
     def is_at(self, path: str) -> bool:
         """Return whether *path* leads to the file, with the last record: an older copy lacks it."""
-        return self.file.is_at(path) and self.file.read(self._offset, len(self._head)) == self._head
+        return self.file.is_at(path) and self.file.read(self._offset, HEAD_BYTES) == self._head
 
 
 def read_records(

@@ -9,7 +9,7 @@ success without writing the lost data.
 
 import errno
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
@@ -234,11 +234,11 @@ class SimulatedFile:
         """Return at most *size* bytes from *offset* on."""
         return self.content.text[offset : offset + size]
 
-    def write(self, offset: int, parts: Sequence[bytes]) -> None:
-        """Write *parts* from *offset* on; they are not durable yet."""
+    def write(self, offset: int, data: bytes) -> None:
+        """Write *data* from *offset* on; it is not durable yet."""
         self.step()
-        text, new = self.content.text, b"".join(parts)
-        self.content.text = text[:offset] + new + text[offset + len(new) :]
+        text = self.content.text
+        self.content.text = text[:offset] + data + text[offset + len(data) :]
 
     def clear(self) -> None:
         """Empty the file."""
