@@ -282,7 +282,7 @@ def test_save_counts_survive_the_codec(
     """Envelopes are equal whatever their counts, so these are compared apart."""
     envelope = replace(to_a(message), save_count=count, decided_by=decided_by)
 
-    decoded = envelopes.decode_envelope(envelopes.encode_envelope(envelope))
+    decoded = envelopes.decode_envelope(envelopes.Encoder().encode(envelope))
 
     assert (decoded, decoded.save_count) == (envelope, count)
 

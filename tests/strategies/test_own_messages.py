@@ -66,7 +66,7 @@ def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None
 
 def test_the_wire_format_follows_from_the_fields() -> None:
     """A field that is named like one of the envelope gets an underscore."""
-    text = envelopes.encode_envelope(carry(Willing(5)))
+    text = envelopes.Encoder().encode(carry(Willing(5)))
 
     assert text == (
         b'{"type":"willing","cluster":"c","chain":"","link":1,"from":"A","to":"B","link_":5}'
@@ -102,7 +102,7 @@ def test_every_allowed_type_is_sent_traced_and_shown(hint: Any, value: Any, show
     """Whoever reads the trace needs neither the strategy nor the class."""
     message = holding(hint, value)
 
-    text = envelopes.encode_envelope(carry(message))
+    text = envelopes.Encoder().encode(carry(message))
     traced = json.loads(json.dumps(plain(message)))
 
     assert envelopes.decode_envelope(text, (type(message),)) == carry(message)
@@ -147,7 +147,7 @@ def test_the_simulator_refuses_what_the_codec_refuses(message: Any, fault: str) 
     with pytest.raises(StrategyError, match=fault):
         check_sendable(Hand().value, message)
     with pytest.raises(MalformedDatagramError, match=fault):
-        envelopes.encode_envelope(carry(message))
+        envelopes.Encoder().encode(carry(message))
 
 
 @dataclass(frozen=True)

@@ -192,38 +192,34 @@ class KeyedMachine(StateMachine):
 
     def keyspace_of(self, state: State, tally: Tally | None = None) -> Keyspace:
         """Return a keyspace in which commands can change a copy of *state*, which has *tally*."""
-        if type(state) is Map:
-            return Keyspace(state, self.time, self.coding, tally)
-        return Keyspace(by_key(state), self.time, self.coding)
+        return Keyspace(state, self.time, self.coding, tally)
 
     def state_after(self, state: State, keys: Keyspace) -> State:
         """Return what has become of *state* in *keys*."""
         entries = keys.finish()
         return state if entries is None else self.state_of(entries)
 
+    def result_in(self, keys: Keyspace, command: Command) -> Result:
+        """Run *command* in *keys*, and return its result. Every way in ends here."""
+        declared = self.commands.get(command[0])
+        keys.command, keys.charged = command, 0
+        try:
+            if (
+                declared is None
+                or len(command) != (words := declared.plain_words)
+                or len(command[1]) > KEY_CHARACTERS_MAX
+            ):
+                return self._parse_and_run(keys, command)
+            # Most commands need no parser. A call with a star would take twice as long.
+            if words == KEY_AND_VALUE:
+                return declared.function(keys, command[1], command[2])
+            return declared.function(keys, command[1])
+        except FailedError as error:
+            return Failure(str(error))
+
     def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
-        """Run *commands* in *keys*, and return their results. Every way in ends here."""
-        results: list[Result] = []
-        find = self.commands.get
-        for command in commands:
-            declared, keys.command, keys.charged = find(command[0]), command, 0
-            try:
-                if (
-                    declared is None
-                    or len(command) != (words := declared.plain_words)
-                    or len(command[1]) > KEY_CHARACTERS_MAX
-                ):
-                    results.append(self._parse_and_run(keys, command))
-                    continue
-                # Most commands need no parser. A call with a star would take twice as long.
-                function = declared.function
-                if words == KEY_AND_VALUE:
-                    results.append(function(keys, command[1], command[2]))
-                else:
-                    results.append(function(keys, command[1]))
-            except FailedError as error:
-                results.append(Failure(str(error)))
-        return results
+        """Run *commands* in *keys*, and return their results."""
+        return [self.result_in(keys, command) for command in commands]
 
     def _parse_and_run(self, keys: Keyspace, command: Command) -> Result:
         command, limit = self._as_declared(command)
@@ -236,7 +232,7 @@ class KeyedMachine(StateMachine):
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
         """Apply *command*."""
         keys = self.keyspace_of(state)
-        (result,) = self.results_in(keys, (command,))
+        result = self.result_in(keys, command)
         return self.state_after(state, keys), result
 
     @override

@@ -16,6 +16,7 @@ from multipaxos.machines.expiry import (
     Entry,
     Expiry,
     Span,
+    by_key,
     due,
     expiry_of,
     stamp_of,
@@ -45,7 +46,7 @@ from multipaxos.machines.quota import (
     size_of,
 )
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, State
 from multipaxos.machines.syntax import FailedError
 from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, within
 
@@ -109,20 +110,21 @@ class Keyspace:
     order: ScanOrder | None = None
     command: Command = ()
     journal: list[tuple[str, Entry]] | None = None
+    _entries: Any
+    _changed: Any = None
     _measured = "", 0
     _given: tuple[Command, int] = (), 0
 
-    def __init__(
-        self, entries: Entries, time: int, coding: Coding, tally: Tally | None = None
-    ) -> None:
-        """Begin with *entries*, which are never changed. Their *tally* spares FLUSHDB a search."""
+    def __init__(self, state: State, time: int, coding: Coding, tally: Tally | None = None) -> None:
+        """Begin with a *state*, which is never changed. Its *tally* spares FLUSHDB a search."""
+        if type(state) is not Map:
+            state, tally = by_key(state), None
         self.time = time
         self.coding = coding
         self.size_max = coding.size_max
         self.notable = tally.notable if tally else None
-        self._before, self._tally = entries, tally
-        self._entries: Any = entries
-        self._changed: Any = None
+        self._tally = tally
+        self._before = self._entries = state
 
     def spend(self, work: int) -> None:
         """Record *work*; raise TooCostlyError once there is more than *work_max* in all."""

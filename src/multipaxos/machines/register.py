@@ -89,10 +89,9 @@ class Register(KeyedMachine):
 
     @override
     def state_of(self, entries: Entries) -> State:
-        if len(entries) > 1:
-            return entries
-        alone = entries.get("")
-        return alone if not entries or isinstance(alone, str) else entries
+        if "" not in entries:
+            return entries or None
+        return entries[""] if len(entries) == 1 and isinstance(entries[""], str) else entries
 
     @override
     def with_key(self, command: Command) -> Command:

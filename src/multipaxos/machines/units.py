@@ -105,7 +105,7 @@ def is_bounded(machine: StateMachine) -> bool:
 def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
     """Run *command*, or a valid pipeline, in *keys*. Raises TooCostlyError."""
     if command[0] not in NAMES:
-        return machine.results_in(keys, (command,))[0]
+        return machine.result_in(keys, command)
     conditions, commands = parts_of(command)
     if conditions:
         if not all(holds(machine, keys, condition) for condition in conditions):
@@ -117,7 +117,7 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
 def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
     """Tell whether a transaction's *condition* holds in *keys*."""
     if condition[0] == EXPECT:
-        (result,) = machine.results_in(keys, (read_of(condition),))
+        result = machine.result_in(keys, read_of(condition))
         keys.spend(
             characters_of(result) + (KEY_WORK // 2 * len(result) if type(result) is tuple else 0)
         )
@@ -233,10 +233,9 @@ def _applied(
     ):
         after, result = apply_safely(machine.at(time), state, command)
         return before if after is state else tally_of(after), result, None
-    keys = keyed.keyspace_of(state, before)
-    keys.time = time
+    keys = Keyspace(state, time, keyed.coding, before)
     if command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
-        (result,) = keyed.results_in(keys, (command,))
+        result = keyed.result_in(keys, command)
     else:
         is_checked = keyed is not machine and CONDITIONS.isdisjoint(command[2:3])
         may_run = is_checked or not machine.refusal(command)

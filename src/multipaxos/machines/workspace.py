@@ -137,7 +137,7 @@ class Workspace(Keyspace):
         stores, endings, work = self._stores, self._endings, self.spent
         key = keys[0] if len(keys) == 1 else None
         before = None if key is None else self._entries.get(key)
-        (result,) = self.machine.results_in(self, (command,))
+        result = self.machine.result_in(self, command)
         self._stores += is_message(self.machine, command)
         if self._stores == stores:
             return result

@@ -132,7 +132,7 @@ def is_client_id(text: str) -> bool:
 
 def encode_envelope(envelope: Envelope) -> bytes:
     """Return *envelope* as JSON; MalformedDatagramError if no server would read it."""
-    text = envelopes.encode_envelope(envelope)
+    text = envelopes.Encoder().encode(envelope)
     envelopes.decode_envelope(text, (type(envelope.message),))
     return text
 

@@ -1,7 +1,8 @@
 """Converts envelopes and messages between JSON and the protocol's dataclasses."""
 
+from collections.abc import Callable
 from dataclasses import replace
-from functools import cache, lru_cache, reduce
+from functools import cache, lru_cache, partial, reduce
 from operator import attrgetter, call, or_
 from typing import Any
 
@@ -64,20 +65,38 @@ def _decoder(own: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
 # ---------------------------------------------------------------------------------------- envelopes
 
 
-def encode_envelope(envelope: Envelope) -> bytes:
+class Encoder:
     """
-    Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
+    Turns envelopes into JSON.
 
-    Only a link and a user's message are checked here. The receiver checks the rest, and the
-    transports enforce the size limits.
+    Most messages are the one before again, for another receiver or link. So the last one is kept
+    in its wire form.
     """
-    message: Any = envelope.message
+
+    def __init__(self) -> None:
+        self._message: object = None
+        self._with_head: Callable[..., wire.Datagram]
+
+    def encode(self, envelope: Envelope) -> bytes:
+        """
+        Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
+
+        Only a link and a user's message are checked here. The receiver checks the rest, and the
+        transports enforce the size limits.
+        """
+        if envelope.message is not self._message:
+            self._with_head, self._message = _to_wire(envelope.message), envelope.message
+        return as_json(self._with_head(*_head_of(envelope)))
+
+
+def _to_wire(message: Any) -> Callable[..., wire.Datagram]:
+    """Return the structure of *message*, which still needs the fields of an envelope."""
     its = _plain_formats().get(type(message))
     if its is None:
         message = _as_sent(message)
         its = derived.format_of(message.__class__)
     values = map(call, its.to_wire, map(message.__getattribute__, its.names))
-    return as_json(its.structure(*_head_of(envelope), **dict(zip(its.attributes, values))))  # noqa: B905
+    return partial(its.structure, **dict(zip(its.attributes, values)))  # noqa: B905
 
 
 def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:

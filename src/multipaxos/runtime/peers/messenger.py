@@ -20,7 +20,7 @@ from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import MalformedDatagramError
-from multipaxos.runtime.codec.envelopes import UnknownMessageError, decode_envelope, encode_envelope
+from multipaxos.runtime.codec.envelopes import Encoder, UnknownMessageError, decode_envelope
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
@@ -104,6 +104,7 @@ class PeerMessenger:
         self._on_greeting = on_greeting
         self._seconds = seconds
         self.last_heard: dict[str, float] = {}
+        self._encoder = Encoder()
         self._on_refused = on_refused
         self._ask = ask
         self.on_transfer = on_transfer
@@ -153,7 +154,7 @@ class PeerMessenger:
         if type(envelope.message) in _MARKED or receiver not in self._questions.counting:
             envelope = self._questions.marked(envelope)
         try:
-            text = encode_envelope(envelope)
+            text = self._encoder.encode(envelope)
         except MalformedDatagramError as error:
             self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", receiver)
             return
