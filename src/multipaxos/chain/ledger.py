@@ -104,7 +104,7 @@ def _apply_updates(
     snapshot: Snapshot, number: int, link: Updates, newest: StateMachine, sessions_max: int
 ) -> Effect:
     tally, charter, forgotten_before = snapshot.tally(), snapshot.charter, snapshot.forgotten_before
-    known = snapshot.sessions
+    era, known = tally.era, snapshot.sessions
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
     sessions = known.copy() if type(known) is dict else dict(known)
     time = snapshot.time + link.passed
@@ -154,7 +154,7 @@ def _apply_updates(
         time=time,
         tag=link.tag,
         known=tally,
-        named=named,
+        retimed=() if tally.era is era else named,
     )
     if charter is not snapshot.charter and charter is not None:
         after = _amended(after, charter, machine, newest)
@@ -174,11 +174,12 @@ def _amended(
     after: Snapshot, charter: Charter, old: StateMachine, newest: StateMachine
 ) -> Snapshot:
     """Adapt the snapshot *after* a link to its new *charter*; its state is that of *old*."""
-    value, named, new = after.value, after.named, newest.of_version(charter.rules.machine_version)
+    value, new = after.value, newest.of_version(charter.rules.machine_version)
     if not needs_no_conversion(old, after.tally()):
-        value, named = new.upgraded_from(old.version, value), None
+        value = new.upgraded_from(old.version, value)
     master = after.master if after.master and charter.member(after.master.uid) else None
-    return after.replaced(value=value, named=named, charter=charter, master=master)
+    retimed = after.retimed if value is after.value else None
+    return after.replaced(value=value, retimed=retimed, charter=charter, master=master)
 
 
 def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) -> bool:

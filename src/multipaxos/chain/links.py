@@ -234,8 +234,8 @@ class Snapshot:
     tag: str = ""
     known: Tally | None = field(**_DERIVED)
     """The tally of *value*, or of an older one, if there is any yet."""
-    named: tuple[str, ...] | None = field(**_DERIVED)
-    """The keys that the newest updates may have changed; None for any."""
+    retimed: tuple[str, ...] | None = field(**_DERIVED)
+    """The keys whose expiry the newest updates may have changed; None for any."""
 
     def replaced(self, **fields: object) -> Self:
         """Do what ``dataclasses.replace`` does, in a fraction of the time: each link needs it."""

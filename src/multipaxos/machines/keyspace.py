@@ -108,6 +108,8 @@ class Keyspace:
     spent = charged = growth = peak = exempt = _pages_added = 0
     work_max: float = inf
     order: ScanOrder | None = None
+    new_era: object = None
+    """Set by each write that ends the era of the :class:`Tally`."""
     command: Command = ()
     journal: list[tuple[str, Entry]] | None = None
     _entries: Any
@@ -340,7 +342,7 @@ class Keyspace:
         left = dict(spared(self.time, entries, notable, self.coding))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
         self.growth = -(self._tally.bytes if self._tally else size_of(self._before))
-        self.notable = self._tally and Map()
+        self.notable, self.new_era = self._tally and Map(), object()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
             if not (self.coding.heads and head_in(entry)):  # Its pages are gone.
@@ -379,6 +381,7 @@ class Keyspace:
 
     def put_page(self, key: str, page: Page | None) -> None:
         """Replace the page *key*."""
+        self.new_era = object()
         old = self._entries.get(key)
         if page is None or old is None:
             growth = _size_of(page) - _size_of(old and old[0])
@@ -470,7 +473,7 @@ class Keyspace:
             head = frees and old and self.coding.heads and head_in(old)
             if head and head.root and text_at(0, old) is not text_at(0, entry):
                 self._let_go(head.root)
-            growth = growth_of(key, old, entry)
+            growth, self.new_era = growth_of(key, old, entry), object()
             notable = self.notable
             if notable is not None and is_notable(key, entry) != (key in notable):
                 self.notable = notable.delete(key) if key in notable else notable.set(key, None)

@@ -5,7 +5,7 @@ All servers measure the state alike, so they refuse the same writes. A write tha
 state larger is never refused, so a state above its quota stays whole, and can be trimmed.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import starmap
 
 from immutables import Map
@@ -29,17 +29,20 @@ class Tally:
     """
     What is known of a *state* without looking through it. Each write derives the next from it.
 
-    That is its size in *bytes*, and its *notable* keys.
+    That is its size in *bytes*, and its *notable* keys. A write that only replaces values without
+    an expiry passes on the same *era*, so the servers need not look for new expiries.
     """
 
     state: State
     bytes: int
     notable: Entries
+    era: object = field(compare=False)
 
 
 def tally_of(state: State) -> Tally:
     """Look through *state*, which takes long if it is large."""
-    return Tally(state, size_of(state), notable_in(state) if isinstance(state, Map) else Map())
+    notable = notable_in(state) if isinstance(state, Map) else Map()
+    return Tally(state, size_of(state), notable, object())
 
 
 def size_of(state: State) -> int:

@@ -372,21 +372,20 @@ def digest_after(
     if not machine.is_keyed or not isinstance(state, Map):
         return crc32(_text(state).encode(errors="surrogatepass"), digest)
     keys = tuple(sorted(state)) if named is None else named
-    items = list(map(state.get, keys, repeat(NOTHING)))
+    items: Any = map(state.get, keys, repeat(NOTHING))
     if machine.is_built_in and machine.version >= FOURTH_VERSION:
-        items = [
-            one if type(one) is str and len(one) <= DIGESTED_MAX else _ends(one) for one in items
-        ]
-    try:
+        text = "\0".join((*keys, *map(_digested, items)))
+    elif all(map(isinstance, items := tuple(items), repeat(str))):
         text = "\0".join((*keys, *items))
-    except TypeError:
-        # Unlike a dictionary's values, these are not all strings.
+    else:
         text = "\2".join((*keys, *map(_text, items)))
     return crc32(text.encode(errors="surrogatepass"), digest)
 
 
-def _ends(entry: State) -> str:
+def _digested(entry: State) -> str:
     """Return a text for *entry*: a short command may name many long values, so most is left out."""
+    if type(entry) is str and len(entry) <= DIGESTED_MAX:
+        return entry
     text, expiry = (str(entry[0]), entry[1:]) if type(entry) is tuple else (str(entry), "")
     return f"{text[: DIGESTED_MAX // 2]}{text[-DIGESTED_MAX // 2 :]}{len(text)}{expiry}"
 

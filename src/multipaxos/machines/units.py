@@ -251,7 +251,8 @@ def _applied(
     if keys.notable is None or after is not entries:
         # A register has, or had, only one value.
         return before if after is state else tally_of(after), result, keys
-    return Tally(after, before.bytes + keys.growth, keys.notable), result, keys
+    era = keys.new_era or before.era
+    return Tally(after, before.bytes + keys.growth, keys.notable, era), result, keys
 
 
 def _has_succeeded(result: Result) -> bool:

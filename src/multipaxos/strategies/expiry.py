@@ -15,7 +15,7 @@ from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.expiry import SECOND
-from multipaxos.machines.pages import ROLL, has_pages_to_free
+from multipaxos.machines.pages import has_pages_to_free
 from multipaxos.machines.state_machine import EXPIRED, End
 
 REMOVED_TOGETHER = 500
@@ -192,15 +192,18 @@ class Expiring(BaseReplicatedValue):
 
     def _follow_ends(self) -> None:
         """Track the expiry of the newest link's keys. A value without a key never expires."""
-        state: Any = self.snapshot.value
-        if self.machine.keeps_time and (self._ends or isinstance(state, Map)):
-            keys = self.snapshot.named
-            if keys is None:
-                self._find_ends()
-            elif (ends := self.machine.ends(state, keys)) or self._ends or self._tied:
-                self._note_ends(keys, ends)
-            elif ROLL in state and has_pages_to_free(state):
-                self._await_end()
+        keys = self.snapshot.retimed
+        if keys == () or not self.machine.keeps_time:
+            return
+        state = self.snapshot.value
+        if not (self._ends or isinstance(state, Map)):
+            return
+        if keys is None:
+            self._find_ends()
+        elif (ends := self.machine.ends(state, keys)) or self._ends or self._tied:
+            self._note_ends(keys, ends)
+        elif has_pages_to_free(state):
+            self._await_end()
 
     def _note_ties(self, keys: Collection[str], ends: Iterable[End]) -> dict[str, int]:
         """Record the ties in *ends*; return their times, and those of keys whose anchor is gone."""
