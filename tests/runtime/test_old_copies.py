@@ -31,7 +31,7 @@ STACKS = pytest.mark.parametrize(
     [PLAIN, MASTER, strategy_names(master=True, without=[SHORTCUTS])],
     ids=["no master", "master", "plain"],
 )
-COUNT = SaveCount("4f1c", "a3e0", 812)
+COUNT = "4f1c", "a3e0", 812
 
 
 def running(strategies: tuple[str, ...], seed: int = 0, **options: Any) -> SimulatedCluster:

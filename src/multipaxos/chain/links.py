@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, Self, TypeAlias
 
 from typing_extensions import override
@@ -20,6 +21,7 @@ UPDATE_BYTES_MAX = 200
 SHORTHAND = "renewals:"
 """The prefix of a bid in the history that stands for many. No server draws a name like it."""
 NO_VOTES = AcceptorState()
+_command_of, _name_of = attrgetter("command"), itemgetter(0)
 _DERIVED: Any = {"default": None, "compare": False, "repr": False, "metadata": {"derived": True}}
 """For a field that is never saved or sent."""
 
@@ -54,6 +56,9 @@ class Update:
     request_id: RequestID
     command: Command
     since: int
+
+    client = property(attrgetter("request_id.client"))
+    sequence = property(attrgetter("request_id.sequence"))
 
     @property
     def characters(self) -> int:
@@ -189,7 +194,7 @@ def updates_in(link: Link) -> tuple[Update, ...]:
 
 def keep_charter(updates: Iterable[Update]) -> bool:
     """Tell whether *updates* leave the chain's members and rules as they are."""
-    return MULTIPAXOS not in [update.command[0] for update in updates]
+    return MULTIPAXOS not in map(_name_of, map(_command_of, updates))
 
 
 def tag_of(link: Link) -> str:

@@ -132,7 +132,9 @@ class GuardedMachine(StateMachine):
     def can_wait(self, state: State, command: Command) -> bool:
         """Tell whether *command* can wait for another write; not if the machine fails to say."""
         return self._guarded(
-            lambda: bool(self.machine.can_wait(state, command)), is_good=bool, otherwise=False
+            lambda: command[0] in self.forms and bool(self.machine.can_wait(state, command)),
+            is_good=bool,
+            otherwise=False,
         )
 
     @override

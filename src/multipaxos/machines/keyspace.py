@@ -148,7 +148,7 @@ class Keyspace:
         """Return the entries as they are now; None if they have not changed."""
         if self._changed is None:
             return None
-        if self.coding.heads and (roll := self._entries.get(ROLL)) and roll[0][0]:
+        if ROLL in self._entries and self.coding.heads and self.page(ROLL)[0]:
             self._free_waiting()
         return self._all()
 

@@ -83,6 +83,7 @@ _UNCHANGED = (
     "upgraded",
     "upgraded_from",
     "ends",
+    "can_wait",
     "summary",
 )
 """What a machine with pipelines shares with the one without."""
@@ -424,11 +425,6 @@ class Pipelined(StateMachine):
     def is_read(self, command: Command) -> bool:
         """Tell whether *command* leaves every state as it is."""
         return command[0] in self._reads
-
-    @override
-    def can_wait(self, state: State, command: Command) -> bool:
-        """Tell whether *command* can wait for another write; a pipeline cannot."""
-        return command[0] not in self._names and self.machine.can_wait(state, command)
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:

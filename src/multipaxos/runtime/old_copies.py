@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
 from math import inf
-from typing import NamedTuple
+from typing import TypeAlias
 
 from composable_paxos import PeerID
 from multipaxos.chain.events import EventKind
@@ -25,12 +25,8 @@ RUNS_KEPT = 16
 """For how many of each peer's last runs the highest count is remembered."""
 
 
-class SaveCount(NamedTuple):
-    """In this *run* of its process, a server's *life* has completed so many *saves*."""
-
-    life: str
-    run: str
-    saves: int
+SaveCount: TypeAlias = tuple[str, str, int]
+"""A server's life, a run of its process, and how many saves that life has completed."""
 
 
 class OldCopyAlarm:
@@ -59,12 +55,12 @@ class OldCopyAlarm:
         self._saves = saves
         self._link = replica.instance
         self.wait_seconds = wait_seconds
-        self.count = None if replica.memoryless else SaveCount(replica.birth, run, saves)
+        self.count = None if replica.memoryless else (replica.birth, run, saves)
         # Even a blank state names a life, and any count of that life shows that it got further.
-        found = None if replica.saved is None else self.count or SaveCount(replica.birth, run, 0)
+        found = None if replica.saved is None else self.count or (replica.birth, run, 0)
         self.suspect = None if is_restored else found
         self.witness = replica.uid if is_restored and found else None
-        self._heard: dict[PeerID, dict[tuple[str, str], tuple[str, str, int]]] = defaultdict(dict)
+        self._heard: dict[PeerID, dict[tuple[str, str], SaveCount]] = defaultdict(dict)
         self._asked_at: dict[PeerID, float] = {}
 
     # -- for others --------------------------------------------------------------------------------
@@ -73,7 +69,7 @@ class OldCopyAlarm:
         """Count the save of *state*, which is durable now."""
         self._saves += 1
         # A blank state has nothing to forget, and its file may be begun anew.
-        self.count = None if state.is_blank else SaveCount(state.birth, self._run, self._saves)
+        self.count = None if state.is_blank else (state.birth, self._run, self._saves)
 
     def with_count(self, envelope: Envelope) -> Envelope:
         """Return the outgoing *envelope* with its save count; an answer also repeats the peer's."""
@@ -103,7 +99,7 @@ class OldCopyAlarm:
         for envelope in envelopes:
             if type(envelope.message) is IAmAt:
                 self._asked_at[envelope.sender] = inf
-                if any(self._exposes(SaveCount(*count)) for count in envelope.message.stamps):
+                if any(map(self._exposes, envelope.message.stamps)):
                     self.suspect, self.witness = None, envelope.sender
 
     @property
@@ -127,13 +123,10 @@ class OldCopyAlarm:
         return self._replica.envelope_to(uid, question)
 
     def _exposes(self, count: SaveCount) -> bool:
-        own = self.suspect
-        return (
-            own is not None
-            and count.life == own.life == self._replica.birth
-            and count.run != own.run
-            and count.saves > own.saves
-        )
+        if self.suspect is None:
+            return False
+        (life, run, saves), (own_life, own_run, own_saves) = count, self.suspect
+        return life == own_life == self._replica.birth and run != own_run and saves > own_saves
 
     def report(self) -> None:
         """Tell the trace and the operator of the *witness*, in the event that begins the life."""

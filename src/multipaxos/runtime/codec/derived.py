@@ -141,7 +141,9 @@ _FORMS: Mapping[Any, _Form] = {
     ProposalID: _Form(tuple[int, str], from_wire=_proposal_from_wire),
     links.RequestID: _Form(tuple[wire.Client, wire.Integer], from_wire=links.RequestID._make),
     links.Update: _Form(
-        wire.Update, parts.update_to_wire, partial(parts.convert, kind=links.Update)
+        wire.Update,
+        partial(parts.convert, kind=wire.Update),
+        partial(parts.convert, kind=links.Update),
     ),
     links.Founding: _Form(
         wire.Founding, partial(parts.convert, kind=wire.Founding), parts.founding_from_wire

@@ -40,11 +40,13 @@ _SHORT_BYTES = _CACHE_BYTES // SHORT_LINKS_MAX
 
 as_proposal: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
 _NULL = msgspec.Raw(b"null")
-_KINDS: dict[type, Any] = {
+_KINDS: dict[type[wire.Link], type[links.Link]] = {
+    wire.Founding: links.Founding,
     wire.Updates: links.Updates,
     wire.NewMaster: links.NewMaster,
     wire.Nothing: links.Nothing,
 }
+_WIRE_KINDS = {kind: wire_kind for wire_kind, kind in _KINDS.items()}
 _unchecked_bytes = 0
 _encode_into = msgspec.json.Encoder().encode_into
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
@@ -156,40 +158,24 @@ def link_or_none_from_raw(raw: msgspec.Raw) -> links.Link | None:
 
 def link_to_wire(link: links.Link) -> wire.Link:
     """Convert *link* to its wire form, and check it."""
-    match link:
-        case links.Updates():
-            updates = tuple(map(update_to_wire, link.updates))
-            fields = {"updates": updates, "passed": link.passed, "tag": link.tag}
-            return convert(fields, wire.Updates)
-        case links.Founding():
-            return convert(link, wire.Founding)
-        case links.NewMaster():
-            return convert(link, wire.NewMaster)
-        case links.Nothing():
-            return wire.Nothing()
-        case _:
-            # A link travels as a Paxos value, whose type is Any: this can happen.
-            raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
+    kind = _WIRE_KINDS.get(type(link))
+    if kind is None:
+        # A link travels as a Paxos value, whose type is Any: this can happen.
+        raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
+    return convert(link, kind)
 
 
 def link_from_wire(link: wire.Link) -> links.Link:
     """Convert *link* from its wire form."""
-    if isinstance(link, wire.Founding):
+    if type(link) is wire.Founding:
         return founding_from_wire(link)
-    found: links.Link = convert(link, _KINDS[type(link)])
-    return found
+    return convert(link, _KINDS[type(link)])
 
 
 def founding_from_wire(link: wire.Founding) -> links.Founding:
     """Convert the founding *link* from its wire form."""
     founders_from_wire(link.founders)
     return convert(link, links.Founding)
-
-
-def update_to_wire(update: links.Update) -> dict[str, object]:
-    """Return the fields of *update* on the wire."""
-    client, sequence = update.request_id
-    return {"client": client, "sequence": sequence, "since": update.since, "do": update.command}
 
 
 def _charter_from_wire(known: wire.Charter) -> charter.Charter:

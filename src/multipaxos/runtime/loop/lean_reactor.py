@@ -49,6 +49,7 @@ def _install_lean_reactor() -> None:
             """Serve sockets for *timeout* seconds, or until something else is to be done."""
             sockets, calls = self._selectables, self._pendingTimedCalls
             poll, seconds, readable = self._poller.poll, self.seconds, select.EPOLLIN
+            is_soon = calls and (timeout or 0) < WAIT_SECONDS_MAX
             while True:
                 for descriptor, event in poll(timeout):
                     if descriptor not in sockets:
@@ -57,10 +58,10 @@ def _install_lean_reactor() -> None:
                         self._doReadOrWrite(sockets[descriptor], descriptor, event)  # type: ignore[no-untyped-call]
                     elif why := (reader := sockets[descriptor]).doRead():
                         self._disconnectSelectable(reader, why, isRead=True)  # type: ignore[no-untyped-call]
-                if self._newTimedCalls or self.threadCallQueue or self._stopped or not calls:
+                if self._newTimedCalls or self.threadCallQueue or self._stopped or not is_soon:
                     return
                 timeout = calls[0].time - seconds()
-                if not 0 < timeout < WAIT_SECONDS_MAX:
+                if timeout <= 0:
                     return
 
     installReactor(LeanReactor())  # type: ignore[no-untyped-call]

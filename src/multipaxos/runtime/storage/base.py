@@ -178,15 +178,14 @@ class FileStorage(ABC):
         self.check()
         if self.identity.format < FORMAT:
             self._need_format(_format_for(save.state))
-        self._has_failed = True
+        self._has_failed, saves = True, self._saves + 1
         try:
-            self._write(save, self._state, self._saves + 1)
+            self._write(save, self._state, saves)
         except (OSError, sqlite3.Error, MalformedDatagramError) as error:
             raise self._cannot_save(error) from error
         self._has_failed = False
-        self._state = save.state
-        self._saves += 1
-        place.note(self.identity.file, self._saves)
+        self._state, self._saves = save.state, saves
+        place.note(self.identity.file, saves)
 
     def check(self) -> None:
         """
