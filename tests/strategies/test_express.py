@@ -91,7 +91,7 @@ def told(value: object) -> object:
 def without_machines(outbox: Outbox) -> Outbox:
     """Return *outbox* without its machines: they cannot be compared."""
     changes: Any = [
-        replace(change, machine=None)  # type: ignore[arg-type]
+        change._replace(machine=None)  # type: ignore[arg-type]
         if isinstance(change, Applied)
         else change
         for change in outbox.changes

@@ -6,6 +6,7 @@ So the same classes run on sockets, in a simulator, from a script and in the exp
 
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import ClassVar, NamedTuple
 
 from typing_extensions import override
 
@@ -123,14 +124,16 @@ class Changes:
     link: int
     changes: tuple[Change, ...] | None
 
+    keys: ClassVar = None
 
-@record
-class Applied:
+
+class Applied(NamedTuple):
     """
     The *commands* that *link* applied to the state *before*, with *machine* at *time*.
 
     :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
     quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
+    With *is_routine*, they have replaced only short values.
     """
 
     link: int
@@ -139,7 +142,8 @@ class Applied:
     machine: StateMachine
     time: int
     after: State = None
-    keys: tuple[str, ...] | None = field(default=None, compare=False)
+    keys: tuple[str, ...] | None = None
+    is_routine: bool = False
 
 
 @dataclass(init=False)

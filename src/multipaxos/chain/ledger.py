@@ -144,7 +144,7 @@ def _apply_updates(
                     oldest = sessions.pop(next(iter(sessions)))
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))
-    value, named = tally.state, machine.keys_of_all(done)
+    value, named, is_routine = tally.state, machine.keys_of_all(done), tally.era is era
     digest = digest_after(snapshot.digest, value, named, machine) if done else snapshot.digest
     after = snapshot.replaced(
         value=value,
@@ -154,7 +154,7 @@ def _apply_updates(
         time=time,
         tag=link.tag,
         known=tally,
-        retimed=() if tally.era is era else named,
+        retimed=() if is_routine else named,
     )
     if charter is not snapshot.charter and charter is not None:
         after = _amended(after, charter, machine, newest)
@@ -166,6 +166,7 @@ def _apply_updates(
         time=time,
         after=value,
         keys=named,
+        is_routine=is_routine,
     )
     return Effect(after, tuple(outcomes), (changes,) if applied else ())
 

@@ -39,6 +39,7 @@ from multipaxos.machines.pages import (
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
 from multipaxos.machines.quota import (
     ENTRY_BYTES,
+    ROUTINE_CHARACTERS,
     Tally,
     growth_of,
     is_notable,
@@ -109,7 +110,7 @@ class Keyspace:
     work_max: float = inf
     order: ScanOrder | None = None
     new_era: object = None
-    """Set by each write that ends the era of the :class:`Tally`."""
+    """Set by each write that is not routine: see :class:`Tally`."""
     command: Command = ()
     journal: list[tuple[str, Entry]] | None = None
     _entries: Any
@@ -463,8 +464,10 @@ class Keyspace:
         old = self._entries.get(key)
         if type(old) is str and type(entry) is str and old.isascii() and entry.isascii():
             growth = len(entry) - len(old)
+            if len(old) > ROUTINE_CHARACTERS:
+                self.new_era = object()
         elif type(old) is str and type(entry) is str and not frees:
-            growth = size_of(entry) - size_of(old)
+            growth, self.new_era = size_of(entry) - size_of(old), object()
         else:
             if type(entry) is tuple and entry[1] <= self.time:
                 entry = None

@@ -20,6 +20,8 @@ ENTRY_BYTES = 128
 """What an entry counts beside its key and its value: about what it takes in memory."""
 ITEM_BYTES = 8
 """What an item of a tuple counts beside its content."""
+ROUTINE_CHARACTERS = 512
+"""A write that replaces a longer value is not routine: see :class:`Tally`."""
 
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
@@ -29,8 +31,9 @@ class Tally:
     """
     What is known of a *state* without looking through it. Each write derives the next from it.
 
-    That is its size in *bytes*, and its *notable* keys. A write that only replaces values without
-    an expiry passes on the same *era*, so the servers need not look for new expiries.
+    That is its size in *bytes*, and its *notable* keys. A *routine* write replaces a short value,
+    and involves no expiry. It passes the *era* on, and any other write begins a new one. While an
+    era lasts, the servers need not look for new expiries, or measure what was replaced.
     """
 
     state: State

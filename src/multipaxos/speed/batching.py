@@ -86,9 +86,9 @@ class Batching(SpeedHooks):
     def _lingers(self) -> bool:
         """Tell whether the queued updates get no link yet, and start or stop the timer for that."""
         lingers = (
-            self.master == self.uid
+            all(map(self._can_wait, self.queue.values()))
+            and self.master == self.uid
             and not self._has_lingered
-            and all(map(self._can_wait, self.queue.values()))
             # A link in flight may hold the write that they wait for.
             and not self.links_in_flight()
         )

@@ -255,13 +255,15 @@ class Express(
         ahead = envelope.instance - self.instance
         learns = ahead == 1 and envelope.decided_by == voted == number
         if type(message) is Accept and message.proposal_id == number and _is_routine(message.value):
+            if not learns and (ahead or voted != LOWEST):
+                return False
+            self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
             if learns:
                 self._learn(number, first_seen_at=self._accepted_at)
-            elif ahead or voted != LOWEST:
-                return False
             self._vote(message)
             return True
         if learns and type(message) is Sync and message.digest is None:
+            self.cancel_timer(Timer.TAKEOVER)
             self._learn(number, first_seen_at=self._accepted_at)
             self._complete = self._save_later
             return True
@@ -390,7 +392,6 @@ class Express(
         """Accept the master's link, and tell the master."""
         self._accept(message)
         self._is_uncounted = True
-        self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
         if self._reply is None:
             self._reply = Accepted(acceptor=self.uid, proposal_id=message.proposal_id, value=None)
         self.send(message.proposal_id.uid, self._reply)
@@ -414,6 +415,7 @@ class Express(
         waiting = self._servers_waiting_for(link)
         if link.tag:
             self.tag_decided(link.tag)
+        self.cancel_timer(Timer.RETRANSMIT)
         self._learn(number, first_seen_at=self._proposed_at)
         self._complete = self._save_later
         self.driving = self._is_clients_turn = False
@@ -435,7 +437,6 @@ class Express(
         effect = self._effect_of(link)
         self._report_link(link, effect)
         self._keep(self.unsaved_links[-1])
-        self.cancel_timer(Timer.RETRANSMIT if self.driving else Timer.TAKEOVER)
         self._last_at, self.decided_by = first_seen_at, number
         self.instance, self.snapshot = self.instance + 1, effect.snapshot
         self.paxos = self._new_paxos(NO_VOTES)

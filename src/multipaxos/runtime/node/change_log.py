@@ -91,9 +91,9 @@ class ChangeLog:
 
     def take(self, news: Changes | Applied) -> None:
         """Record a link's changes; skipped links leave a gap."""
-        keys = None
-        if isinstance(news, Applied):
-            keys = news.keys or news.machine.keys_of_all(news.commands)
+        keys = news.keys
+        if keys is None and isinstance(news, Applied):
+            keys = news.machine.keys_of_all(news.commands)
         if self.on_link is not None:
             self.on_link(keys)
         if self.on_news is not None:
@@ -181,13 +181,12 @@ class ChangeLog:
 
     def _defer(self, applied: Applied, keys: Iterable[str] | None) -> None:
         """Keep a link that names *keys*, and forget the oldest ones if they hold too much."""
-        before, words, replaced = applied.before, [*chain.from_iterable(applied.commands)], 0
-        if type(before) is Map and applied.machine.is_keyed:
-            for old in (before,) if keys is None else map(before.get, keys):
-                replaced += len(old) if type(old) is str else size_of(old)
+        words = [*chain.from_iterable(applied.commands)]
         # Each change keeps about a kilobyte of the previous state alive.
         count = max(len(applied.commands), len(words) // WORDS_PER_CHANGE)
-        characters = max(sum(map(len, words)), replaced)
+        characters = sum(map(len, words))
+        if not applied.is_routine:
+            characters = max(characters, _replaced_by(applied, keys))
         self._applied.append((applied, count, characters))
         self._applied_commands += count
         self._applied_characters += characters
@@ -246,6 +245,14 @@ class ChangeLog:
             self._complete_after = max(self._complete_after, oldest.position)
             self._characters -= _characters(oldest)
             self._first += 1
+
+
+def _replaced_by(applied: Applied, keys: Iterable[str] | None) -> int:
+    """Return the size of the entries with these *keys*, or of all, before a link."""
+    before = applied.before
+    if type(before) is not Map or not applied.machine.is_keyed:
+        return 0
+    return size_of(before) if keys is None else sum(map(size_of, map(before.get, keys)))
 
 
 def _is_large(state: State) -> bool:

@@ -112,7 +112,7 @@ class Node:
         self.tell = tell
         self.is_plain = SHORTCUTS in options.without
         self._saves: Counter[bool] = Counter()
-        self._saved_at = clock.seconds()
+        self._saves_seen, self._saved_at = storage.saves, clock.seconds()
         self.replica = replica
         self.log = OperatorLog(replica, clock.seconds)
         self._long_messages = LongMessages(clock.seconds)
@@ -257,7 +257,6 @@ class Node:
 
     def note_save(self, seconds: float) -> None:
         """Count a save that took so many *seconds*."""
-        self._saved_at = self.clock.seconds()
         is_slow = seconds > SLOW_SAVE_SECONDS
         self._saves[is_slow] += 1
         if is_slow:
@@ -465,6 +464,8 @@ class Node:
         except StorageError as error:
             self._halt(str(error))
         has_work = isinstance(self.storage, LogStorage) and self.storage.is_writing_checkpoint
+        if self._saves_seen != self.storage.saves:
+            self._saves_seen, self._saved_at = self.storage.saves, self.clock.seconds()
         if has_work or self.clock.seconds() - self._saved_at >= PROBE_SECONDS:
             self.driver.probe_disk()
 

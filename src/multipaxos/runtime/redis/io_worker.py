@@ -73,7 +73,7 @@ class IoWorker:
         self._server = server = port.service
         self._port = port
         self._on_served = on_served
-        self._is_read = port.rules.machine.is_read
+        self._is_read = server.machine.is_read
         self._coalescer = server.requests.add_source(self._answer)
         self._poll = select.epoll()
         self._clients: dict[ClientConnection, _Client] = {}
