@@ -265,7 +265,7 @@ def test_a_peer_remembers_only_the_last_runs() -> None:
     assert max(len(m["stamps"]) for m in sent if m["type"] == "IAmAt") == RUNS_KEPT
 
 
-@pytest.mark.parametrize("count", [None, COUNT, COUNT._replace(saves=2**53 - 1)])
+@pytest.mark.parametrize("count", [None, COUNT, (*COUNT[:2], 2**53 - 1)])
 @pytest.mark.parametrize("decided_by", [None, ProposalID(1, "B_1")])
 @pytest.mark.parametrize(
     "message",

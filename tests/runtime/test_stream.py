@@ -473,7 +473,7 @@ def test_frames_that_arrive_together_are_delivered_as_a_batch() -> None:
     """A server that was busy saves once for all of it. The rest of a message may still come."""
     server = Server()
     at_once: list[int] = []
-    server.messenger._on_envelopes = lambda taken: at_once.append(len(taken))  # noqa: SLF001 - the driver's part
+    server.messenger.on_envelopes = lambda *taken: at_once.append(len(taken))
 
     connected(server).arrive(3 * framed(encode_envelope(to_a())) + b"\x00")
 

@@ -147,7 +147,7 @@ def test_datagrams_that_arrive_together_are_delivered_as_a_batch() -> None:
     datagram = (encode_envelope(to_a()), B_ADDRESS)
     server.reactor.handle.waiting.extend([datagram] * (AT_ONCE_MAX + 1))
     at_once: list[int] = []
-    server.messenger._on_envelopes = lambda taken: at_once.append(len(taken))  # noqa: SLF001 - the driver's part
+    server.messenger.on_envelopes = lambda *taken: at_once.append(len(taken))
 
     server.reactor.doRead()
     server.reactor.doRead()

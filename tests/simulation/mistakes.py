@@ -52,12 +52,12 @@ def take_any_part(
 
 def take_own_echo(right: Method, alarm: OldCopyAlarm, count: SaveCount) -> object:
     """Count the counts of this very run against its disk."""
-    return right(alarm, count._replace(run="another"))
+    return right(alarm, (count[0], "another", count[2]))
 
 
 def count_ahead(right: Method, alarm: OldCopyAlarm, envelope: Envelope) -> Envelope:
     """Mark a message with the save that is still to come."""
-    count = alarm.count and alarm.count._replace(saves=alarm.count.saves + 1)
+    count = alarm.count and (*alarm.count[:2], alarm.count[2] + 1)
     marked: Envelope = right(alarm, envelope)
     return replace(marked, save_count=count)
 

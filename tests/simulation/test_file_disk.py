@@ -200,7 +200,7 @@ class TearsRenamed(JsonStorage):
 
     @override
     def _replace_file(self, text: bytes) -> None:
-        self.files.create(self.path.with_name("new")).write(0, [text])
+        self.files.create(self.path.with_name("new")).write(0, text)
         self.files.rename(self.path.with_name("new"), self.path)
         self.files.sync_directory(self.path.parent)
 

@@ -114,8 +114,14 @@ class Cluster:
         """Deliver *envelope* a moment later."""
         is_lost = self.cut_off & {envelope.sender, envelope.receiver}
         if not is_lost and envelope.receiver not in self.deaf:
-            receive = self.servers[envelope.receiver]._receive  # noqa: SLF001 - as its socket would
-            self.reactor.callLater(HOP_SECONDS, receive, [envelope])
+            self.reactor.callLater(HOP_SECONDS, self._arrive, envelope)
+
+    def _arrive(self, envelope: Envelope) -> None:
+        """Do what the receiver's messenger would."""
+        server = self.servers[envelope.receiver]
+        server._greeted(envelope)  # noqa: SLF001
+        server.last_heard[envelope.sender] = self.reactor.seconds()
+        server.driver.receive(envelope)
 
     def run(self, seconds: float = SETTLE_SECONDS) -> None:
         """Let *seconds* pass."""

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from operator import attrgetter, itemgetter
-from typing import Any, NamedTuple, Self, TypeAlias
+from typing import NamedTuple, Self, TypeAlias
 
 from typing_extensions import override
 
@@ -22,8 +22,8 @@ SHORTHAND = "renewals:"
 """The prefix of a bid in the history that stands for many. No server draws a name like it."""
 NO_VOTES = AcceptorState()
 _command_of, _name_of = attrgetter("command"), itemgetter(0)
-_DERIVED: Any = {"default": None, "compare": False, "repr": False, "metadata": {"derived": True}}
-"""For a field that is never saved or sent."""
+_DERIVED = {"derived": True}
+"""Marks a field that is never saved or sent."""
 
 # -- requests --------------------------------------------------------------------------------------
 
@@ -94,7 +94,7 @@ class Refused:
     """The request was not and will not be proposed by this server, for this *reason*."""
 
     reason: str
-    code: Code | None = field(**_DERIVED)
+    code: Code | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,7 +102,7 @@ class Unknown:
     """The server cannot tell whether the request was or will be applied, for this *reason*."""
 
     reason: str
-    code: Code | None = field(**_DERIVED)
+    code: Code | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
 
 
 Outcome: TypeAlias = Chosen | Refused | Unknown
@@ -237,9 +237,11 @@ class Snapshot:
     digest: int = 0
     time: int = 0
     tag: str = ""
-    known: Tally | None = field(**_DERIVED)
+    known: Tally | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
     """The tally of *value*, or of an older one, if there is any yet."""
-    retimed: tuple[str, ...] | None = field(**_DERIVED)
+    retimed: tuple[str, ...] | None = field(
+        default=None, compare=False, repr=False, metadata=_DERIVED
+    )
     """The keys whose expiry the newest updates may have changed; None for any."""
 
     def replaced(self, **fields: object) -> Self:

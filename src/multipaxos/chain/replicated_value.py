@@ -312,8 +312,13 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         self.advance_instance(number + 1, effect.snapshot, learned=link)
 
     def _effect_of(self, link: Link) -> Effect:
-        machine, most = self.newest_machine, self.sessions_max
-        return apply_link(self.snapshot, self.instance, link, machine=machine, sessions_max=most)
+        return apply_link(
+            self.snapshot,
+            self.instance,
+            link,
+            machine=self.newest_machine,
+            sessions_max=self.sessions_max,
+        )
 
     def _report_link(self, link: Link, effect: Effect) -> None:
         """Pass the decided *link* on to the disk, and its *effect* to watchers and clients."""

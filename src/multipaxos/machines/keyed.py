@@ -1,6 +1,6 @@
 """A state machine made of declared commands. The dictionary and the register are such."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Self
 
 from immutables import Map
@@ -101,6 +101,11 @@ class KeyedMachine(StateMachine):
             fields = {"version": version, "earlier": known, "__module__": cls.__module__}
             known = type(f"{cls.__name__}{version}", (cls,), fields)
         cls.earlier = known
+
+    @property
+    def own_keyed(self) -> Self | None:
+        """The machine itself; None for a user's subclass, which may have its own way to apply."""
+        return self if self.is_ours else None
 
     # -- what a register changes -------------------------------------------------------------------
 
@@ -211,9 +216,10 @@ class KeyedMachine(StateMachine):
             ):
                 return self._parse_and_run(keys, command)
             # Most commands need no parser. A call with a star would take twice as long.
+            function: Callable[..., Result] = declared.function
             if words == KEY_AND_VALUE:
-                return declared.function(keys, command[1], command[2])
-            return declared.function(keys, command[1])
+                return function(keys, command[1], command[2])
+            return function(keys, command[1])
         except FailedError as error:
             return Failure(str(error))
 

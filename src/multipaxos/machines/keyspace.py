@@ -343,7 +343,7 @@ class Keyspace:
         left = dict(spared(self.time, entries, notable, self.coding))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
         self.growth = -(self._tally.bytes if self._tally else size_of(self._before))
-        self.notable, self.new_era = self._tally and Map(), object()
+        self.notable, self.new_era = Map() if self._tally else None, object()
         self._entries = self._changed = Map[str, Any]().mutate()
         for key, entry in left.items():
             if not (self.coding.heads and head_in(entry)):  # Its pages are gone.

@@ -12,7 +12,6 @@ from functools import partial
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
-from typing import Any
 
 from typing_extensions import override
 
@@ -226,12 +225,10 @@ def _applied(
     machine: StateMachine, before: Tally, command: Command, time: int
 ) -> tuple[Tally, Result, Keyspace | None]:
     """Return the tally after *command*, its result, and the keyspace that it ran in, if ours."""
-    keyed: Any = inner(machine)  # isinstance is slow with an abstract class.
+    keyed: KeyedMachine | None = getattr(machine, "own_keyed", None)
     state = before.state
     # Our commands are checked as they run, except in the oldest versions.
-    if not getattr(keyed, "is_ours", False) or (
-        keyed.version < FOURTH_VERSION and machine.refusal(command)
-    ):
+    if keyed is None or (keyed.version < FOURTH_VERSION and machine.refusal(command)):
         after, result = apply_safely(machine.at(time), state, command)
         return before if after is state else tally_of(after), result, None
     keys = Keyspace(state, time, keyed.coding, before)
@@ -331,6 +328,7 @@ class Pipelined(StateMachine):
         self.machine = machine
         for name in _UNCHANGED:
             setattr(self, name, getattr(machine, name))
+        self.own_keyed = machine.own_keyed if isinstance(machine, KeyedMachine) else None
         self._names = NAMES if knows_transactions(machine) else NAMES - {TRANSACTION}
         self._reads = {READS, *(name for name, form in machine.forms.items() if form.reads)}
 

@@ -40,7 +40,7 @@ _SHORT_BYTES = _CACHE_BYTES // SHORT_LINKS_MAX
 
 as_proposal: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
 _NULL = msgspec.Raw(b"null")
-_KINDS: dict[type[wire.Link], type[links.Link]] = {
+_KINDS: dict[Any, Any] = {
     wire.Founding: links.Founding,
     wire.Updates: links.Updates,
     wire.NewMaster: links.NewMaster,
@@ -162,14 +162,16 @@ def link_to_wire(link: links.Link) -> wire.Link:
     if kind is None:
         # A link travels as a Paxos value, whose type is Any: this can happen.
         raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
-    return convert(link, kind)
+    converted: wire.Link = convert(link, kind)
+    return converted
 
 
 def link_from_wire(link: wire.Link) -> links.Link:
     """Convert *link* from its wire form."""
     if type(link) is wire.Founding:
         return founding_from_wire(link)
-    return convert(link, _KINDS[type(link)])
+    converted: links.Link = convert(link, _KINDS[type(link)])
+    return converted
 
 
 def founding_from_wire(link: wire.Founding) -> links.Founding:

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from math import inf
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import TypeAlias
 
 from multipaxos.chain.links import DecidedLink
@@ -54,8 +54,8 @@ class KeptLinks:
 
     def add_decided(self, links: Iterable[DecidedLink]) -> None:
         """Encode *links*, and keep them."""
-        if kept := [(each.number, encode_link(each.link)) for each in links]:
-            self.add(*kept)
+        if by_number := dict(map(attrgetter("number", "link"), links)):
+            self.add(*zip(by_number, map(encode_link, by_number.values()), strict=True))
 
     def newest(self, count: int) -> list[DecidedLink]:
         """Return the newest *count* links, oldest first."""
