@@ -137,6 +137,11 @@ class CountingMachine(Dictionary):
         self.asked = 0
 
     @override
+    def at(self, time: int) -> "CountingMachine":
+        """Return no copy, which would count for itself."""
+        return self
+
+    @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         self.asked += 1
         return super().changes(before, after, command)
