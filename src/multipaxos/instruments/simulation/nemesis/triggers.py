@@ -7,7 +7,7 @@ snapshot is in flight. An aimed fault does.
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import Enum
 
 from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.events import Event, EventKind
@@ -18,47 +18,27 @@ from multipaxos.speed.parts import FetchPart, SnapshotPart
 from multipaxos.speed.pipelining import AcceptEarly
 
 
-class Trigger(StrEnum):
-    """What a server does, or what happens to it, at a moment worth waiting for."""
+class Trigger(Enum):
+    """A moment worth waiting for, by the messages that a server sends, or the event it reports."""
 
-    ASKS_FOR_PROMISES = "a round begins"
-    ASKS_TO_ACCEPT = "a value is sent out"
-    BIDS = "a bid for mastership is sent out"
-    HELPS = "links are told to a server that is behind"
-    CATCHES_UP = "a catch-up is sent"
-    SENDS_PART = "a part of a snapshot is sent"
-    FETCHES_PART = "a part of a snapshot is asked for"
-    HANDS_OVER = "requests are handed to the master"
-    ACCEPTS = "a value is accepted"
-    LOSES_ROUND = "a round is lost"
-    TAKES_OVER = "a takeover begins"
-    IS_MASTER = "a lease begins"
-    IS_NO_MASTER = "a lease ends"
-    RESPECTS = "a server begins to respect a lease"
-    REJOINS = "a server rejoins without memory"
+    ASKS_FOR_PROMISES = (Prepare,)
+    ASKS_TO_ACCEPT = (Accept, AcceptEarly)
+    BIDS = (NewMaster,)  # A request to accept such a link.
+    HELPS = (Decided,)
+    CATCHES_UP = (CatchUp,)
+    SENDS_PART = (SnapshotPart,)
+    FETCHES_PART = (FetchPart,)
+    HANDS_OVER = (Forward,)
+    ACCEPTS = (EventKind.ACCEPTED,)
+    LOSES_ROUND = (EventKind.ROUND_LOST,)
+    TAKES_OVER = (EventKind.TAKEOVER,)
+    IS_MASTER = (EventKind.LEASE_BEGAN,)
+    IS_NO_MASTER = (EventKind.LEASE_ENDED,)
+    RESPECTS = (EventKind.FOREIGN_LEASE,)
+    REJOINS = (EventKind.REJOINED,)
 
 
-_OF_EVENTS = {
-    EventKind.ACCEPTED: Trigger.ACCEPTS,
-    EventKind.ROUND_LOST: Trigger.LOSES_ROUND,
-    EventKind.TAKEOVER: Trigger.TAKES_OVER,
-    EventKind.LEASE_BEGAN: Trigger.IS_MASTER,
-    EventKind.LEASE_ENDED: Trigger.IS_NO_MASTER,
-    EventKind.FOREIGN_LEASE: Trigger.RESPECTS,
-    EventKind.REJOINED: Trigger.REJOINS,
-}
-
-_OF_MESSAGES: dict[type[object], Trigger] = {
-    Prepare: Trigger.ASKS_FOR_PROMISES,
-    Accept: Trigger.ASKS_TO_ACCEPT,
-    AcceptEarly: Trigger.ASKS_TO_ACCEPT,
-    Decided: Trigger.HELPS,
-    CatchUp: Trigger.CATCHES_UP,
-    SnapshotPart: Trigger.SENDS_PART,
-    FetchPart: Trigger.FETCHES_PART,
-    Forward: Trigger.HANDS_OVER,
-}
-
+_TRIGGER_OF = {cause: trigger for trigger in Trigger for cause in trigger.value}
 
 AGAIN_MAX = 20
 """The limit on repeats: a server that crashed at every round would never make progress."""
@@ -111,13 +91,13 @@ class TriggerWatcher:
             return
         self._newest = message
         is_bid = isinstance(message, Accept | AcceptEarly) and isinstance(message.value, NewMaster)
-        trigger = Trigger.BIDS if is_bid else _OF_MESSAGES.get(type(message))
+        trigger = _TRIGGER_OF.get(NewMaster if is_bid else type(message))
         if trigger in self._counts and envelope.instance > 0:
             self._count(trigger, envelope.sender)
 
     def happened(self, event: Event) -> None:
         """Inspect a protocol event."""
-        trigger = _OF_EVENTS.get(event.kind)
+        trigger = _TRIGGER_OF.get(event.kind)
         is_founding = event.details["instance"] == 0 and trigger is not Trigger.REJOINS
         if trigger in self._counts and not is_founding:
             self._count(trigger, self._cluster.acting)
