@@ -19,11 +19,9 @@ from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.schedule import draw_fault
 from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
 from multipaxos.instruments.simulation.nemesis.swarm import (
-    DISTANCES,
-    ENTRIES,
     LIVELY,
-    PATIENCE,
     SETTINGS,
+    TRAITS,
     draw_swarm_config,
 )
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger, TriggerWatcher
@@ -179,28 +177,34 @@ def test_a_swarm_configuration_is_described() -> None:
 def test_servers_may_be_far_apart_and_clients_impatient() -> None:
     """A message may take long; a dictionary is not empty; whoever waits asks on soon."""
     drawn = list(enumerate(draw_swarm_config(number, "ABC", STACK) for number in range(99)))
-    far = next(number for number, each in drawn if each.distance == max(DISTANCES))
-    full = next(number for number, each in drawn if each.entries == max(ENTRIES))
-    impatient = next(number for number, each in drawn if each.patience == min(PATIENCE))
+    far = next(number for number, each in drawn if each.distance == max(TRAITS["distance"][1]))
+    full = next(number for number, each in drawn if each.entries == max(TRAITS["entries"][1]))
+    impatient = next(
+        number for number, each in drawn if each.patience == min(TRAITS["patience"][1])
+    )
     usual = replace(VARIED, variety=None, state="dictionary", founded=True)
 
     for level, founded, least in (
         ("none", True, NONE.delay_seconds_min),
-        ("calm", True, max(DISTANCES)),
-        ("calm", False, max(DISTANCES)),
-        ("rough", True, max(DISTANCES)),
-        ("rough", False, max(DISTANCES)),
+        ("calm", True, max(TRAITS["distance"][1])),
+        ("calm", False, max(TRAITS["distance"][1])),
+        ("rough", True, max(TRAITS["distance"][1])),
+        ("rough", False, max(TRAITS["distance"][1])),
     ):
         plan = replace(usual, variety=far, faults=level, founded=founded).fault_plan()
         assert plan.network.delay_seconds_min == least
     first, *others = replace(usual, variety=full).request_schedule()
-    assert (first.number, first.command[0], len(first.command)) == (0, "MSET", 1 + 2 * max(ENTRIES))
+    assert (first.number, first.command[0], len(first.command)) == (
+        0,
+        "MSET",
+        1 + 2 * max(TRAITS["entries"][1]),
+    )
     assert [request.number for request in others] == [
         request.number for request in usual.request_schedule()
     ]
     assert replace(usual, variety=full, state="register").request_schedule()[0].number == 1
     for request in replace(usual, variety=impatient).request_schedule():
-        assert request.retry_seconds <= min(PATIENCE) * max(RETRY_SECONDS)
+        assert request.retry_seconds <= min(TRAITS["patience"][1]) * max(RETRY_SECONDS)
 
 
 def test_rounds_of_hasty_servers_overlap() -> None:

@@ -85,12 +85,18 @@ COUNTS = (1, 1, 2, 2, 3, 3, 5, 8, 13, 21, 34, 55)
 BRIEF_SECONDS = 0.3
 """A fault this brief may repeat without blocking progress."""
 
-DISTANCES = (0.0, 0.0, 0.1)
-"""
-The minimum network delay in seconds; 0 keeps the default.
-
-Between distant servers, a message can outlive its round, its lease or its sender.
-"""
+TRAITS: Final[Mapping[str, tuple[str, tuple[float, ...]]]] = {
+    "shifted": ("shift", (0, 0, 0, -1, 1)),
+    "echoes": ("echoes", (0.0, 0.1, 0.5)),
+    # Between distant servers, a message can outlive its round, its lease or its sender.
+    "distance": ("distance", (0.0, 0.0, 0.1)),
+    "entries": ("entries", (0, 0, 3, 9)),
+    "patience": ("patience", (1.0, 1.0, 0.1, 0.02)),
+    "straggler_seconds": ("stragglers", (0.0, 1.0, 5.0, 15.0)),
+    "replay_seconds": ("replays", (0.0, 0.0, 0.05, 0.15)),  # Less than any lease.
+    "tempo": ("tempo", (1, 1, 3, 8)),  # So that a short run has many faults too.
+}
+"""The fields of :class:`SwarmConfig` that are one plain draw: its name, and its values."""
 
 HASTE = 0.7
 """The share of configurations with distant servers in which these are also hasty."""
@@ -106,29 +112,11 @@ The settings of hasty servers, which retransmit and take over before an answer c
 Rounds of one link then overlap, and a proposer may still get votes for a round it has abandoned.
 """
 
-ENTRIES = (0, 0, 3, 9)
-"""The number of extra entries that a dictionary starts with."""
-
-PATIENCE = (1.0, 1.0, 0.1, 0.02)
-"""The factor on the time that a client waits before it tries the next server."""
-
-STRAGGLERS = (0.0, 1.0, 5.0, 15.0)
-"""The longest delay of a late copy of a message, in seconds; 0: there are no such copies."""
-
-REPLAYS = (0.0, 0.0, 0.05, 0.15)
-"""The seconds between two replays of recorded messages, less than any lease; 0: there are none."""
-
 HAND_OVERS = (0, 0, 3, 8)
 """How often an operator asks the master to hand over."""
 
 SAVES = (0.0, 0.0, 0.002, 0.011, 0.011, 0.05, 1.5)
 """The seconds that a save takes: slow only for a master with readers, slow, and nearly hung."""
-
-TEMPOS = (1, 1, 3, 8)
-"""Factors by which faults are more frequent and shorter, so that a short run has many too."""
-
-SHIFTS = (0, 0, 0, -1, 1)
-"""How far the promise quorum exceeds a majority; the acceptance quorum shrinks to match."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -306,23 +294,16 @@ def draw_swarm_config(
             starts_at=round(20.0 * own.fraction("start"), 1) if is_late else 0.0,
             save_seconds=traits.choice("save", SAVES),
         )
-    distance = source.choice("distance", DISTANCES)
+    drawn: dict[str, Any] = {name: source.choice(*draw) for name, draw in TRAITS.items()}
     return SwarmConfig(
         limits={n: source.choice(n, LIMITS[n]) for n in LIMITS if source.happens(n, tightness)},
-        shifted=source.choice("shift", SHIFTS),
         servers=servers,
         aimed=tuple(_draw_aimed(source.of("aims"))),
-        echoes=source.choice("echoes", (0.0, 0.1, 0.5)),
         has_listeners=source.happens("listeners", 0.5),
-        distance=distance,
-        are_hasty=distance > 0 and source.happens("haste", HASTE),
-        entries=source.choice("entries", ENTRIES),
-        patience=source.choice("patience", PATIENCE),
-        straggler_seconds=source.choice("stragglers", STRAGGLERS),
-        replay_seconds=source.choice("replays", REPLAYS),
+        are_hasty=drawn["distance"] > 0 and source.happens("haste", HASTE),
         hand_overs=source.choice("hand-overs", HAND_OVERS) if "hand-over" in strategies else 0,
         gathers=source.happens("gathers", 0.5),
-        tempo=source.choice("tempo", TEMPOS),
+        **drawn,
     )
 
 
