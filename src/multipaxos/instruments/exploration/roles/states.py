@@ -3,6 +3,7 @@
 import pickle
 import zlib
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from functools import cache, cached_property
 from typing import TypeAlias
 
@@ -64,6 +65,7 @@ class Entry:
         return pickle.dumps(self.local, protocol=5)
 
 
+@dataclass(eq=False)
 class LocalStates:
     """
     The known local states of *server*. A global state holds the number of one at bit *shift*.
@@ -72,24 +74,14 @@ class LocalStates:
     invariant.
     """
 
-    def __init__(
-        self, server: RoleServer, network: RoleNetwork, bounds: RoleBounds, *, shift: int
-    ) -> None:
-        """Begin empty; *bounds* decide which events need no message."""
-        self.server = server
-        self.network = network
-        uid = server.uid
-        self.position = network.uids.index(uid)
-        self.shift = shift
-        self.values = tuple(VALUES[: bounds.values])
-        self.crashes = bounds.crashes > 0
-        self.own_events: tuple[Event, ...] = ()
-        if self.position < bounds.proposers:
-            self.own_events = (
-                *(Begin(uid, each) for each in self.values),
-                Timeout(uid),
-                Repeat(uid),
-            )
+    server: RoleServer
+    network: RoleNetwork
+    bounds: RoleBounds
+    shift: int
+
+    def __post_init__(self) -> None:
+        self.position = self.network.uids.index(self.server.uid)
+        self.values = tuple(VALUES[: self.bounds.values])
         self.entries: list[Entry] = []
         self.breaking: set[int] = set()
         self._numbers: dict[Local, int] = {}
@@ -126,10 +118,12 @@ class LocalStates:
 
     def try_own(self, entry: Entry) -> list[Effect]:
         """Work out what may happen to the server of *entry* without a message."""
-        effects = [self._effect(entry, event) for event in self.own_events]
+        uid, is_proposer = self.server.uid, self.position < self.bounds.proposers
+        events: list[Event] = [*(Begin(uid, v) for v in self.values), Timeout(uid), Repeat(uid)]
+        effects = [self._effect(entry, event) for event in events if is_proposer]
         entry.rounds = [effect for effect in effects if effect is not None]
-        if self.crashes:
-            entry.restart = self._effect(entry, Restart(self.server.uid))
+        if self.bounds.crashes:
+            entry.restart = self._effect(entry, Restart(uid))
         return entry.rounds
 
     def _effect(self, entry: Entry, event: Event) -> Effect | None:

@@ -4,6 +4,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Any
 
 from composable_paxos import LOWEST, Accepted, AcceptorState, PeerID, Promise
@@ -65,6 +66,7 @@ def _needs_a_save(line: Line) -> bool:
     return line.event.kind in {"promised", "accepted", "resolved", "learned", "caught up"}
 
 
+@dataclass(eq=False)
 class TracedServer:
     """
     One server, as its trace shows it.
@@ -76,24 +78,20 @@ class TracedServer:
     back that up.
     """
 
-    def __init__(
-        self, uid: PeerID, invariants: Invariants, steps: TracedSteps, disk: ShownDisk, gaps: Gaps
-    ) -> None:
-        """Begin before the first line."""
-        self.uid = uid
-        self.invariants = invariants
-        self.steps = steps
-        self._lives = 0
-        self.disk = disk
-        self.check: ServerCheck | None = None
-        self.may_hold_more = False
-        self.unbacked: Line | None = None
-        self.trusts_until = 0.0
-        self.rate = 1.0
-        self._gaps = gaps
-        self.saved: Line | None = None
-        self._votes: list[Event] = []
-        self._caught_up: list[Any] = []
+    uid: PeerID
+    invariants: Invariants
+    steps: TracedSteps
+    disk: ShownDisk
+    gaps: Gaps
+    check: ServerCheck | None = None
+    may_hold_more: bool = False
+    unbacked: Line | None = None
+    trusts_until: float = 0.0
+    rate: float = 1.0
+    saved: Line | None = None
+    _lives: int = 0
+    _votes: list[Event] = field(default_factory=list)
+    _caught_up: list[Any] = field(default_factory=list)
 
     def take(self, line: Line, now: Callable[[], float]) -> None:
         """Take the next event; *now* tells the time of the newest one."""
@@ -211,7 +209,7 @@ class TracedServer:
         self._lives += not memory
         self.trusts_until = 0.0
         is_unseen = memory and self.disk.state is None
-        self.may_hold_more = is_unseen or line.place in self._gaps.may_know_more
+        self.may_hold_more = is_unseen or line.place in self.gaps.may_know_more
         self.check = self.invariants.observer(self.uid)
         if is_unseen and self.disk.life:
             self.steps.put_back.add(self.uid)

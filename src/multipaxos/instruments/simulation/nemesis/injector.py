@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 from composable_paxos import PeerID
@@ -35,6 +35,7 @@ LOOK_SECONDS = 0.02
 """The shortest interval at which to check whether a doomed process has died."""
 
 
+@dataclass(eq=False)
 class Nemesis:
     """
     Injects each of *faults* when it is due, until stopped.
@@ -48,15 +49,12 @@ class Nemesis:
     *hunts_master* is true, the master is likely to be among those that stay away.
     """
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        faults: Sequence[Fault],
-        *,
-        clock_error: float = 0.0,
-        draw_read: Callable[[], Command] | None = None,
-    ) -> None:
-        """Prepare the faults without scheduling them."""
+    cluster: SimulatedCluster
+    faults: Sequence[Fault]
+    clock_error: float = 0.0
+    draw_read: Callable[[], Command] | None = None
+
+    def __post_init__(self) -> None:
         self.stopped = False
         self.spares_disks = self.hunts_master = False
         self._stops = 0
@@ -64,18 +62,14 @@ class Nemesis:
         self._lost_disks: set[PeerID] = set()
         self.gone: tuple[PeerID, ...] = ()
         self.happened = Counter[FaultKind]()
-        self._cluster = cluster
-        self._faults = tuple(faults)
-        self._clock_error = clock_error
-        self._draw_read = draw_read
         self._cuts: dict[int, tuple[Pair, ...]] = {}
-        self.old_copies = OldCopies(cluster)
+        self.old_copies = OldCopies(self.cluster)
 
     def start(self) -> None:
         """Plan all faults; those with an aim wait for their moment."""
-        for fault in self._faults:
+        for fault in self.faults:
             if fault.aim is None:
-                self._cluster.time.call_at(fault.at, partial(self._strike, fault))
+                self.cluster.time.call_at(fault.at, partial(self._strike, fault))
 
     def meet(self, uid: PeerID, aim: Aim) -> None:
         """
@@ -83,19 +77,19 @@ class Nemesis:
 
         A crash in a save that has no delay is armed at once: the event itself may have yet to save.
         """
-        for fault in self._faults:
+        for fault in self.faults:
             if fault.aim is aim:
-                aimed = fault.aimed_at(uid, self._cluster.uids)
+                aimed = fault.aimed_at(uid, self.cluster.uids)
                 if fault.kind is FaultKind.CRASH_IN_SAVE and not fault.at:
                     self._strike(aimed)
                 else:
-                    self._cluster.time.call_later(fault.at, partial(self._strike, aimed))
+                    self.cluster.time.call_later(fault.at, partial(self._strike, aimed))
 
     def stop(self, gone: Gone = Gone.NOBODY) -> None:
         """Restart all servers and heal the network, except for a minority that stays *gone*."""
         self.stopped = True
         self._stops += 1
-        cluster = self._cluster
+        cluster = self.cluster
         victims = self.gone = self._choose_victims() if gone is not Gone.NOBODY else ()
         self._cuts.clear()
         if gone is Gone.CUT_OFF:
@@ -123,7 +117,7 @@ class Nemesis:
         They include servers that lost their memory and do not vote yet, since these already count
         against the failures that the cluster tolerates.
         """
-        cluster = self._cluster
+        cluster = self.cluster
         master = cluster.invariants.applied.model.prefixes[-1].master
         majority = draw_majority(cluster, cluster.rng)
         for _ in range(DRAWS_MAX):
@@ -134,7 +128,7 @@ class Nemesis:
     def _strike(self, fault: Fault) -> None:
         """Call the method that is named after the kind of *fault*; it returns whether it hit."""
         strike = getattr(self, f"_{fault.kind.name.lower()}")
-        if not self.stopped and strike(fault, fault.server(self._cluster.uids)):
+        if not self.stopped and strike(fault, fault.server(self.cluster.uids)):
             self.happened[fault.kind] += 1
 
     def permits(self, change: Command) -> bool:
@@ -143,7 +137,7 @@ class Nemesis:
 
         The real command checks that, too. If so, no disk is lost that the change will depend on.
         """
-        is_safe = can_decide_after(self._cluster, self._cluster.enabled(), change)
+        is_safe = can_decide_after(self.cluster, self.cluster.enabled(), change)
         self._changes += [change] if is_safe else []
         return is_safe
 
@@ -154,12 +148,12 @@ class Nemesis:
             if self._stops == stops:
                 mend()
 
-        self._cluster.time.call_later(fault.seconds, act)
+        self.cluster.time.call_later(fault.seconds, act)
 
     # -- processes and disks -----------------------------------------------------------------------
 
     def _crash(self, fault: Fault, uid: PeerID) -> bool:
-        cluster = self._cluster
+        cluster = self.cluster
         if not cluster.servers[uid].up:
             return False
         cluster.crash(uid)
@@ -169,7 +163,7 @@ class Nemesis:
 
     def _crash_in_save(self, fault: Fault, uid: PeerID) -> bool:
         """Kill the process at its next save; half of the time, cut the power too."""
-        cluster = self._cluster
+        cluster = self.cluster
         if not cluster.servers[uid].up:
             return False
         when, power = divmod(fault.draw // len(cluster.uids) % (2 * len(Cut)), 2)
@@ -185,13 +179,13 @@ class Nemesis:
         return True
 
     def _power_failure(self, fault: Fault, uid: PeerID) -> bool:
-        cluster = self._cluster
+        cluster = self.cluster
         cluster.fail_power(uid, amount=fault.amount)
         self._mend_after(fault, partial(cluster.start, uid))
         return True
 
     def _power_cut(self, fault: Fault, _uid: PeerID) -> bool:
-        for uid in self._cluster.uids:
+        for uid in self.cluster.uids:
             self._power_failure(fault, uid)
         return True
 
@@ -201,7 +195,7 @@ class Nemesis:
 
         The disk may be replaced by an older copy, which counts as lost, noticed or not.
         """
-        cluster = self._cluster
+        cluster = self.cluster
         others = [other for other in cluster.enabled() if other != uid]
         if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
             return False
@@ -218,7 +212,7 @@ class Nemesis:
         return True
 
     def _full_disk(self, fault: Fault, uid: PeerID) -> bool:
-        cluster = self._cluster
+        cluster = self.cluster
         if cluster.servers[uid].disk.full:
             return False
 
@@ -231,7 +225,7 @@ class Nemesis:
         return True
 
     def _failing_write(self, fault: Fault, uid: PeerID) -> bool:
-        cluster = self._cluster
+        cluster = self.cluster
         if not cluster.servers[uid].up:
             return False
         cluster.fail_next_save(uid, amount=fault.amount)
@@ -242,7 +236,7 @@ class Nemesis:
 
     def _pause(self, fault: Fault, uid: PeerID) -> bool:
         """Pause a process, or its machine, which also loses messages from its peers."""
-        cluster = self._cluster
+        cluster = self.cluster
         server = cluster.servers[uid]
         if not server.up or server.gate.closed:
             return False
@@ -251,9 +245,9 @@ class Nemesis:
         def resume() -> None:
             if server.driver is not driver:
                 return
-            if self._draw_read is not None and server.replica.lease is not None:
+            if self.draw_read is not None and server.replica.lease is not None:
                 for _ in range(WAKING_READS):
-                    cluster.submit(uid, self._draw_read(), client=f"reader-{len(cluster.calls)}")
+                    cluster.submit(uid, self.draw_read(), client=f"reader-{len(cluster.calls)}")
                 server.gate.prefer_newest(WAKING_READS)
             cluster.resume(uid)
 
@@ -265,7 +259,7 @@ class Nemesis:
         return True
 
     def _stall(self, fault: Fault, uid: PeerID) -> bool:
-        cluster = self._cluster
+        cluster = self.cluster
         choice = fault.draw // len(cluster.uids) % (2 * READINGS_MAX)
         if choice < READINGS_MAX:
             cluster.stall_at_reading(uid, choice + 1, fault.seconds)
@@ -274,14 +268,14 @@ class Nemesis:
         return True
 
     def _clock(self, fault: Fault, uid: PeerID) -> bool:
-        rate = 1.0 + self._clock_error * (2.0 * fault.amount - 1.0)
-        self._cluster.set_clock_rate(uid, rate)
-        return self._clock_error > 0.0
+        rate = 1.0 + self.clock_error * (2.0 * fault.amount - 1.0)
+        self.cluster.set_clock_rate(uid, rate)
+        return self.clock_error > 0.0
 
     # -- wires -------------------------------------------------------------------------------------
 
     def _partition(self, fault: Fault, _uid: PeerID) -> bool:
-        return self._cut_for_a_while(fault, fault.cuts(self._cluster.uids))
+        return self._cut_for_a_while(fault, fault.cuts(self.cluster.uids))
 
     _one_way = _bridge = _partition
 
@@ -300,15 +294,15 @@ class Nemesis:
 
     def _cut_wires(self) -> None:
         """Block every wire that an active partition cuts."""
-        self._cluster.set_blocked(pair for pairs in self._cuts.values() for pair in pairs)
+        self.cluster.set_blocked(pair for pairs in self._cuts.values() for pair in pairs)
 
     def _can_found(self, uids: Sequence[PeerID]) -> bool:
         """Tell whether enough of *uids* will vote after link 0, whichever lives that names."""
-        disks = {uid: self._cluster.servers[uid].disk for uid in self._cluster.uids}
+        disks = {uid: self.cluster.servers[uid].disk for uid in self.cluster.uids}
         if any(disk.state is None or disk.state.founding is not None for disk in disks.values()):
             return False
         in_first_life = [uid for uid in uids if disks[uid].life == 0]
-        cluster = self._cluster
+        cluster = self.cluster
         rules = rules_in(cluster.replica_class, cluster.founders, cluster.settings, cluster.machine)
         return all(
             quorums.can_decide(in_first_life)

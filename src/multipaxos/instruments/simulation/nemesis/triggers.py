@@ -5,7 +5,7 @@ A fault at a random time rarely hits the few milliseconds in which a bid for mas
 snapshot is in flight. An aimed fault does.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -63,6 +63,7 @@ class Aim:
         return rest == 0 and times <= (AGAIN_MAX if self.again else 1)
 
 
+@dataclass(eq=False)
 class TriggerWatcher:
     """
     Watches for the triggers of *aims* from link 1 on, since killing founders may prevent a chain.
@@ -71,17 +72,12 @@ class TriggerWatcher:
     trigger.
     """
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        aims: Iterable[Aim],
-        on_trigger: Callable[[PeerID, Aim], None],
-    ) -> None:
-        """Wait for the moments of *aims*."""
-        self._cluster = cluster
-        self._on_trigger = on_trigger
-        self._aims = tuple(aims)
-        self._counts = {aim.trigger: 0 for aim in self._aims}
+    cluster: SimulatedCluster
+    aims: Sequence[Aim]
+    on_trigger: Callable[[PeerID, Aim], None]
+
+    def __post_init__(self) -> None:
+        self._counts = {aim.trigger: 0 for aim in self.aims}
         self._newest: object = None
 
     def sent(self, envelope: Envelope) -> None:
@@ -100,10 +96,10 @@ class TriggerWatcher:
         trigger = _TRIGGER_OF.get(event.kind)
         is_founding = event.details["instance"] == 0 and trigger is not Trigger.REJOINS
         if trigger in self._counts and not is_founding:
-            self._count(trigger, self._cluster.acting)
+            self._count(trigger, self.cluster.acting)
 
     def _count(self, trigger: Trigger, uid: PeerID) -> None:
         self._counts[trigger] += 1
-        for aim in self._aims:
+        for aim in self.aims:
             if aim.trigger is trigger and aim.is_met(self._counts[trigger]):
-                self._on_trigger(uid, aim)
+                self.on_trigger(uid, aim)

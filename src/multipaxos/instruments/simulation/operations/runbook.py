@@ -9,6 +9,7 @@ stop, and must leave a cluster in which any majority can decide.
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
 from itertools import islice
 from random import Random
 from typing import TypeAlias
@@ -53,6 +54,7 @@ SMALL = 3
 """A cluster grows at least to this size."""
 
 
+@dataclass(eq=False)
 class Runbook:
     """
     Takes *steps* on *cluster*. *quiet_period* suspends the faults.
@@ -61,49 +63,44 @@ class Runbook:
     the numbers of requests and of failed ones, and the newest backup.
     """
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        steps: Sequence[OperatorStep],
-        *,
-        nemesis: Nemesis,
-        quiet_period: Callable[[], AbstractContextManager[None]],
-    ) -> None:
+    cluster: SimulatedCluster
+    steps: Sequence[OperatorStep]
+    nemesis: Nemesis
+    quiet_period: Callable[[], AbstractContextManager[None]]
+
+    def __post_init__(self) -> None:
         """Prepare the steps; the spare servers stay down until one of them needs a server."""
         self.doing = ""
         self.taken = Counter[StepKind]()
-        self._cluster = cluster
-        self._nemesis = nemesis
-        self._quiet_period = quiet_period
-        self._work = self._take_all(steps)
+        self._work = self._take_all()
         self._is_stopped = False
         self._rng = Random(0)
         self._requests = 0
         self._failures = 0
         self._backup: DurableState | None = None
-        for uid in cluster.uids:
-            cluster.servers[uid].is_enabled = uid in cluster.founders
+        for uid, server in self.cluster.servers.items():
+            server.is_enabled = uid in self.cluster.founders
 
     def start(self) -> None:
         """Work until the next wait, and plan to go on after it."""
         seconds = next(self._work, None)
         if seconds is not None:
-            self._cluster.time.call_later(seconds, self.start)
+            self.cluster.time.call_later(seconds, self.start)
 
     def stop(self) -> None:
         """Begin no further step."""
         self._is_stopped = True
 
-    def _take_all(self, steps: Sequence[OperatorStep]) -> Procedure:
-        cluster = self._cluster
-        for step in steps:
+    def _take_all(self) -> Procedure:
+        cluster = self.cluster
+        for step in self.steps:
             yield max(0.0, step.at - cluster.time.now)
             yield from self._until(lambda: self._is_stopped or self._can_begin())
             if self._is_stopped:
                 return
             self._rng = Random(step.seed)
             self.doing = f"step {step.number} ({step.kind})"
-            self._nemesis.spares_disks = True
+            self.nemesis.spares_disks = True
             procedure: Procedure = getattr(self, f"_{step.kind.name.lower()}")()
             # A procedure that skips its step never waits.
             for seconds in islice(procedure, 1):
@@ -112,18 +109,18 @@ class Runbook:
             yield from procedure
             if self._rng.random() < 1 / 3:
                 yield from self._restart()
-            self._nemesis.spares_disks = False
+            self.nemesis.spares_disks = False
             self.doing = ""
 
     def _can_begin(self) -> bool:
-        return can_decide(self._cluster, self._cluster.enabled())
+        return can_decide(self.cluster, self.cluster.enabled())
 
     # -- members -----------------------------------------------------------------------------------
 
     def _grow(self) -> Procedure:
         size = max(SMALL, len(self._charter.voters) + 1)
         # Under faults, growing can take all of a run, and no other step would follow.
-        with nullcontext() if self.taken else self._quiet_period():
+        with nullcontext() if self.taken else self.quiet_period():
             for uid in self._outsiders()[: size - len(self._charter.voters)]:
                 yield from self._add(uid)
 
@@ -145,12 +142,12 @@ class Runbook:
     def _configure(self) -> Procedure:
         """Bring one member's configuration file up to date. All others stay as they are."""
         voters = self._charter.voters
-        self._cluster.addresses.configure(self._rng.choice(voters), voters)
+        self.cluster.addresses.configure(self._rng.choice(voters), voters)
         yield LOOK_SECONDS
 
     def _add(self, uid: PeerID, *, replaces: PeerID = "", moves: bool = False) -> Procedure:
         """Start *uid* with a file that lists all members, or just one; add it before or after."""
-        cluster, rng, addresses = self._cluster, self._rng, self._cluster.addresses
+        cluster, rng, addresses = self.cluster, self._rng, self.cluster.addresses
         yield from self._shut_down([uid])
         # An old copy counts as a lost disk, so the others must be able to do without it.
         is_affordable = not cluster.servers[uid].disk.is_old_copy or can_decide_beside(
@@ -187,7 +184,7 @@ class Runbook:
 
     def _retire(self, uid: PeerID) -> Procedure:
         """Wait until the change is complete; then stop the former member, or forget to."""
-        yield from self._until(lambda: can_decide(self._cluster, self._voting()))
+        yield from self._until(lambda: can_decide(self.cluster, self._voting()))
         if self._rng.random() < 2 / 3:
             yield from self._shut_down([uid])
 
@@ -203,18 +200,18 @@ class Runbook:
 
     def _start(self) -> Procedure:
         """Start the servers that are down, also those of an earlier membership or chain."""
-        servers = self._cluster.servers.values()
+        servers = self.cluster.servers.values()
         yield from self._start_up(s.uid for s in servers if s.disk.state and not s.is_enabled)
 
     def _restart(self) -> Procedure:
-        enabled = self._cluster.enabled()
+        enabled = self.cluster.enabled()
         chosen = self._rng.sample(enabled, self._rng.randint(1, len(enabled)))
         yield from self._shut_down(chosen)
         yield from self._start_up(chosen)
 
     def _hand_over(self) -> Procedure:
         """Move mastership a few times in quick succession, also to servers that are down."""
-        cluster, rng = self._cluster, self._rng
+        cluster, rng = self.cluster, self._rng
         for _ in range(rng.randint(1, HAND_OVERS_MAX)):
             for server in cluster.live():
                 if server.replica.master == server.uid:
@@ -224,14 +221,14 @@ class Runbook:
     def _load(self) -> Procedure:
         """Let a server fall far behind; then try a majority."""
         yield from self._stop()
-        with self._quiet_period():
+        with self.quiet_period():
             for _ in range(NEAR_LINKS + 8):
                 yield from self._write()
         yield from self._majority()
 
     def _large_values(self) -> Procedure:
         """Write and read values of about the size that a link can hold, if that is small."""
-        cluster, rng = self._cluster, self._rng
+        cluster, rng = self.cluster, self._rng
         bytes_max = cluster.class_of(cluster.uids[0]).link_bytes_max
         for share in (rng.uniform(0.4, 1.1), rng.uniform(1.0, 3.0)):
             # These take one, two and six bytes in a message.
@@ -246,8 +243,8 @@ class Runbook:
 
     def _majority(self) -> Procedure:
         """Stop all servers, start only a majority, and demand that it decides."""
-        cluster = self._cluster
-        with self._quiet_period():
+        cluster = self.cluster
+        with self.quiet_period():
             everybody = list(dict.fromkeys((*cluster.enabled(), *self._charter.voters)))
             yield from self._shut_down(everybody)
             for uid in everybody:
@@ -261,7 +258,7 @@ class Runbook:
 
     def _shut_down(self, uids: Iterable[PeerID]) -> Procedure:
         """Stop *uids* in an orderly way, in any order."""
-        cluster = self._cluster
+        cluster = self.cluster
         for uid in self._shuffled(uids):
             server = cluster.servers[uid]
             server.is_enabled = False
@@ -279,17 +276,17 @@ class Runbook:
 
     def _start_up(self, uids: Iterable[PeerID]) -> Procedure:
         for uid in self._shuffled(uids):
-            if not self._cluster.servers[uid].is_enabled:
-                self._cluster.servers[uid].is_enabled = True
-                self._cluster.start(uid)
+            if not self.cluster.servers[uid].is_enabled:
+                self.cluster.servers[uid].is_enabled = True
+                self.cluster.start(uid)
                 yield self._rng.choice(PAUSES)
 
     # -- disasters ---------------------------------------------------------------------------------
 
     def _wipe(self) -> Procedure:
         """Start a server without state, with whatever configuration it has, in a calm network."""
-        cluster = self._cluster
-        with self._quiet_period():
+        cluster = self.cluster
+        with self.quiet_period():
             yield from self._until(lambda: not any(server.stalled for server in cluster.live()))
             yield SETTLE_SECONDS
             spared = self._spared()
@@ -313,12 +310,12 @@ class Runbook:
                     )
 
     def _back_up(self) -> Procedure:
-        self._backup = self._cluster.servers[self._rng.choice(self._voting())].disk.state
+        self._backup = self.cluster.servers[self._rng.choice(self._voting())].disk.state
         yield LOOK_SECONDS
 
     def _restore(self) -> Procedure:
         """Stop all servers, move their state away, and begin anew with the last backup."""
-        cluster, rng = self._cluster, self._rng
+        cluster, rng = self.cluster, self._rng
         if self._backup is None:
             yield from self._back_up()
         assert self._backup is not None, "a voter has a state"
@@ -337,7 +334,7 @@ class Runbook:
 
     def _recover(self) -> Procedure:
         """Destroy a majority; let a survivor go on alone, restart it at once, or add members."""
-        cluster, before = self._cluster, self._cluster.chains.current
+        cluster, before = self.cluster, self.cluster.chains.current
         able = [uid for uid in self._voting() if issubclass(cluster.class_of(uid), Recovering)]
         voters = self._charter.voters
         if not able or len(voters) == 1:
@@ -358,7 +355,7 @@ class Runbook:
 
     def _write(self) -> Procedure:
         """Write until a write is acknowledged. There must be no faults."""
-        cluster = self._cluster
+        cluster = self.cluster
         commands = commands_of(cluster.machine.of_version(1), self._rng)
         end = cluster.time.now + TRUCE_SECONDS_MAX
         while cluster.time.now < end:
@@ -374,7 +371,7 @@ class Runbook:
 
     def _ask(self, command: Command) -> Generator[float, None, Outcome | None]:
         """Send *command* to one voter, the next after each failure; return the answer, if any."""
-        cluster = self._cluster
+        cluster = self.cluster
         self._requests += 1
         voting = self._voting() or cluster.uids
         uid = voting[self._failures % len(voting)]
@@ -389,22 +386,22 @@ class Runbook:
 
     @property
     def _charter(self) -> Charter:
-        charter = self._cluster.charter
+        charter = self.cluster.charter
         assert charter is not None, "no step begins before the chain knows its members"
         return charter
 
     def _voting(self) -> list[PeerID]:
         """Return the enabled members that have their vote."""
-        return [uid for uid in self._cluster.enabled() if votes(self._cluster, uid, self._charter)]
+        return [uid for uid in self.cluster.enabled() if votes(self.cluster, uid, self._charter)]
 
     def _outsiders(self) -> list[PeerID]:
-        return self._shuffled(u for u in self._cluster.uids if self._charter.member(u) is None)
+        return self._shuffled(u for u in self.cluster.uids if self._charter.member(u) is None)
 
     def _spared(self) -> list[PeerID]:
         """Return the enabled members without which the others can decide."""
-        enabled = self._cluster.enabled()
+        enabled = self.cluster.enabled()
         members = self._shuffled(uid for uid in enabled if uid in self._charter.voters)
-        return [uid for uid in members if can_decide(self._cluster, {*enabled} - {uid})]
+        return [uid for uid in members if can_decide(self.cluster, {*enabled} - {uid})]
 
     def _dispensable(self) -> list[PeerID]:
         """Return the members whose removal leaves a majority that votes."""
@@ -419,11 +416,11 @@ class Runbook:
         ]
 
     def _chain_on_disk(self, uid: PeerID) -> str:
-        state = self._cluster.servers[uid].disk.state
+        state = self.cluster.servers[uid].disk.state
         return "" if state is None else state.chain_id
 
     def _addresses_of(self, uid: PeerID) -> tuple[str, str]:
-        peer = self._cluster.addresses.where[uid]
+        peer = self.cluster.addresses.where[uid]
         return peer, peer.replace(":7", ":6")
 
     def _shuffled(self, uids: Iterable[PeerID]) -> list[PeerID]:

@@ -7,6 +7,7 @@ audited. Scripted runs are not, because their purpose is to show the harm.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 
 from typing_extensions import override
 
@@ -29,29 +30,26 @@ from multipaxos.speed.heartbeats import Heartbeats
 _FOREIGN_LEASE = Timer.FOREIGN_LEASE
 
 
+@dataclass(eq=False)
 class Audit:
-    """Compares the learners, transfers, lives and lease timers of *servers* with what is true."""
+    """
+    Compares the learners, transfers, lives and lease timers of *servers* with what is true.
 
-    def __init__(
-        self,
-        chains: Chains,
-        servers: Mapping[PeerID, SimulatedServer],
-        now: Callable[[], float],
-        rate_error: float,
-    ) -> None:
-        """Take the truth from the checkers of *chains*; clocks drift by *rate_error* from *now*."""
-        self._now = now
-        self._rate_error = rate_error
-        self._disks: dict[PeerID, tuple[int, DurableState | None]] = {}
-        self._chains = chains
-        self._servers = servers
-        self._audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = {}
+    The truth comes from the checkers of *chains*. Clocks drift by *rate_error* from *now*.
+    """
+
+    chains: Chains
+    servers: Mapping[PeerID, SimulatedServer]
+    now: Callable[[], float]
+    rate_error: float
+    _disks: dict[PeerID, tuple[int, DurableState | None]] = field(default_factory=dict)
+    _audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = field(default_factory=dict)
 
     def steps_of(self, uid: PeerID, chain_id: str) -> CountedSteps:
         """Return what holds the chain of *uid* to the specification: I14."""
-        chain = self._chains.of(uid, chain_id)
+        chain = self.chains.of(uid, chain_id)
         if chain.steps is None:
-            chain.steps = CountedSteps(chain.invariants.applied, self._now, self._rate_error)
+            chain.steps = CountedSteps(chain.invariants.applied, self.now, self.rate_error)
         return chain.steps
 
     def started(self, server: SimulatedServer) -> None:
@@ -81,7 +79,7 @@ class Audit:
         """I14: check the lease that *server* trusts."""
         replica = server.replica
         assert replica.lease is not None
-        until = self._now() + server.true_seconds_left(replica.lease)
+        until = self.now() + server.true_seconds_left(replica.lease)
         steps = self.steps_of(server.uid, replica.chain_id)
         steps.take(steps.trusts, server.uid, replica.instance, until)
 
@@ -93,7 +91,7 @@ class Audit:
         replica.roles = replica.paxos.__class__ = self._audited_roles[replica.roles]
 
     def _audited(self, roles: type[PaxosInstance]) -> type[PaxosInstance]:
-        chain_of, servers = self._chains.of, self._servers
+        chain_of, servers = self.chains.of, self.servers
 
         class Checked(PaxosInstance):
             @override
@@ -111,7 +109,7 @@ class Audit:
             steps = self.steps_of(envelope.sender, envelope.chain_id)
             steps.take(steps.sent, envelope)
         elif type(envelope.message) in TRANSFERS:
-            chain = self._chains.of(envelope.sender, envelope.chain_id)
+            chain = self.chains.of(envelope.sender, envelope.chain_id)
             chain.invariants.applied.transfer(envelope)
 
     def began_life(self, server: SimulatedServer, before: DurableState) -> None:
@@ -119,7 +117,7 @@ class Audit:
         rollback = server.disk.rollback
         if (
             rollback and rollback.birth == before.birth
-        ) or before.chain_id != self._chains.current.name:
+        ) or before.chain_id != self.chains.current.name:
             return
         charter = before.snapshot.charter
         if charter is not None and charter.names(server.uid, before.birth):
@@ -140,7 +138,7 @@ class Audit:
         seen = (bid, server.timers.get(_FOREIGN_LEASE), getattr(driver.replica, "respected", None))
         if seen == server.lease_seen or bid is None or bid.uid == server.uid:
             return
-        master = self._servers[bid.uid]
+        master = self.servers[bid.uid]
         # A stalled server is in the middle of an event, and has not set its timers yet.
         if master.driver is None or master.stalled:
             return

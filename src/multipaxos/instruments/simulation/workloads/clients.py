@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import partial
 
 from composable_paxos import PeerID
@@ -15,6 +16,7 @@ from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.runtime.driver import Driver
 
 
+@dataclass(eq=False)
 class SimulatedClient:
     """
     Makes its *requests* in order, each when it is due and the previous one has ended.
@@ -32,25 +34,17 @@ class SimulatedClient:
     highest link heard of.
     """
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        name: str,
-        requests: Iterable[Request],
-        *,
-        echo_of: Callable[[Request], float | None] = lambda _request: None,
-        on_heard: Callable[[Request], None] = lambda _request: None,
-        stays_with: Callable[[PeerID], bool] = lambda _uid: False,
-    ) -> None:
-        """Be ready to call."""
-        self.name = name
+    cluster: SimulatedCluster
+    name: str
+    requests: Iterable[Request]
+    echo_of: Callable[[Request], float | None] = lambda _request: None
+    on_heard: Callable[[Request], None] = lambda _request: None
+    stays_with: Callable[[PeerID], bool] = lambda _uid: False
+
+    def __post_init__(self) -> None:
         self.call: ClientCall | None = None
         self.stopped = False
-        self._cluster = cluster
-        self._requests = deque(requests)
-        self._echo_of = echo_of
-        self._on_heard = on_heard
-        self._stays_with = stays_with
+        self._requests = deque(self.requests)
         self._taken_by: Driver | None = None
         self._asked = 0
         self._heard_of = -1
@@ -76,7 +70,7 @@ class SimulatedClient:
 
     def _plan_next(self) -> None:
         if self._requests:
-            self._cluster.time.call_at(self._requests[0].at, self._ask)
+            self.cluster.time.call_at(self._requests[0].at, self._ask)
 
     def _ask(self) -> None:
         if self.stopped:
@@ -84,29 +78,29 @@ class SimulatedClient:
         request = self._requests.popleft()
         # A server that stalls in the middle of the call may let it be answered before this returns.
         self._asked += 1
-        call = self.call = self._cluster.open_call(
+        call = self.call = self.cluster.open_call(
             self.name,
             self._asked,
             request.command,
             since=self._heard_of + 1,
             on_return=partial(self._hear, request),
         )
-        self._cluster.time.call_later(request.patience_seconds, partial(self._give_up, call))
+        self.cluster.time.call_later(request.patience_seconds, partial(self._give_up, call))
         self._try(call, request)
 
     def _hear(self, request: Request) -> None:
         if self.call is not None and isinstance(self.call.outcome, Chosen):
             self._heard_of = max(self._heard_of, self.call.outcome.link)
-            self._on_heard(request)
-        echo_seconds = self._echo_of(request)
+            self.on_heard(request)
+        echo_seconds = self.echo_of(request)
         if self.call is not None and echo_seconds is not None:
-            self._cluster.time.call_later(echo_seconds, partial(self._echo, self.call, request))
+            self.cluster.time.call_later(echo_seconds, partial(self._echo, self.call, request))
         self._plan_next()
 
     def _try(self, call: ClientCall, request: Request) -> None:
         if call.answered:
             return
-        cluster = self._cluster
+        cluster = self.cluster
         cluster.time.call_later(request.retry_seconds, partial(self._try, call, request))
         if not self._is_in_good_hands(call):
             uid = self._next_server(call, request)
@@ -117,19 +111,19 @@ class SimulatedClient:
         driver = self._taken_by
         if not call.tried or driver is None or driver.halted:
             return False
-        return self._stays_with(driver.replica.uid)
+        return self.stays_with(driver.replica.uid)
 
     def _echo(self, call: ClientCall, request: Request) -> None:
         if not self.stopped:
-            self._cluster.retry(call, self._next_server(call, request))
+            self.cluster.retry(call, self._next_server(call, request))
 
     def _next_server(self, call: ClientCall, request: Request) -> PeerID:
-        uids = self._cluster.enabled() or self._cluster.uids
+        uids = self.cluster.enabled() or self.cluster.uids
         return uids[(request.server_draw + len(call.tried)) % len(uids)]
 
     def _give_up(self, call: ClientCall) -> None:
         if not (call.answered or self.stopped):
-            self._cluster.give_up(call)
+            self.cluster.give_up(call)
 
 
 def history_of(cluster: SimulatedCluster) -> list[Operation]:

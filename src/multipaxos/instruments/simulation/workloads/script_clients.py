@@ -1,6 +1,7 @@
 """Clients that run scripts and transactions, and note what they see for the check of I11."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Any, TypeAlias
@@ -26,26 +27,23 @@ _Steps: TypeAlias = Iterator[Request | float]
 """What a client waits for: an answer, or a number of seconds."""
 
 
+@dataclass(eq=False)
 class ScriptClient(SimulatedClient):
     """
     Makes its *requests*, and runs those that name a script at one server.
 
     State: the *steps* that are left; and for each unit so far, a function that tells what has
-    become of it. An unknown outcome is known only when the run is over.
+    become of it. An unknown outcome is known only when the run is over. All clients share the
+    *lanes*, one for each process.
     """
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        name: str,
-        requests: Iterable[Request],
-        *,
-        lanes: dict[str, SimulatedLane],
-    ) -> None:
-        """Be ready to call. All clients share the *lanes*, one for each process."""
-        super().__init__(cluster, name, ())
-        self._lanes = lanes
-        self._steps = (step for request in requests for step in self._make(request))
+    lanes: dict[str, SimulatedLane] = field(kw_only=True)
+
+    @override
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._requests.clear()  # Each becomes one or more steps.
+        self._steps = (step for request in self.requests for step in self._make(request))
         self._units: list[Callable[[], Unit | None]] = []
 
     def units(self) -> list[Unit]:
@@ -59,10 +57,10 @@ class ScriptClient(SimulatedClient):
                 self._requests.append(request)
                 self._ask()
             case float(seconds):
-                self._cluster.time.call_later(seconds, self._plan_next)
+                self.cluster.time.call_later(seconds, self._plan_next)
 
     def _make(self, request: Request) -> _Steps:
-        cluster = self._cluster
+        cluster = self.cluster
         yield max(0.0, request.at - cluster.time.now)
         began = _Beginning(cluster, f"{self.name}/{request.number}")
         if request.command[0] == "EVAL":
@@ -78,9 +76,9 @@ class ScriptClient(SimulatedClient):
         requests = server.requests
         if requests is None:
             return
-        if requests.name not in self._lanes:
-            self._lanes[requests.name] = SimulatedLane(requests)
-        lane = self._lanes[requests.name]
+        if requests.name not in self.lanes:
+            self.lanes[requests.name] = SimulatedLane(requests)
+        lane = self.lanes[requests.name]
         job = lane.job_for(request.command, began.hear)
         self._units.append(partial(began.unit_of_script, job))
         server.gate.run(partial(lane.add, job))
