@@ -2,11 +2,15 @@
 Whether what the clients saw fits one order of single steps (I11 Linearizable).
 
 Read it in this order: operation, stepping, parts, alike, search, detours, explanation.
-With interchange, edn and porcupine a history is written for other checkers; with edn_values and
+With interchange and edn a history is written for other checkers; with edn_values and
 reading one is read from a file.
 """
 
-from multipaxos.instruments.invariants.linearizability.edn import edn_lines
+from multipaxos.instruments.invariants.linearizability.edn import (
+    NotExpressibleError,
+    edn_lines,
+    porcupine_lines,
+)
 from multipaxos.instruments.invariants.linearizability.explanation import check_linearizable
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
@@ -14,10 +18,6 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     History,
     Operation,
     Status,
-)
-from multipaxos.instruments.invariants.linearizability.porcupine import (
-    NotExpressibleError,
-    porcupine_lines,
 )
 from multipaxos.instruments.invariants.linearizability.reading import history_lines, read_history
 from multipaxos.instruments.invariants.linearizability.search import UndecidedError, find_violation
