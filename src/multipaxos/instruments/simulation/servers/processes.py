@@ -21,10 +21,9 @@ from multipaxos.instruments.simulation.disks.disk import PowerCut
 from multipaxos.instruments.simulation.network import LostBecause
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER, ClusterAssembly
 from multipaxos.instruments.simulation.servers.audit import Audit
-from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.calls import ClientCall, SimulatedRequests
 from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import TagWatch
-from multipaxos.instruments.simulation.servers.requests import SimulatedRequests
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.monitoring.observers import Observers

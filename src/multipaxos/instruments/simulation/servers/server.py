@@ -11,7 +11,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
-from multipaxos.instruments.simulation.servers.requests import SimulatedRequests
+from multipaxos.instruments.simulation.servers.calls import SimulatedRequests
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.ports import StorageError
 from multipaxos.trace import TraceObserver

@@ -1,8 +1,8 @@
 """
 A scripted cluster: the commands of a script, and the stage that they act on.
 
-Read it in this order: setup, base, settings, clients, members, messages, servers, passing,
-expecting, cut.
+Read it in this order: setup, base, settings, clients, messages, servers, passing, expecting,
+cut.
 """
 
 from collections.abc import Callable
@@ -10,7 +10,6 @@ from collections.abc import Callable
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, Step
 from multipaxos.instruments.simulation.stage.clients import ClientCommands
 from multipaxos.instruments.simulation.stage.expecting import ExpectCommand
-from multipaxos.instruments.simulation.stage.members import MemberCommands
 from multipaxos.instruments.simulation.stage.messages import MessageCommands
 from multipaxos.instruments.simulation.stage.passing import TimeCommands
 from multipaxos.instruments.simulation.stage.servers import ServerCommands
@@ -22,7 +21,6 @@ __all__ = ["COMMANDS", "SETTINGS", "BadCommandError", "Stage", "Step"]
 class Stage(
     SettingCommands,
     ClientCommands,
-    MemberCommands,
     MessageCommands,
     ServerCommands,
     TimeCommands,
