@@ -14,7 +14,7 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import DurableState, NewMaster
+from multipaxos.chain.links import NewMaster
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
 from multipaxos.instruments.exploration.chain.checker import CachedChecker
@@ -29,8 +29,9 @@ from multipaxos.instruments.exploration.chain.events import (
     Restart,
 )
 from multipaxos.instruments.exploration.chain.history import History, check_calls, not_called
+from multipaxos.instruments.exploration.chain.process import Process
 from multipaxos.instruments.exploration.chain.server import ChainServer
-from multipaxos.instruments.exploration.chain.states import Local, Outcome, Transition
+from multipaxos.instruments.exploration.chain.states import Outcome, Transition
 from multipaxos.instruments.exploration.contents import Contents, Numbering
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.invariants.leases import check_believers
@@ -78,7 +79,7 @@ class ChainModel(Model[State, Action]):
         self.sometimes = dict(self._expectations())
         if issubclass(replica_class, Pipelining):
             self.sometimes["a server votes early"] = lambda state: any(
-                disk.early_votes for disk in self._disks(state)
+                each.disk.early_votes for each in self._processes(state)
             )
 
     # -- the model ---------------------------------------------------------------------------------
@@ -182,7 +183,8 @@ class ChainModel(Model[State, Action]):
 
     def _uses_number_one(self, state: State) -> bool:
         return any(
-            disk.acceptor.accepted_id.number == MASTERS_NUMBER for disk in self._disks(state)
+            each.disk.acceptor.accepted_id.number == MASTERS_NUMBER
+            for each in self._processes(state)
         )
 
     def _passes_on(self, state: State) -> bool:
@@ -193,27 +195,18 @@ class ChainModel(Model[State, Action]):
         births = dict(self.servers[0].stage.founding.founders)
         return any(
             member.birth and births.get(member.uid) != member.birth
-            for disk in self._disks(state)
-            if disk.snapshot.charter is not None
-            for member in disk.snapshot.charter.members
+            for each in self._processes(state)
+            if each.disk.snapshot.charter is not None
+            for member in each.disk.snapshot.charter.members
         )
 
     def _restarted_within(self, state: State) -> bool:
         return bool(self.pasts[state[-1]].crashes) and any(
-            disk.acceptor.accepted_id > LOWEST and server.processes[local.process].life > 0
-            for disk, server, local in zip(
-                self._disks(state), self.servers, self._locals(state), strict=True
-            )
+            each.disk.acceptor.accepted_id > LOWEST and each.life for each in self._processes(state)
         )
 
-    def _locals(self, state: State) -> list[Local]:
-        return [s.locals[local] for s, local in zip(self.servers, state, strict=False)]
-
-    def _disks(self, state: State) -> list[DurableState]:
-        return [
-            server.processes[local.process].disk
-            for server, local in zip(self.servers, self._locals(state), strict=True)
-        ]
+    def _processes(self, state: State) -> list[Process]:
+        return [s.processes[s.locals[state[s.index]].process] for s in self.servers]
 
     def _believed(self, state: State) -> int:
         """Return the bit set of the lease timers that still run and that their server trusts."""
