@@ -6,6 +6,7 @@ Dask comes with the extra ``multipaxos[campaign]`` and is imported here only, wh
 
 import importlib
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from importlib.metadata import version
 from itertools import islice
 from typing import Any, TypeVar
@@ -38,8 +39,16 @@ def reports_of_cluster(
     client = _connect(distributed, address)
     try:
         _check_workers(client, address)
-        for tasks in generations:
-            yield from _reports(distributed, client, address, work, iter(tasks))
+        # Equal tasks would otherwise count as one, with one result.
+        submit = partial(client.submit, work, pure=False)
+        for waiting in map(iter, generations):
+            window = TASKS_PER_THREAD * sum(client.nthreads().values())
+            # No list keeps a future: the cluster holds a report only until it is fetched.
+            done = distributed.as_completed(map(submit, islice(waiting, window)), loop=client.loop)
+            for future in done:
+                report = _report_of(future, address)
+                done.update([submit(task) for task in islice(waiting, 1)])
+                yield report
     finally:
         # Tasks that are still running are no longer needed.
         client.close()
@@ -86,28 +95,10 @@ def _check_workers(client: Any, address: str) -> None:
             )
 
 
-def _reports(
-    distributed: Any,
-    client: Any,
-    address: str,
-    work: Callable[[Task], Report],
-    waiting: Iterator[Task],
-) -> Iterator[Report]:
-    window = TASKS_PER_THREAD * sum(client.nthreads().values())
-    # Equal tasks would otherwise count as one, with one result. No list keeps a future: the cluster
-    # holds a report only until it is fetched.
-    first = (client.submit(work, task, pure=False) for task in islice(waiting, window))
-    done = distributed.as_completed(first, loop=client.loop)
-    for future in done:
-        if future.status != "finished":
-            raise WorkerLostError(f"the Dask cluster at {address} {_describe_failure(future)}")
-        report: Report = future.result()
-        for task in islice(waiting, 1):
-            done.add(client.submit(work, task, pure=False))
-        yield report
-
-
-def _describe_failure(future: Any) -> str:
+def _report_of(future: Any, address: str) -> Any:
+    if future.status == "finished":
+        return future.result()
+    what = "did not finish: it went away, or somebody cancelled the runs"
     if future.status == "error":
-        return f"failed at a run: {future.exception()}"
-    return "did not finish: it went away, or somebody cancelled the runs"
+        what = f"failed at a run: {future.exception()}"
+    raise WorkerLostError(f"the Dask cluster at {address} {what}")
