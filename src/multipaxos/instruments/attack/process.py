@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
@@ -250,29 +251,25 @@ def _quoted(line: bytes) -> str:
     return printable(line.decode(errors="replace").strip(), length_max=SHOWN_LENGTH_MAX)
 
 
+@dataclass(eq=False)
 class Program:
     """
     The *command* under attack, as a context manager. None of its processes outlives the context.
 
+    It runs in *folder*. An answer may take *timeout_seconds*, and all of them *seconds_max*.
     State: the processes that run; those of them that are *idle*, waiting to be reused; and how many
     *starts* there were.
     """
 
-    def __init__(
-        self,
-        command: Sequence[str],
-        *,
-        folder: Path | None = None,
-        timeout_seconds: float = TIMEOUT_SECONDS,
-        seconds_max: float = math.inf,
-    ) -> None:
-        """Run *command* in *folder*. Wait *timeout_seconds* for an answer, *seconds_max* in all."""
-        self.command = tuple(command)
+    command: Sequence[str]
+    folder: Path | None = None
+    timeout_seconds: float = TIMEOUT_SECONDS
+    seconds_max: float = math.inf
+
+    def __post_init__(self) -> None:
         self.idle: list[Process] = []
         self.starts = 0
-        self._folder = folder
-        self._timeout_seconds = timeout_seconds
-        self._deadline = time.monotonic() + seconds_max
+        self._deadline = time.monotonic() + self.seconds_max
         self._running: list[Process] = []
         self._closing = threading.Event()
         self._watchdog = threading.Thread(target=self._watch, daemon=True)
@@ -304,9 +301,9 @@ class Program:
         # Windows finds scripts such as npx.cmd only this way.
         found = shutil.which(name) if sys.platform == "win32" else None
         try:
-            process = Process([found or name, *arguments], folder=self._folder, log_path=log_path)
+            process = Process([found or name, *arguments], folder=self.folder, log_path=log_path)
         except OSError as error:
-            is_file = ((self._folder or Path()) / name).is_file()
+            is_file = ((self.folder or Path()) / name).is_file()
             advice = " Name its interpreter too, as in: python server.py" if is_file else ""
             raise CannotStartError(
                 f"{printable(name)} cannot be started: {error.strerror}.{advice}"
@@ -336,4 +333,4 @@ class Program:
             is_overdue = time.monotonic() > self._deadline
             for process in self._running.copy():
                 with suppress(FileNotFoundError):  # It has just been ended.
-                    process.watch(self._timeout_seconds, is_overdue=is_overdue)
+                    process.watch(self.timeout_seconds, is_overdue=is_overdue)

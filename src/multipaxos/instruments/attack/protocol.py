@@ -6,6 +6,7 @@ The envelope, ``init`` and the error codes are Maelstrom's. Notices, which a nod
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Annotated, Any, TypeAlias
 
 import msgspec
@@ -36,6 +37,7 @@ SHOWN_LENGTH_MAX = 200
 Body: TypeAlias = dict[str, Any]
 
 
+@dataclass(eq=False)
 class Violation(Exception):  # noqa: N818 - it is one, and the name says so
     """
     A program broke a *rule*; the *sentence* says how.
@@ -44,21 +46,14 @@ class Violation(Exception):  # noqa: N818 - it is one, and the name says so
     *since* does not matter, nor what came after the impossible *reply*.
     """
 
-    def __init__(
-        self,
-        rule: str,
-        sentence: str,
-        *,
-        log: Sequence[str] = (),
-        since: float = 0.0,
-        reply: Body | None = None,
-    ) -> None:
-        super().__init__(f"{rule}: {sentence}")
-        self.rule = rule
-        self.sentence = sentence
-        self.log = tuple(log)
-        self.since = since
-        self.reply = reply
+    rule: str
+    sentence: str
+    log: Sequence[str] = ()
+    since: float = 0.0
+    reply: Body | None = None
+
+    def __post_init__(self) -> None:
+        super().__init__(f"{self.rule}: {self.sentence}")
 
 
 class Message(Struct, frozen=True):

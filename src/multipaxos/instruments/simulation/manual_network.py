@@ -1,6 +1,7 @@
 """A manual network, in which the user delivers each message by name."""
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
@@ -16,6 +17,7 @@ def way_of(envelope: Envelope) -> str:
     return f"{envelope.sender}->{envelope.receiver} {type(envelope.message).__name__}"
 
 
+@dataclass(eq=False)
 class ManualNetwork:
     """
     Lets a person deliver, drop, double and delay the envelopes that are held, or on *network*.
@@ -24,17 +26,14 @@ class ManualNetwork:
     deliver; what it keeps back stays held, as in a network that is merely slow.
     """
 
-    def __init__(
-        self, network: SimulatedNetwork[Envelope], number: Callable[[Envelope], int]
-    ) -> None:
-        """Begin with nothing held; *number* returns that of an envelope in the trace."""
-        self.number = number
-        self.held: list[Envelope] = []
-        self._network = network
+    network: SimulatedNetwork[Envelope]
+    number: Callable[[Envelope], int]
+    """Returns the number of an envelope in the trace."""
+    held: list[Envelope] = field(default_factory=list)
 
     def on_their_way(self) -> list[Envelope]:
         """Return all messages on their way: first those held, then those that will arrive."""
-        return [*self.held, *self._network.under_way()]
+        return [*self.held, *self.network.under_way()]
 
     def find(self, sender: PeerID, receiver: PeerID, kind: str) -> Envelope:
         """Return the oldest held envelope from *sender* to *receiver* with a message of *kind*."""
@@ -61,40 +60,40 @@ class ManualNetwork:
 
     def deliver(self, envelope: Envelope) -> None:
         """Take *envelope* to its receiver now: NoSuchMessageError across a partition."""
-        if not self._network.wires.carry(envelope.sender, envelope.receiver):
+        if not self.network.wires.carry(envelope.sender, envelope.receiver):
             raise NoSuchMessageError(
                 f"a partition keeps {envelope.sender} from reaching {envelope.receiver}"
             )
         self._take(envelope)
-        self._network.arrive(envelope)
+        self.network.arrive(envelope)
 
     def drop(self, envelope: Envelope) -> None:
         """Lose *envelope*."""
         self._take(envelope)
-        self._network.observer.dropped(envelope, LostBecause.LOSS)
+        self.network.observer.dropped(envelope, LostBecause.LOSS)
 
     def duplicate(self, envelope: Envelope) -> None:
         """Let *envelope* arrive once more; if it is held, the copy is held right behind it."""
-        self._network.observer.duplicated(envelope)
+        self.network.observer.duplicated(envelope)
         if (place := self._place_of(envelope)) is None:
-            self._network.carry(envelope)
+            self.network.carry(envelope)
         else:
             self.held.insert(place + 1, envelope)
 
     def delay(self, envelope: Envelope, seconds: float | None = None) -> None:
         """Let *envelope* arrive in *seconds*; by default the network model sets the delay."""
         self._take(envelope)
-        self._network.carry(envelope, delay_seconds=seconds)
+        self.network.carry(envelope, delay_seconds=seconds)
 
     def hold(self) -> None:
         """Hold the messages that are on the network."""
-        for envelope in self._network.under_way():
-            self._network.take(envelope)
+        for envelope in self.network.under_way():
+            self.network.take(envelope)
             self.held.append(envelope)
 
     def _take(self, envelope: Envelope) -> None:
         if (place := self._place_of(envelope)) is None:
-            self._network.take(envelope)
+            self.network.take(envelope)
         else:
             del self.held[place]
 

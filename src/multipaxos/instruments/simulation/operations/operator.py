@@ -1,6 +1,7 @@
 """An operator who changes the members and the rules of a cluster while everything else goes on."""
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from random import Random
 
@@ -81,6 +82,7 @@ class Operator:
         yield ("RULES", "SET", since, "sessions_max", str(SESSIONS_MAX + self._rng.randrange(9)))
 
 
+@dataclass(eq=False)
 class OnCall:
     """
     Does what a server asks for when it halts with a state that is of no use any more.
@@ -90,10 +92,8 @@ class OnCall:
     If *is_strict* is true, no other server of *cluster* may halt for good.
     """
 
-    def __init__(self, cluster: SimulatedCluster, *, is_strict: bool) -> None:
-        """Be ready for a call."""
-        self.cluster = cluster
-        self._is_strict = is_strict
+    cluster: SimulatedCluster
+    is_strict: bool
 
     def halted(self, reason: str) -> None:
         """Plan to start the server without its state."""
@@ -107,7 +107,7 @@ class OnCall:
         if is_astray or is_replaced:
             respond = partial(self._start_without_state, server, chain_id)
             cluster.time.call_later(RESPONSE_SECONDS, respond)
-        elif self._is_strict:
+        elif self.is_strict:
             raise InvariantViolation(PROGRESS, None, f"{server.uid} halts for good: {reason}")
 
     def _start_without_state(self, server: SimulatedServer, chain_id: str) -> None:

@@ -1,6 +1,7 @@
 """A simulated program: its clock, its tasks and its client, for the asyncio recipes."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from random import Random
@@ -32,21 +33,20 @@ def _suspend() -> Generator[None, None, None]:
     yield
 
 
+@dataclass(eq=False)
 class Task:
     """One coroutine of *program*. State: whether it was stopped or has returned."""
 
-    def __init__(self, program: "Program", work: Callable[[], Coroutine[Any, Any, object]]) -> None:
-        """Run nothing yet."""
-        self.is_stopped = False
-        self._program = program
-        self._work = work
-        self._coroutine: Coroutine[Any, Any, object] | None = None
+    program: "Program"
+    work: Callable[[], Coroutine[Any, Any, object]]
+    is_stopped: bool = False
+    _coroutine: Coroutine[Any, Any, object] | None = None
 
     def start(self) -> None:
         """Begin to run, unless the program is dead."""
-        if not self._program.is_dead:
-            self._coroutine = self._work()
-            self._program.tasks[self] = None
+        if not self.program.is_dead:
+            self._coroutine = self.work()
+            self.program.tasks[self] = None
             self.wake()
 
     def stop(self) -> None:
@@ -56,11 +56,11 @@ class Task:
 
     def wake(self) -> None:
         """Let the task check what it waits for, as soon as its program runs."""
-        self._program.time.call_at(self._program.paused_until, self.resume)
+        self.program.time.call_at(self.program.paused_until, self.resume)
 
     def resume(self) -> None:
         """Run until the next wait."""
-        program = self._program
+        program = self.program
         if self._coroutine is None or self not in program.tasks:
             return
         if program.is_paused and not program.is_dead:
@@ -75,13 +75,12 @@ class Task:
                 raise
 
 
+@dataclass(eq=False)
 class TaskSignal:
     """A signal for the one *task* that waits for it."""
 
-    def __init__(self) -> None:
-        """Begin unset."""
-        self.task: Task | None = None
-        self._is_set = False
+    task: Task | None = None
+    _is_set: bool = False
 
     def set(self) -> None:
         """Wake the task that waits, if any."""
