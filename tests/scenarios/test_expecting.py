@@ -87,3 +87,13 @@ def test_masters_bugs_and_crashes_can_be_expected() -> None:
     play(*MASTER, "expect trusting A", "expect not trusting B")
     play(*CHOSEN, "crash A", "expect not up A", "expect at A 2", "wipe A", "expect at A nothing")
     play("bug forgetful-acceptor", "propose A x", "expect broken I8", "expect not broken I1")
+
+
+def test_only_random_clients_need_a_machine_that_takes_random_commands() -> None:
+    """A script that asks for nothing at random may use any state machine."""
+    mute = "state tests.simulation.machines:Mute"
+
+    play(mute, "faults rough 1s", "advance 1s", "expect chosen 0")
+
+    with pytest.raises(BadCommandError, match="mute refuses every random command"):
+        play(mute, "clients 1 1 1s", "advance 1s")

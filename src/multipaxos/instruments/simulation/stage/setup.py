@@ -15,6 +15,7 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
 from multipaxos.instruments.simulation.workloads.schedule import by_client
 from multipaxos.machines import find_machine
+from multipaxos.machines.register import Register
 
 NO_FAULTS = RunPlan(seed=0, faults="calm")
 
@@ -75,8 +76,8 @@ class Setup:
         """Start the servers of *cluster*, the clients, and the faults."""
         cluster.start()
         if self.clients is not None:
-            requests = self._plan(self.clients).request_schedule()
-            for number, own in enumerate(by_client(requests, self.clients.clients), 1):
+            plan = replace(self._plan(self.clients), state=self.state or Register.kind)
+            for number, own in enumerate(by_client(plan.request_schedule(), plan.clients), 1):
                 SimulatedClient(cluster, f"random-{number}", own).start()
         if self.faults is not None:
             plan = self._plan(self.faults)
@@ -95,5 +96,4 @@ class Setup:
         return with_quorums(composed, promise_size=promise_size, accept_size=accept_size)
 
     def _plan(self, pattern: RunPlan) -> RunPlan:
-        state, settings = self.state or pattern.state, Settings(**self.settings)
-        return replace(pattern, seed=self.seed, state=state, settings=settings)
+        return replace(pattern, seed=self.seed, settings=Settings(**self.settings))
