@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import ClassVar
 
 import pytest
+from immutables import Map
 from tests.chain.support import (
     CHARTER,
     FOUNDING,
@@ -30,11 +31,13 @@ from multipaxos.chain.links import (
     Snapshot,
     Unknown,
     Update,
+    Updates,
 )
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import pack
+from multipaxos.machines.quota import ROUTINE_CHARACTERS
 from multipaxos.machines.register import Register
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of
@@ -411,3 +414,38 @@ def test_a_session_keeps_the_long_element_of_a_pop() -> None:
     effect = apply_link(before, 1, link_of(push, pop, pop), machine=machine, sessions_max=9)
 
     assert effect.outcomes[1:] == ((request(2), Chosen(link=1, result=element)),) * 2
+
+
+@pytest.mark.parametrize(
+    "lines, is_routine",
+    [
+        (["SET short y"], True),
+        (["INCR short", "SET longest y"], True),
+        (["SET long y"], False),
+        (["SET new y"], True),
+        (["SET new y EX 9"], False),
+        (["SET short y EX 9"], False),
+        (["SET expiring y"], False),
+        (["DEL short"], False),
+        (["FLUSHDB"], False),
+        (["EXPIRE short 9", "SET longest y"], False),
+    ],
+)
+def test_only_a_link_that_replaces_no_long_value_and_no_expiry_is_routine(
+    lines: list[str], is_routine: bool
+) -> None:
+    """After any other, servers look for new expiries, and measure what it has replaced."""
+    longest = "x" * ROUTINE_CHARACTERS
+    state = Map({"short": "1", "longest": longest, "long": f"{longest}x", "expiring": ("1", 9)})
+    updates = tuple(
+        Update(request_id=request(number), command=tuple(line.split()), since=1)
+        for number, line in enumerate(lines)
+    )
+    machine = find_machine("dictionary")
+    rules = Rules(sessions_max=9, machine_version=machine.version)
+    before = Snapshot(value=state, charter=replace(CHARTER, rules=rules))
+
+    effect = apply_link(before, 1, Updates(updates=updates), machine=machine, sessions_max=9)
+
+    assert effect.changes[0].is_routine is is_routine
+    assert effect.snapshot.retimed == (() if is_routine else effect.changes[0].keys)

@@ -16,7 +16,14 @@ from multipaxos.machines import units
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import SECOND, TIED, by_key
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, notable_in, size_of, tally_of
+from multipaxos.machines.quota import (
+    ENTRY_BYTES,
+    MIB,
+    ROUTINE_CHARACTERS,
+    notable_in,
+    size_of,
+    tally_of,
+)
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
@@ -347,6 +354,9 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         assert not (changed and (declared.reads or isinstance(result, Failure))), command
         assert keys.notable == notable_in(after), command
         assert size + keys.growth == size_of(after), command
+        if keys.new_era is None:
+            assert all(type(state.get(key, "")) is type(after.get(key)) is str for key in changed)
+            assert all(len(state.get(key, "")) <= ROUTINE_CHARACTERS for key in changed), command
         # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
         has_line = "linekey" in declared.syntax.needed
         assert keys.spent - keys.charged < len(LONG) or has_line or not declared.is_light, command

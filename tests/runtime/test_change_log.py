@@ -308,6 +308,15 @@ def test_the_values_that_links_replaced_count_towards_the_limit(command: Command
     assert log.complete_after >= Position(2, END_OF_LINK)
 
 
+def test_changes_are_computed_at_the_time_of_their_link() -> None:
+    """A key that had expired by then was missing, however much later somebody asks."""
+    log, before, commands = ChangeLog(1), Map({"k": ("5", 1000)}), (("INCR", "k"),)
+
+    log.take(Applied(link=1, commands=commands, before=before, machine=Dictionary(), time=2000))
+
+    assert values_after(log, 0) == ["1"]
+
+
 @pytest.mark.parametrize("has_listener", [False, True])
 def test_clearing_a_large_state_is_a_gap_for_watchers(
     has_listener: bool, monkeypatch: pytest.MonkeyPatch

@@ -16,10 +16,11 @@ from twisted.internet.error import CannotListenError
 
 from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Nothing
-from multipaxos.chain.messages import Envelope, Sync
+from multipaxos.chain.messages import Envelope, Sync, WhereAreYou
 from multipaxos.configuration.config import Address, Config, ServerConfig, built_in_config
 from multipaxos.machines.charter import Charter, Member, Rules
-from multipaxos.runtime.codec import encode_envelope
+from multipaxos.runtime.codec import MalformedDatagramError, encode_envelope
+from multipaxos.runtime.codec.envelopes import Encoder
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
 from multipaxos.runtime.peers.messenger import AT_ONCE_MAX, ListenError, PeerMessenger
@@ -56,6 +57,22 @@ def test_a_valid_message_is_delivered(message: Any) -> None:
 
     assert server.received == [to_a(message)]
     assert server.refused == []
+
+
+def test_only_a_valid_message_counts_as_a_sign_of_life() -> None:
+    """A peer's first message is a greeting, and so is each question, but no other message."""
+    now, greetings = [1.0], list[Envelope]()
+    messenger = PeerMessenger(
+        built_in_config(), "A", print, print, on_greeting=greetings.append, seconds=lambda: now[0]
+    )
+    messenger.listen(FakeReactor())
+    question = to_a(WhereAreYou(birth="4f1c"))
+
+    for envelope in (to_a(), to_a(), question, to_a(cluster="test")):
+        messenger.receive([(encode_envelope(envelope), B_ADDRESS)])
+        now[0] += 1
+
+    assert (greetings, messenger.last_heard) == ([to_a(), question], {"B": 3.0})
 
 
 @pytest.mark.parametrize(
@@ -537,3 +554,16 @@ def test_a_look_up_does_not_run_in_the_reactors_thread() -> None:
     run_in_thread(lambda: threads.put(current_thread().name))
 
     assert threads.get(timeout=60) != current_thread().name
+
+
+def test_a_message_that_is_sent_again_gets_its_new_envelope() -> None:
+    """The encoder keeps the last message, but not one that it could not encode."""
+    encoder, vote = Encoder(), Accepted(acceptor="A", proposal_id=TWO_B, value=None)
+    envelopes = [replace(from_a(vote), instance=link) for link in (1, 2)]
+    unsendable = from_a(Accept(proposal_id=TWO_A, value="no link"))
+
+    for envelope in envelopes * 2:
+        assert encoder.encode(envelope) == encode_envelope(envelope)
+    for _ in range(2):
+        with pytest.raises(MalformedDatagramError):
+            encoder.encode(unsendable)

@@ -476,7 +476,9 @@ class Keyspace:
             head = frees and old and self.coding.heads and head_in(old)
             if head and head.root and text_at(0, old) is not text_at(0, entry):
                 self._let_go(head.root)
-            growth, self.new_era = growth_of(key, old, entry), object()
+            growth = growth_of(key, old, entry)
+            if old is not None or type(entry) is not str:
+                self.new_era = object()
             notable = self.notable
             if notable is not None and is_notable(key, entry) != (key in notable):
                 self.notable = notable.delete(key) if key in notable else notable.set(key, None)

@@ -31,9 +31,9 @@ class Tally:
     """
     What is known of a *state* without looking through it. Each write derives the next from it.
 
-    That is its size in *bytes*, and its *notable* keys. A *routine* write replaces a short value,
-    and involves no expiry. It passes the *era* on, and any other write begins a new one. While an
-    era lasts, the servers need not look for new expiries, or measure what was replaced.
+    That is its size in *bytes*, and its *notable* keys. A *routine* write adds a value or replaces
+    a short one, and involves no expiry. It passes the *era* on, and any other write begins a new
+    one. While an era lasts, servers need not look for new expiries, or measure what was replaced.
     """
 
     state: State
