@@ -6,7 +6,7 @@ from itertools import pairwise
 from tests.defects.support import MASTER, WatchedCluster
 
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 
 SLOW = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.04)
 

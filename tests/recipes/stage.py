@@ -8,7 +8,7 @@ from typing import Any
 from multipaxos.client.calls import result_of
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import NONE
+from multipaxos.instruments.simulation.network import NONE
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.instruments.simulation.recipes.programs import Program
 from multipaxos.machines import find_machine

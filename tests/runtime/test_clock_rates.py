@@ -5,7 +5,7 @@ from tests.runtime.watched import Watched
 
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import ROUGH
+from multipaxos.instruments.simulation.network import ROUGH
 from multipaxos.runtime.node.clock_rates import ASK_SECONDS, ClockRates
 
 

@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.majority import VAIN_LOOKS_MAX, Majority
 from multipaxos.runtime.node.operator_log import OperatorLog

@@ -13,7 +13,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import (
     draw_fault_plan,
 )
 from multipaxos.instruments.simulation.nemesis.schedule import draw_faults
-from multipaxos.instruments.simulation.network_model import CALM, NONE, DelayLaw
+from multipaxos.instruments.simulation.network import CALM, NONE, DelayLaw
 
 SEEDS = range(200)
 

@@ -19,7 +19,7 @@ from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
 from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
-from multipaxos.instruments.simulation.network_model import NONE, Hindrance
+from multipaxos.instruments.simulation.network import NONE, Hindrance
 from multipaxos.instruments.simulation.plan import PlanError, RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 

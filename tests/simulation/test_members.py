@@ -11,7 +11,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.old_copies import OldCopies
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 

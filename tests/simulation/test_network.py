@@ -6,8 +6,13 @@ from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.clock import VirtualTime
 from multipaxos.instruments.simulation.manual_network import ManualNetwork, NoSuchMessageError
-from multipaxos.instruments.simulation.network import LostBecause, SimulatedNetwork
-from multipaxos.instruments.simulation.network_model import CALM, CRUEL, NetworkModel
+from multipaxos.instruments.simulation.network import (
+    CALM,
+    CRUEL,
+    LostBecause,
+    NetworkModel,
+    SimulatedNetwork,
+)
 
 
 class PostOffice:

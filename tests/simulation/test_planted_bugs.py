@@ -16,7 +16,7 @@ from multipaxos.instruments.invariants.linearizability import Operation, find_vi
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan
-from multipaxos.instruments.simulation.network_model import ROUGH, NetworkModel
+from multipaxos.instruments.simulation.network import ROUGH, NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.workloads.clients import history_of
 from multipaxos.machines.dictionary import Dictionary

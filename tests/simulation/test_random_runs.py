@@ -9,7 +9,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.composition import ON_REQUEST, compose, with_quorums
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan, Gone
-from multipaxos.instruments.simulation.network_model import CALM
+from multipaxos.instruments.simulation.network import CALM
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
 

@@ -25,7 +25,7 @@ from multipaxos.instruments.simulation.nemesis.swarm import (
     draw_swarm_config,
 )
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger, TriggerWatcher
-from multipaxos.instruments.simulation.network_model import NONE
+from multipaxos.instruments.simulation.network import NONE
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.situations import Situation

@@ -16,7 +16,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.machines.dictionary import Dictionary
 

@@ -22,8 +22,7 @@ from multipaxos.chain.links import NewMaster, Snapshot
 from multipaxos.chain.messages import RELEASE, CatchUp, Envelope, Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network import SimulatedNetwork
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel, SimulatedNetwork
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.machines.charter import Charter, name_command
 from multipaxos.speed.heartbeats import LeaseRenewed, RenewLease

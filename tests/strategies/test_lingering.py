@@ -9,7 +9,7 @@ from tests.strategies.test_express import TwinDriver
 
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.dictionary import Dictionary

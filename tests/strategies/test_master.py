@@ -25,22 +25,14 @@ from tests.strategies.support import (
     traced,
 )
 
-from composable_paxos import (
-    Accept,
-    Accepted,
-    AcceptorState,
-    Nack,
-    Prepare,
-    Promise,
-    ProposalID,
-)
+from composable_paxos import Accept, Accepted, AcceptorState, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import NewMaster, Snapshot, Updates
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.master import MasterLease
 

@@ -11,7 +11,7 @@ from multipaxos.chain.messages import CatchUp, Decided, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import CALM, ROUGH, NetworkModel
+from multipaxos.instruments.simulation.network import CALM, ROUGH, NetworkModel
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.runtime.driver import PATIENCE_SECONDS
 from multipaxos.speed import parts, replay, transfer

@@ -33,7 +33,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import ROUGH, NetworkModel
+from multipaxos.instruments.simulation.network import ROUGH, NetworkModel
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.machines.charter import MULTIPAXOS

@@ -39,7 +39,7 @@ from multipaxos.chain.links import (
 )
 from multipaxos.chain.messages import CatchUp, Decided, Sync
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.network_model import CALM, NONE, NetworkModel
+from multipaxos.instruments.simulation.network import CALM, NONE, NetworkModel
 from multipaxos.speed import replay
 
 REPLAYING = compose(["replay", "sync", "resolution"])

@@ -19,7 +19,7 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Nothing, Updates
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.strategies.resolution import Resolving
 
 A2 = ProposalID(2, "A")

@@ -11,7 +11,7 @@ from multipaxos.chain.ledger import Effect, apply_link
 from multipaxos.chain.links import Link, Updates
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.speed.express import Express

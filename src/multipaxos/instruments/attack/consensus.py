@@ -19,7 +19,7 @@ from multipaxos.instruments.attack.protocol import (
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.attack.workload import Workload
-from multipaxos.instruments.simulation.network_model import NONE
+from multipaxos.instruments.simulation.network import NONE
 
 VALUES = ("x", "y", "z", "u", "v", "w")
 EMPTY_VALUE_CHANCE = 0.2

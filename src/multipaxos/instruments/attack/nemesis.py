@@ -12,7 +12,7 @@ from multipaxos.instruments.attack.tactics import Tactic
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between, draw_fault
-from multipaxos.instruments.simulation.network_model import often_short
+from multipaxos.instruments.simulation.network import often_short
 from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.trace.words.events import wires_in_words
 

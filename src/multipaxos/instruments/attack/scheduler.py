@@ -9,8 +9,7 @@ from multipaxos.instruments.attack.cluster import Cluster, Packet
 from multipaxos.instruments.attack.protocol import PROGRESS, STUCK, Violation
 from multipaxos.instruments.attack.steps import Action, ScheduleStep
 from multipaxos.instruments.simulation.clock import Gate, VirtualTime
-from multipaxos.instruments.simulation.network import SimulatedNetwork
-from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.network import NetworkModel, SimulatedNetwork
 
 STEPS_MAX = 30_000
 """How many steps the nodes may take in lockstep, once the faults have stopped."""

@@ -7,7 +7,7 @@ are all drawn independently mostly get in each other's way, so each run follows 
 
 from dataclasses import dataclass, replace
 
-from multipaxos.instruments.simulation.network_model import DelayLaw, NetworkModel
+from multipaxos.instruments.simulation.network import DelayLaw, NetworkModel
 from multipaxos.instruments.simulation.random_source import RandomSource
 
 USUAL = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.01)

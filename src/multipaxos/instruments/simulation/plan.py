@@ -23,7 +23,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import (
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES, focused
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX, Fault, draw_faults
 from multipaxos.instruments.simulation.nemesis.swarm import SwarmConfig, draw_swarm_config
-from multipaxos.instruments.simulation.network_model import CALM
+from multipaxos.instruments.simulation.network import CALM
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, draw_steps
 from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.simulation.workloads.collections import CollectionCommands

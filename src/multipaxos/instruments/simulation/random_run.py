@@ -31,7 +31,7 @@ from multipaxos.instruments.simulation.nemesis.replays import Replays
 from multipaxos.instruments.simulation.nemesis.schedule import Fault
 from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
 from multipaxos.instruments.simulation.nemesis.triggers import TriggerWatcher
-from multipaxos.instruments.simulation.network_model import CALM, NONE
+from multipaxos.instruments.simulation.network import CALM, NONE
 from multipaxos.instruments.simulation.operations.operator import (
     OnCall,
     Operator,

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from random import Random
 
-from multipaxos.instruments.simulation.network_model import CALM, NONE, DelayLaw, NetworkModel
+from multipaxos.instruments.simulation.network import CALM, NONE, DelayLaw, NetworkModel
 
 LEVELS = ("none", "calm", "rough", "cruel")
 """Fault levels: fixed delays; random delays; faults; many faults."""

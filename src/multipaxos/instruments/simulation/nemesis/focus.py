@@ -16,7 +16,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
 from multipaxos.instruments.simulation.nemesis.swarm import AIMED_FROM, ServerConfig, SwarmConfig
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
-from multipaxos.instruments.simulation.network_model import Hindrance
+from multipaxos.instruments.simulation.network import Hindrance
 from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.speed.heartbeats import LeaseRenewed, RenewLease
 from multipaxos.speed.parts import FetchPart, SnapshotPart

@@ -13,7 +13,7 @@ from random import Random
 from composable_paxos import PeerID
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan
 from multipaxos.instruments.simulation.nemesis.triggers import Aim
-from multipaxos.instruments.simulation.network_model import often_short
+from multipaxos.instruments.simulation.network import often_short
 
 DRAWS = 2520
 """Divisible by every cluster size up to ten, so that a draw picks each server equally often."""

@@ -15,7 +15,7 @@ from random import Random
 from composable_paxos import Accepted, PeerID, Prepare, Promise
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network_model import often_short
+from multipaxos.instruments.simulation.network import often_short
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 ALWAYS_COPIED = 8

@@ -26,7 +26,7 @@ from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
-from multipaxos.instruments.simulation.network_model import Hindrance, NetworkModel
+from multipaxos.instruments.simulation.network import Hindrance, NetworkModel
 from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.simulation.servers.server import Equipment
 

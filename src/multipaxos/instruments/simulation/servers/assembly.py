@@ -20,8 +20,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, rais
 from multipaxos.instruments.simulation.clock import Action, Gate, SimulatedClock, VirtualTime
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
-from multipaxos.instruments.simulation.network import SimulatedNetwork
-from multipaxos.instruments.simulation.network_model import CALM, NetworkModel
+from multipaxos.instruments.simulation.network import CALM, NetworkModel, SimulatedNetwork
 from multipaxos.instruments.simulation.servers.addresses import Addresses, MessengerFactory
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import Chain, Chains
