@@ -282,9 +282,11 @@ class _Stager:
                 self.servers_in[life].add(event.server)
             elif event.kind in ends:
                 self.servers_in[life].discard(event.server)
+            else:
+                continue
+            self.lives = self._lives()
         if event.kind == "started":
             self._respected.pop(event.server, None)
-        self.lives = self._lives()
 
     def _lives(self) -> Mapping[str, Life]:
         held = {uid: life for life in reversed(CONDITIONS) for uid in self.servers_in[life]}
