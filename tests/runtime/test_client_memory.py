@@ -255,7 +255,7 @@ def test_the_limit_of_a_control_group_counts(
     groups: str, files: dict[str, str], tmp_path: Path
 ) -> None:
     """Without one, the machine's memory does."""
-    assert memory_bytes(tmp_path) > 2**20
+    assert memory_bytes(tmp_path / "without") > 2**20
     texts = {"proc/self/cgroup": groups} | {f"sys/fs/cgroup/{k}": v for k, v in files.items()}
     for name, text in texts.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

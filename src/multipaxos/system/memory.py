@@ -3,8 +3,9 @@
 import errno
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 
@@ -116,12 +117,12 @@ def _used_of(limit_bytes: int) -> int:
     return by_limit.get(limit_bytes, resident) * resource.getpagesize()
 
 
-def _group_limits(root: Path) -> Iterator[int]:
-    """Yield the limits of this process's control group and its parents, as Linux reports them."""
-    try:
+@cache  # A simulation starts thousands of servers.
+def _group_limits(root: Path) -> list[int]:
+    """Return the limits of this process's control group and its parents, as Linux reports them."""
+    lines, limits = [], []
+    with suppress(OSError, ValueError):
         lines = (root / "proc/self/cgroup").read_text(encoding="utf-8").splitlines()
-    except (OSError, ValueError):
-        return
     for line in lines:
         _, controllers, name = line.split(":", 2)
         # Version 2 of control groups has one tree, and version 1 has one for each controller.
@@ -130,4 +131,5 @@ def _group_limits(root: Path) -> Iterator[int]:
             group = Path(name.lstrip("/"))
             for each in (group, *group.parents):
                 with suppress(OSError, ValueError):  # There is no such file, or it says "max".
-                    yield int((root / "sys/fs/cgroup" / tree / each / file).read_bytes())
+                    limits.append(int((root / "sys/fs/cgroup" / tree / each / file).read_bytes()))
+    return limits
