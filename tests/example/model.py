@@ -161,11 +161,12 @@ class ExampleModel(Model[World, str]):
     def successors(self, state: World) -> Iterator[tuple[str, World]]:
         servers, network = state
         for place, uid in enumerate(UIDS):
-            for action, local, sent in self._moves(servers[place], network & self.inboxes[uid]):
-                after = (*servers[:place], local, *servers[place + 1 :])
-                known = len(self.messages)
-                dead = sum(self._dead(each, known) for each in after)
-                yield action, World(after, (network | sent) & ~dead)
+            moves = self._moves(servers[place], network & self.inboxes[uid])
+            left, right, known = servers[:place], servers[place + 1 :], len(self.messages)
+            dead_elsewhere = sum([self._dead(each, known) for each in left + right])
+            for action, local, sent in moves:
+                dead = dead_elsewhere | self._dead(local, known)
+                yield action, World((*left, local, *right), (network | sent) & ~dead)
 
     @override
     def violation(self, state: World) -> InvariantViolation | None:
@@ -243,7 +244,8 @@ class ExampleModel(Model[World, str]):
 
     def _compute_step(self, local: int, event: str | int) -> tuple[int, int] | None:
         """Return the next local state and the bits of what is sent; None beyond the bounds."""
-        host = deepcopy(self.hosts[local])
+        disk = self._disk(local)
+        host = deepcopy(self.hosts[local], {id(disk): disk})  # A saved state is immutable.
         if isinstance(event, int):
             sender, _, instance, message = self.messages[event]
             host.server.receive(sender, instance, message)
@@ -288,6 +290,7 @@ class ExampleModel(Model[World, str]):
         return bit
 
 
+@cache
 def bits(number: int) -> list[int]:
     """Return the positions of the bits that are set in *number*."""
     return [bit for bit in range(number.bit_length()) if number >> bit & 1]
