@@ -48,5 +48,5 @@ def forked(forked_popen: type[ForkedPopen]) -> Iterator[None]:
 
 @pytest.fixture
 def unforked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Start each program as people do, in a test that looks at who is whose parent."""
+    """Start each program as people do, in a test of its parent, its imports or its encoding."""
     monkeypatch.setattr(subprocess, "Popen", REAL_POPEN)

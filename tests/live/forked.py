@@ -7,7 +7,8 @@ Python that imported the whole program once. Each fork of it takes the arguments
 the standard streams and the directory that it was to start with, and runs the program from its
 first line to its end as a process of its own, which can be killed like any other.
 
-A test that looks at who is whose parent does without.
+Any other script is forked if it is run by one of two Pythons below, whose option Python itself
+ignores. A test that looks at who is whose parent does without.
 """
 
 import atexit
@@ -15,6 +16,7 @@ import gc
 import json
 import os
 import pkgutil
+import runpy
 import select
 import signal
 import socket
@@ -25,8 +27,6 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module
-from importlib.resources import files
-from importlib.util import find_spec
 from inspect import signature
 from pathlib import Path
 from typing import Any
@@ -34,38 +34,43 @@ from weakref import finalize
 
 from typing_extensions import override
 
-from multipaxos.instruments.cli import processes
+PYTHON_WITH_PROGRAM = (sys.executable, "-X", "program")
+"""For a script that changes something in the program, and then runs it."""
+PYTHON_WITH_LIBRARIES = (sys.executable, "-X", "libraries")
+"""For a script that brings its own code, as the example and old releases do."""
 
-PROGRAM = [sys.executable, "-m", "multipaxos"]
+LIBRARIES = (
+    *("argparse", "asyncio", "click", "encodings.ascii", "encodings.idna", "hiredis", "immutables"),
+    *("msgspec", "rich.console", "rich.table", "sqlite3", "tomllib", "twisted.internet.default"),
+    *("twisted.internet.endpoints", "twisted.internet.epollreactor", "twisted.internet.threads"),
+)
+"""The reactor is not among them: each process needs its own."""
 PACKAGES = ("multipaxos.cli", "multipaxos.client", "multipaxos.runtime")
 MODULES = (
-    "encodings.ascii",
-    "encodings.idna",
-    "twisted.internet.default",
-    "twisted.internet.epollreactor",
+    "multipaxos.instruments.bench.generator",
     *(f"multipaxos.instruments.cli.{name}" for name in ("cluster", "conform", "simulate_campaign")),
 )
-"""What the source imports. The reactor is not among them: each process needs its own."""
+"""What the source of the program imports on top of the libraries."""
+PROCESSES = "multipaxos.instruments.cli.processes"
 
 
 class ForkedPopen(subprocess.Popen[Any]):
     """A process like any other that was started, but for who started it: not this process."""
 
-    source_path = ""
-    """Where the source is asked."""
+    sources = Path()
+    """Where the two sources are asked."""
     _source: socket.socket | None = None
 
     def _execute_child(self, *arguments: Any) -> None:
         start = super()._execute_child  # type: ignore[misc]
         asked = signature(start).bind(*arguments).arguments
-        words = asked["args"]
+        source, words = _source_for(asked["args"])
         # Whoever asks for more than a process gets it from the system.
-        is_special = asked["preexec_fn"] or asked["pass_fds"]
-        if is_special or not isinstance(words, list) or words[:3] != PROGRAM:
+        if asked["preexec_fn"] or asked["pass_fds"] or not source:
             start(*arguments)
             return
         request = {
-            "arguments": [os.fsdecode(word) for word in words[3:]],
+            "arguments": words,
             "environment": dict(os.environ if asked["env"] is None else asked["env"]),
             "directory": os.fspath(asked["cwd"] or Path.cwd()),
             "process_group": asked["process_group"],
@@ -75,7 +80,7 @@ class ForkedPopen(subprocess.Popen[Any]):
         streams = [asked["p2cread"], asked["c2pwrite"], asked["errwrite"]]
         self._source = socket.socket(socket.AF_UNIX)
         finalize(self, self._source.close)
-        self._source.connect(self.source_path)
+        self._source.connect(str(self.sources / source))
         inherited = [own if given == -1 else given for own, given in enumerate(streams)]
         socket.send_fds(self._source, [b"\n"], inherited)
         self._source.sendall(json.dumps(request).encode() + b"\n")
@@ -107,6 +112,16 @@ class ForkedPopen(subprocess.Popen[Any]):
         return self.returncode
 
 
+def _source_for(command: object) -> tuple[str, list[str]]:
+    """Return the source that can run *command*, if there is one, and the arguments for Python."""
+    match [*map(os.fsdecode, command)] if isinstance(command, list | tuple) else []:
+        case [sys.executable, "-X", "program" | "libraries" as source, *words]:
+            return source, words
+        case [sys.executable, "-m", name, *words] if name.partition(".")[0] == "multipaxos":
+            return "program", ["-m", name, *words]
+    return "", []
+
+
 @contextmanager
 def running_source(*modules: str) -> Iterator[None]:
     """
@@ -114,24 +129,28 @@ def running_source(*modules: str) -> Iterator[None]:
 
     It imports these *modules*, too.
     """
-    others = ForkedPopen.source_path
-    with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as listening:
-        ForkedPopen.source_path = str(Path(directory) / "source")
-        listening.bind(ForkedPopen.source_path)
-        listening.listen(128)
-        ports = (processes.PORTS.start, processes.PORTS.stop)
-        source = subprocess.Popen(
-            [sys.executable, __file__, *map(str, [listening.fileno(), *ports]), *modules],
-            stdin=subprocess.PIPE,
-            pass_fds=[listening.fileno()],
-        )
-        # If the source fails, as when a dependency is missing, nobody may wait for it.
-        listening.close()
+    others, ports = ForkedPopen.sources, import_module(PROCESSES).PORTS
+    with tempfile.TemporaryDirectory() as directory:
+        ForkedPopen.sources = Path(directory)
+        # If the source fails, as when a dependency is missing, nobody may wait for these.
+        with _listening("libraries") as libraries, _listening("program") as program:
+            descriptors = [libraries.fileno(), program.fileno()]
+            numbers = map(str, [*descriptors, ports.start, ports.stop])
+            source = subprocess.Popen(
+                [sys.executable, __file__, *numbers, *modules],
+                stdin=subprocess.PIPE,
+                pass_fds=descriptors,
+            )
         try:
             yield
         finally:
-            ForkedPopen.source_path = others
+            ForkedPopen.sources = others
             source.communicate()
+
+
+def _listening(source: str) -> socket.socket:
+    path = str(ForkedPopen.sources / source)
+    return socket.create_server(path, family=socket.AF_UNIX, backlog=128)
 
 
 @contextmanager
@@ -156,21 +175,28 @@ def _message(number: int) -> bytes:
 # -- in the source -------------------------------------------------------------------------------
 
 
-def _import_everything(modules: Sequence[str]) -> None:
+def _become_source(libraries: int, program: int, ports: range, modules: Sequence[str]) -> int:
+    """Split into two sources, and return in each of them where it listens."""
+    for name in LIBRARIES:
+        import_module(name)
+    if not os.fork():
+        os.close(program)
+        return libraries
+    os.close(libraries)
     for name in PACKAGES:
         package = import_module(name)
         for module in pkgutil.walk_packages(package.__path__, f"{name}."):
             import_module(module.name)
     for name in (*MODULES, *modules):
         import_module(name)
-    assert "twisted.internet.reactor" not in sys.modules, "each process needs its own"
-    # What the collector does not touch stays shared.
-    gc.collect()
-    gc.freeze()
+    # Some programs start servers themselves.
+    vars(import_module(PROCESSES))["PORTS"] = ports
+    subprocess.Popen = ForkedPopen  # type: ignore[misc]
+    return program
 
 
-def _become_program(listening: socket.socket) -> None:
-    """Fork whenever somebody asks; return in each fork, as the program that was asked for."""
+def _become_program(listening: socket.socket) -> list[str]:
+    """Fork whenever somebody asks; return in each fork, with the arguments that it is to run."""
     while True:
         # Standard input ends with whoever started the source.
         is_asked = listening in select.select([listening, sys.stdin], [], [])[0]
@@ -197,7 +223,7 @@ def _become_program(listening: socket.socket) -> None:
         listening.close()
         asking.close()
         _dress(request, streams)
-        return
+        return list(request["arguments"])
 
 
 def _forget_the_ended() -> None:
@@ -223,7 +249,20 @@ def _dress(request: dict[str, Any], streams: list[int]) -> None:
     os.environ.update(request["environment"])
     os.chdir(request["directory"])
     sys.path[0] = request["directory"]
-    sys.argv = [str(files("multipaxos") / "__main__.py"), *request["arguments"]]
+
+
+def _run(arguments: list[str]) -> None:
+    """Do what Python does with these *arguments*."""
+    if arguments[0] == "-m":
+        sys.argv = arguments[1:]
+        runpy.run_module(arguments[1], run_name="__main__", alter_sys=True)
+    elif arguments[0] == "-c":
+        sys.argv = ["-c", *arguments[2:]]
+        exec(arguments[1], {"__name__": "__main__"})  # noqa: S102
+    else:
+        script = Path(arguments[0]).absolute()
+        sys.argv, sys.path[0] = arguments, str(script.parent)
+        runpy.run_path(str(script), run_name="__main__")
 
 
 def _leave(code: str | int | None) -> None:
@@ -238,19 +277,17 @@ def _leave(code: str | int | None) -> None:
 
 
 if __name__ == "__main__":
-    descriptor, *ports = map(int, sys.argv[1:4])
-    _import_everything(sys.argv[4:])
-    # What spawns processes of its own, as campaigns do, tells them which program it is.
-    __spec__ = find_spec("multipaxos.__main__")  # type: ignore[assignment]
+    gc.disable()
+    libraries, program, *ports = map(int, sys.argv[1:5])
+    descriptor = _become_source(libraries, program, range(*ports), sys.argv[5:])
     listening = socket.socket(fileno=descriptor)
-    # Some programs start servers themselves.
-    processes.PORTS = range(*ports)
-    ForkedPopen.source_path = listening.getsockname()
-    subprocess.Popen = ForkedPopen  # type: ignore[misc]
-    _become_program(listening)
-    from multipaxos.cli import main
-
+    assert "twisted.internet.reactor" not in sys.modules, "each process needs its own"
+    ForkedPopen.sources = Path(listening.getsockname()).parent
+    gc.freeze()  # What the collector does not touch stays shared.
+    gc.enable()
+    arguments = _become_program(listening)
     try:
-        main(prog_name="multipaxos")
+        _run(arguments)
     except SystemExit as ended:
         _leave(ended.code)
+    _leave(None)

@@ -1,7 +1,6 @@
 """Celery on real servers, as docs/celery.md describes it."""
 
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,12 +9,13 @@ import kombu
 import pytest
 import redis
 from tests.docs.documents import ROOT
+from tests.live.forked import PYTHON_WITH_PROGRAM
 from tools.celery import celery_multipaxos
 from tools.celery.servers import CLUSTER, Multipaxos, Processes, wait_for
 
 from multipaxos.instruments.cli import processes
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 FAILOVER = """
 import pathlib
@@ -34,7 +34,7 @@ def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path) -> None:
     program = FAILOVER.format(ports=processes.PORTS, directory=str(tmp_path))
 
     done = subprocess.run(
-        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
+        [*PYTHON_WITH_PROGRAM, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
     )
 
     assert "\n0 are lost" in done.stdout, done.stdout + done.stderr

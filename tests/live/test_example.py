@@ -6,18 +6,18 @@ import re
 import shlex
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 from tests.example.guide import blocks, solution
+from tests.live.forked import PYTHON_WITH_LIBRARIES
 
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 WAIT_SECONDS_MAX = 60
 
 
@@ -42,7 +42,7 @@ class Copy:
         for uid in uids:
             with (self.folder / f"{uid}.log").open("wb") as log:
                 self.servers[uid] = subprocess.Popen(
-                    [sys.executable, "server.py", *options, uid],
+                    [*PYTHON_WITH_LIBRARIES, "server.py", *options, uid],
                     cwd=self.folder,
                     env=os.environ | environment,
                     stdout=log,
@@ -61,7 +61,7 @@ class Copy:
     def run(self, *words: str) -> tuple[int, str]:
         """Run a Python program to its end; return its exit code and all that it printed."""
         done = subprocess.run(
-            [sys.executable, *words],
+            [*PYTHON_WITH_LIBRARIES, *words],
             cwd=self.folder,
             capture_output=True,
             text=True,
@@ -222,6 +222,7 @@ def test_each_bad_datagram_is_logged_and_changes_nothing(copy: Copy) -> None:
     assert copy.console("A").count("ignored a datagram from") == len(garbage) + 1
 
 
+@pytest.mark.usefixtures("unforked")
 def test_the_longest_value_fits_every_message_and_any_terminal(copy: Copy) -> None:
     """Defect 12. JSON needs six bytes for a control character."""
     copy.start("AB", PYTHONIOENCODING="ascii")
@@ -314,6 +315,7 @@ def test_a_failed_send_is_a_lost_message(copy: Copy) -> None:
     assert "could not send to A" in copy.console("B")
 
 
+@pytest.mark.usefixtures("unforked")
 def test_timers_ignore_the_time_of_day(copy: Copy) -> None:
     """Defect 9. With a wall clock that stands still, a server keeps sending syncs."""
     copy.edit("server.py", "import argparse", "import argparse, time\ntime.time = lambda: 0.0")
@@ -323,6 +325,7 @@ def test_timers_ignore_the_time_of_day(copy: Copy) -> None:
     copy.wait(lambda: copy.console("A").count("Sync") >= 2)
 
 
+@pytest.mark.usefixtures("unforked")
 def test_it_uses_only_what_windows_has(copy: Copy) -> None:
     """Emulated: no fcntl, no fsync of a folder, and a stand-in for msvcrt."""
     windows = """

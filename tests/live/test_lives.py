@@ -3,11 +3,11 @@
 import os
 import signal
 import socket
-import sys
 from pathlib import Path
 
 import pytest
 from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from tests.live.forked import PYTHON_WITH_PROGRAM
 
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
@@ -141,7 +141,7 @@ def test_a_fatal_error_stops_the_server_with_a_message(
     """A state that cannot be saved, or a fault, ends the server: it says nothing more to anyone."""
     with running_cluster(tmp_path, master=False) as cluster:
         assert cluster.processes["A"].terminate() == 0
-        failing = ServerProcess("A", cluster.options, program=(sys.executable, "-c", program))
+        failing = ServerProcess("A", cluster.options, program=(*PYTHON_WITH_PROGRAM, "-c", program))
         try:
             cluster.propose("B", "something to vote on, and to save")
             assert wait_until(
@@ -173,7 +173,7 @@ def test_server_halts_with_one_sentence_that_names_its_state(
         "BaseReplicatedValue.timeout = lambda self, timer: self.halt('It is over.')\n"
         "main()\n"
     )
-    halting = ServerProcess("A", cluster.options, program=(sys.executable, "-c", program))
+    halting = ServerProcess("A", cluster.options, program=(*PYTHON_WITH_PROGRAM, "-c", program))
     try:
         assert wait_until(lambda: halting.exit_code is not None, seconds=WAIT_SECONDS_MAX)
         halting.kill()

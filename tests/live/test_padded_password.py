@@ -10,7 +10,7 @@ from tests.live.test_upgrade import program_of
 from multipaxos.client import AuthenticationError, Client
 from multipaxos.configuration.config import load_config
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
 def test_a_padded_password_works_with_the_servers_of_each_release(tmp_path: Path) -> None:

@@ -25,16 +25,18 @@ class Distant(StormCluster):
         for uid in uids:
             super().start(uid, options=[*options, "--trace", str(self._trace(uid))], **how)
 
-    def count(self, uid: str, words: str) -> int:
-        """Return how often *words* appear in the trace of *uid*."""
-        return self._trace(uid).read_text().count(words)
+    def count(self, uid: str, words: str, start: int = 0) -> int:
+        """Return how often *words* appear in the trace of *uid*, from the byte *start* on."""
+        with self._trace(uid).open("rb") as trace:
+            trace.seek(start)
+            return trace.read().count(words.encode())
 
     def wait_for_early_votes(self, *uids: str) -> None:
         """Wait until each of *uids* has cast several more."""
         for uid in uids:
-            aim = self.count(uid, "accepted early") + 8
+            start = self._trace(uid).stat().st_size
             assert wait_until(
-                lambda uid=uid, aim=aim: self.count(uid, "accepted early") >= aim,  # type: ignore[misc]
+                lambda uid=uid, start=start: self.count(uid, "accepted early", start) >= 8,  # type: ignore[misc]
                 seconds=WAIT_SECONDS_MAX,
             )
 

@@ -3,9 +3,12 @@
 from itertools import pairwise
 from pathlib import Path
 
+import pytest
 from tests.live.cluster import WAIT_SECONDS_MAX, running_cluster
 
 from multipaxos.instruments.cli.processes import wait_until
+
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 RENEWALS = 4
 

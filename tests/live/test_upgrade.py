@@ -3,7 +3,6 @@
 import atexit
 import shutil
 import subprocess
-import sys
 import tarfile
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +14,7 @@ from typing import Any
 import pytest
 import redis
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from tests.live.forked import PYTHON_WITH_LIBRARIES
 from tests.live.growing import Writer
 
 from multipaxos import connect
@@ -65,7 +65,7 @@ def program_of(commit: str, tmp_path: Path) -> tuple[str, ...]:
     """Return how to start the program as it was at *commit*."""
     program = tmp_path / "old.py"
     program.write_text(OLD_PROGRAM.format(source=str(source_of(commit))))
-    return sys.executable, str(program)
+    return *PYTHON_WITH_LIBRARIES, str(program)
 
 
 def test_a_cluster_is_upgraded_server_by_server_while_clients_write(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ from multipaxos.configuration.users import Users, digest_of, written
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.recipes import Configuration, Lock, Session
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 USERS = {
     "ann": user(write=("ann/", "also/")),
