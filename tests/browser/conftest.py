@@ -28,7 +28,7 @@ FRUGAL = (
 """Options that save processor time."""
 # Not Debian's script on the PATH: the driver would end only that, and leave the browser running.
 SHELL = shutil.which("chromium-headless-shell", path="/usr/lib/chromium")
-"""Chromium's engine without a browser's windows and services. If it is installed, it saves more."""
+"""Chromium's engine without a browser's windows and services. It can run in one process, too."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -52,7 +52,8 @@ def lab_link() -> Iterator[str]:
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
     """Start one browser for all tests."""
     home = tmp_path_factory.mktemp("browser")
-    with running_browser(home, *FRUGAL, width=1440, height=900, program=SHELL) as driver:
+    options = (*FRUGAL, "--single-process") if SHELL else FRUGAL
+    with running_browser(home, *options, width=1440, height=900, program=SHELL) as driver:
         Page(driver, "").resize()
         yield driver
 
