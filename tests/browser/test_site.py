@@ -97,6 +97,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     try:
         worker = write_worker(directory)
     except PyodideError as error:
+        if str(error).startswith("node"):
+            raise  # Pyodide is here, but it cannot import the lab.
         pytest.skip(f"Python for the browser cannot be had: {error}")
     write_site(directory, worker=worker)
     with serving(root) as address:
