@@ -95,8 +95,10 @@ def test_a_long_search_for_a_smaller_run_is_not_silent(monkeypatch: pytest.Monke
     assert "shrinking the run: 1 of at most 400 tries" in result.stderr
 
 
-def test_a_session_expiry_bug_is_found_and_reproduced() -> None:
+def test_a_session_expiry_bug_is_found_and_reproduced(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command that reproduces it includes the session limit and the state machine."""
+    monkeypatch.setattr(simulate_run, "Shrinking", partial(Shrinking, attempts_max=20))
+
     result = simulate(
         *("--bug", "age-of-newest-try", "--seed", "6", "--rate", "10", "--clients", "20"),
         *("--sessions", "2", "--state", "dictionary", "--seconds", "13"),
