@@ -176,6 +176,7 @@ class TwinDriver(Driver):
     ],
     ids=lambda plan: f"{plan.seed}-{plan.faults}",
 )
+@pytest.mark.uncounted
 def test_the_fast_path_behaves_like_the_strategies(plan: RunPlan) -> None:
     """After each event of a random run: what it sends, saves and answers, and all it knows."""
     TwinDriver.taken.clear()
