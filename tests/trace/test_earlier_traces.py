@@ -40,7 +40,7 @@ def test_an_earlier_trace_is_explained(events: list[TraceEvent]) -> None:
     words = [text for text in explained.why if text is not None]
     assert not any("breaks the rule" in text for _, text in words)
     (founding, *_) = explained.decisions
-    assert founding["acceptors"] == ["A", "B"]
+    assert founding.choice.acceptors == ("A", "B")
     first = next(said for kind, said in _by_kind(events, explained.why) if kind == "chosen")
     assert "That is a quorum (2 of 3)" in first
     told = [

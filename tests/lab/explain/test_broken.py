@@ -127,7 +127,7 @@ def test_a_second_choice_is_explained_as_a_violation(told: Callable[[str], Told]
 
     events, explanation = told(f"bug own-value\n{script}")
 
-    broken = next(v for v in explanation.violations if v["name"] == "I1 Agreement")
+    broken = next(v for v in explanation.violations if v.name == "I1 Agreement").plain()
     assert broken["link"] == 1
     assert broken["servers"] == ["A", "B", "C"]
     assert broken["proposals"] == ["2.A", "3.C"]
@@ -154,8 +154,8 @@ def test_a_server_is_highlighted_only_if_its_whole_name_appears(
 
     explanation = explain([*events, violated])
 
-    assert explanation.violations[0]["servers"] == ["B"]
-    assert explanation.violations[0]["proposals"] == ["2.A"]
+    assert explanation.violations[0].servers == ("B",)
+    assert explanation.violations[0].proposals == ("2.A",)
 
 
 def test_no_rule_defends_a_bug_that_suspends_it(told: Callable[[str], Told]) -> None:
@@ -181,8 +181,8 @@ def test_a_proposer_that_was_misled_is_not_called_free(told: Callable[[str], Tol
 
     _, explanation = told(f"bug silent-promise\n{script}")
 
-    made = next(one for one in explanation.proposals if one["proposal"] == "3.C")
-    assert 'In fact B has accepted 2.A with "x".' in made["text"]
+    made = next(one for one in explanation.proposals if one.proposal_id == "3.C")
+    assert 'In fact B has accepted 2.A with "x".' in made.text
 
 
 def test_a_proposal_against_the_rules_is_marked(told: Callable[[str], Told]) -> None:
@@ -191,6 +191,4 @@ def test_a_proposal_against_the_rules_is_marked(told: Callable[[str], Told]) -> 
 
     _, explanation = told(f"bug own-value\n{script}")
 
-    assert (
-        next(one for one in explanation.proposals if one["proposal"] == "3.C")["choice"] == "broken"
-    )
+    assert next(one for one in explanation.proposals if one.proposal_id == "3.C").choice == "broken"

@@ -52,7 +52,7 @@ def test_the_lens_shows_the_witness(told: Callable[[str], Told]) -> None:
     """Scenario 4: B has accepted 2.A and promised 3.C; that is how x survives."""
     _, explanation = told(scenario("04_value_survives_its_proposer"))
 
-    inherited = next(p for p in explanation.proposals if p["proposal"] == "3.C")
+    inherited = next(p for p in explanation.proposals if p.proposal_id == "3.C").plain()
 
     assert inherited["promised_by"] == ["B", "C"]
     assert inherited["reports"] == [{"server": "B", "accepted": "2.A", "value": '"x"'}]

@@ -125,7 +125,7 @@ def test_every_message_has_a_sentence_and_a_reason(kind: str, name: str) -> None
 
     assert name in explanation.said[1] or kind == "sent"
     assert explanation.why[1] is not None
-    assert explanation.messages[0]["kind"] == name
+    assert explanation.messages[0].plain()["kind"] == name
 
 
 def test_these_tests_cover_every_message() -> None:

@@ -14,12 +14,12 @@ def test_a_free_choice_has_no_witness(told: Callable[[str], Told]) -> None:
 
     (first,) = explanation.proposals
 
-    assert first["choice"] == "free"
-    assert first["meets"] is None
-    assert first["witness"] == []
-    assert first["promised_by"] == ["A", "B"]
-    assert events[first["event"]].kind == "accepted"
-    assert first["value"] == '"x"'
+    assert first.choice == "free"
+    assert first.meets is None
+    assert first.witness == ()
+    assert first.promised == ("A", "B")
+    assert events[first.place].kind == "accepted"
+    assert first.value == '"x"'
 
 
 def test_a_promise_that_comes_after_the_request_does_not_count(
@@ -30,7 +30,7 @@ def test_a_promise_that_comes_after_the_request_does_not_count(
         "propose A x\ndeliver A->B Prepare, A->C Prepare, B->A Promise, C->A Promise\n"
     )
 
-    assert explanation.proposals[0]["promised_by"] == ["A", "B"]
+    assert explanation.proposals[0].promised == ("A", "B")
 
 
 def test_a_minority_that_accepted_is_met_but_was_not_chosen(told: Callable[[str], Told]) -> None:
@@ -42,10 +42,10 @@ def test_a_minority_that_accepted_is_met_but_was_not_chosen(told: Callable[[str]
 
     bound = explanation.proposals[-1]
 
-    assert (bound["proposal"], bound["choice"], bound["witness"]) == ("2.C", "bound", ["A"])
-    assert bound["meets"] is not None
-    assert bound["meets"]["chosen"] is False
-    assert bound["text"].endswith(
+    assert (bound.proposal_id, bound.choice, bound.witness) == ("2.C", "bound", ("A",))
+    assert bound.meets is not None
+    assert bound.meets.chosen is False
+    assert bound.text.endswith(
         'A has accepted 2.A with "x": no quorum, so it was not chosen yet. A is in that group '
         "and also promised 2.C."
     )
@@ -60,8 +60,8 @@ def test_a_minority_that_nobody_asked_is_not_met(told: Callable[[str], Told]) ->
 
     free = explanation.proposals[-1]
 
-    assert (free["choice"], free["witness"]) == ("free", [])
-    assert free["text"].endswith("The quorum of 2.C includes none of them, and need not.")
+    assert (free.choice, free.witness) == ("free", ())
+    assert free.text.endswith("The quorum of 2.C includes none of them, and need not.")
 
 
 def test_the_master_needs_no_promise(told: Callable[[str], Told]) -> None:
@@ -73,8 +73,8 @@ def test_the_master_needs_no_promise(told: Callable[[str], Told]) -> None:
 
     one = explanation.proposals[-1]
 
-    assert (one["proposal"], one["choice"], one["promised_by"]) == ("1.A", "number one", [])
-    assert explanation.decisions[-1]["proposal"] == "1.A"
+    assert (one.proposal_id, one.choice, one.promised) == ("1.A", "number one", ())
+    assert explanation.decisions[-1].plain()["proposal"] == "1.A"
 
 
 def test_facts_missing_from_a_trace_are_unknown(told: Callable[[str], Told]) -> None:
@@ -88,8 +88,8 @@ def test_facts_missing_from_a_trace_are_unknown(told: Callable[[str], Told]) -> 
     explanation = explain([header, *of_b])
 
     (seen,) = explanation.proposals
-    assert seen["choice"] == "unknown"
-    assert seen["text"] == (
+    assert seen.choice == "unknown"
+    assert seen.text == (
         'A asks for "x" under 2.A in link 1. It needs the promises of 2 servers for that, and '
         "this trace shows none of them: what bound it is unknown."
     )
@@ -101,7 +101,7 @@ def test_a_decision_has_the_acceptors_that_made_it(told: Callable[[str], Told]) 
         "propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept, A->C Accept\n"
     )
 
-    (decision,) = explanation.decisions
+    (decision,) = (one.plain() for one in explanation.decisions)
 
     assert decision == {
         "event": next(place for place, event in enumerate(events) if event.kind == "chosen"),

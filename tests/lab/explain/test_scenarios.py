@@ -41,7 +41,7 @@ def test_a_rule_is_said_to_be_broken_only_where_a_bug_is_switched_on(explained: 
     """The paragraphs look at what was promised, saved and reported before they say so."""
     events, explanation = explained
 
-    said = [why[1] for why in explanation.why if why] + [p["text"] for p in explanation.proposals]
+    said = [why[1] for why in explanation.why if why] + [p.text for p in explanation.proposals]
     if "bug" not in events[0].fields["about"]:
         assert not [paragraph for paragraph in said if WRONG in paragraph]
 

@@ -47,7 +47,7 @@ def test_traces_of_several_servers_become_one(worked: list[TraceEvent], tmp_path
     assert not explanation.violations
     assert [why for why in explanation.why if why and "breaks the rule" in why[1]] == []
     assert {e.kind for e, w in zip(events, explanation.why, strict=True) if w is None} == {"trace"}
-    assert all(message["id"] is None for message in explanation.messages)
+    assert all(message.id is None for message in explanation.messages)
 
 
 def test_the_trace_of_one_server_is_explained(worked: list[TraceEvent], tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_the_trace_of_one_server_is_explained(worked: list[TraceEvent], tmp_path
     assert [why for why in explanation.why if why and "breaks the rule" in why[1]] == []
     chosen = [event for event in events if event.kind == "chosen"]
     assert len(chosen) >= 6
-    assert "unknown" in {proposal["choice"] for proposal in explanation.proposals}
+    assert "unknown" in {proposal.choice for proposal in explanation.proposals}
     whys = [w for e, w in zip(events, explanation.why, strict=True) if e.kind == "chosen" and w]
     assert all("at this instant at the latest" in paragraph for _, paragraph in whys)
 
@@ -125,7 +125,7 @@ def test_a_broken_rule_is_marked_where_it_shows(
     assert events[place - 1].kind in ("accepted", "sent", "saved")
     assert list(check_trace(events)) == events
     (broken,) = explain(events).violations
-    assert broken["proposals"] == ["2.A", "2.C"]
+    assert broken.proposals == ("2.A", "2.C")
     chosen = [(e.fields["instance"], e.fields["proposal_id"]) for e in events if e.kind == "chosen"]
     assert chosen == [(1, "2.A"), (1, "2.C")]
 
@@ -208,6 +208,6 @@ def test_an_exploration_ends_with_what_it_broke(tmp_path: Path) -> None:
     assert title == "Trace found.trace"
     assert events[-1].kind == "violated"
     explanation = explain(events)
-    assert {proposal["choice"] for proposal in explanation.proposals} == {"free", "broken"}
+    assert {proposal.choice for proposal in explanation.proposals} == {"free", "broken"}
     broken = [why[0] for why in explanation.why if why and "breaks the rule" in why[1]]
     assert set(broken) == {"bug own-value"}

@@ -1,7 +1,7 @@
 """A whole trace explained: its events, messages, decisions and violations."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypedDict
 
@@ -12,7 +12,7 @@ from multipaxos.instruments.lab.explain.ballots import Ballot
 from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.folding import take
-from multipaxos.instruments.lab.explain.lens import Record, decision_of, proposal_of
+from multipaxos.instruments.lab.explain.lens import Decision, Proposal, plain_fields, proposal_of
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
 from multipaxos.instruments.lab.explain.why import RULES, why
@@ -21,8 +21,58 @@ from multipaxos.trace.words.events import sentence, why_refused
 from multipaxos.trace.words.messages import label
 from multipaxos.trace.words.values import SENTENCE_LENGTH_MAX, clipped, text
 
-VIOLATIONS_MAX = 1000
-"""Maximum violations listed. Each is reported only once per link anyway."""
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """One copy of a message: its *transmission*, its *id*, and whether and why it was refused."""
+
+    transmission: Transmission
+    id: int | None
+    refused: bool
+    reason: str
+
+    def plain(self) -> dict[str, object]:
+        """Return the message as JSON data."""
+        copy = self.transmission
+        message, name = copy.message, copy.message["type"]
+        return {
+            "id": self.id,
+            "sender": copy.sender,
+            "receiver": copy.receiver,
+            "kind": name,
+            "proposal": message.get("proposal_id"),
+            "link": copy.instance,
+            "text": f"Sync, at link {copy.instance}" if name == "Sync" else label(message),
+            "sent": copy.sent,
+            "ended": copy.ended,
+            "fate": copy.fate.value,
+            "refused": self.refused,
+            "reason": self.reason,
+            "again": copy.again,
+        }
+
+
+def messages_of(events: Sequence[TraceEvent], causes: Causes) -> tuple[Message, ...]:
+    """Return the messages of *events*, in the order in which they left."""
+    copies = sorted(match_messages(events), key=lambda copy: (_began(copy), copy.again))
+    return tuple(_message(events, causes, copy) for copy in copies)
+
+
+def _began(copy: Transmission) -> int:
+    place = copy.ended if copy.sent is None else copy.sent
+    assert place is not None, "a message was seen to leave or to end"
+    return place
+
+
+def _message(events: Sequence[TraceEvent], causes: Causes, copy: Transmission) -> Message:
+    refusal, reason = None, ""
+    if copy.ended is not None and copy.fate is Fate.DROPPED:
+        reason = events[copy.ended].fields["reason"]
+    elif copy.ended is not None and (refusal := causes.refusal(copy.ended)) is not None:
+        reason = why_refused(events[refusal].fields)
+    identity = events[_began(copy)].fields.get("id")
+    return Message(copy, identity, refused=refusal is not None, reason=text(reason, 200))
+
 
 TEXT_LENGTH_MAX = 2000
 _WORD = re.compile(r"[^\s,;:()\"]*[^\s,;:()\".]")
@@ -39,16 +89,54 @@ RESULTS: Mapping[str, tuple[str, ...]] = {
 """The immediate effects of a message that explain its arrival."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Violation:
+    """A violation at *place*: its *name*, *link* and text, and what the text mentions."""
+
+    place: int
+    name: str
+    link: int | None
+    text: str
+    servers: tuple[str, ...]
+    proposals: tuple[str, ...]
+
+    def plain(self) -> dict[str, object]:
+        """Return it as JSON data."""
+        return plain_fields(self)
+
+
+def violation_at(
+    place: int, event: TraceEvent, *, servers: Collection[str], proposals: Collection[str]
+) -> Violation:
+    """Parse the ``violated`` *event* at *place*."""
+    fields = event.fields
+    explanation = str(fields["explanation"])[:TEXT_LENGTH_MAX]
+    said = fields.get("text") or explanation
+    words = set(_WORD.findall(explanation))
+    return Violation(
+        place=place,
+        name=text(fields["name"], 60),
+        link=fields["link"],
+        text=text(said, TEXT_LENGTH_MAX),
+        servers=tuple(uid for uid in servers if uid in words),
+        proposals=tuple(sorted(words.intersection(proposals))),
+    )
+
+
+VIOLATIONS_MAX = 1000
+"""Maximum violations listed. Each is reported only once per link anyway."""
+
+
 class PlainExplanation(TypedDict):
     """An explanation as JSON data."""
 
     said: list[str]
     why: list[list[str] | None]
     rules: dict[str, dict[str, object]]
-    messages: list[Record]
-    decisions: list[Record]
-    proposals: list[Record]
-    violations: list[Record]
+    messages: list[dict[str, object]]
+    decisions: list[dict[str, object]]
+    proposals: list[dict[str, object]]
+    violations: list[dict[str, object]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,16 +145,16 @@ class Explanation:
     The explanation of a trace.
 
     For each event, a sentence (*said*) and the rule that decided it, if any (*why*); the *rules*
-    cited; and all *messages*, *decisions*, *proposals* and *violations*, as JSON data.
+    cited; and all *messages*, *decisions*, *proposals* and *violations*.
     """
 
     said: tuple[str, ...]
     why: tuple[Why | None, ...]
     rules: tuple[Rule, ...]
-    messages: tuple[Record, ...]
-    decisions: tuple[Record, ...]
-    proposals: tuple[Record, ...]
-    violations: tuple[Record, ...]
+    messages: tuple[Message, ...]
+    decisions: tuple[Decision, ...]
+    proposals: tuple[Proposal, ...]
+    violations: tuple[Violation, ...]
 
     def plain(self) -> PlainExplanation:
         """Return the explanation as JSON data."""
@@ -74,10 +162,10 @@ class Explanation:
             "said": list(self.said),
             "why": [None if one is None else list(one) for one in self.why],
             "rules": {rule.id: rule.plain() for rule in self.rules},
-            "messages": list(self.messages),
-            "decisions": list(self.decisions),
-            "proposals": list(self.proposals),
-            "violations": list(self.violations),
+            "messages": [message.plain() for message in self.messages],
+            "decisions": [decision.plain() for decision in self.decisions],
+            "proposals": [proposal.plain() for proposal in self.proposals],
+            "violations": [violation.plain() for violation in self.violations],
         }
 
 
@@ -89,7 +177,7 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
     """
     causes, past = Causes(events), ClusterState(events)
     reasons: list[Why | None] = []
-    proposals: list[Record] = []
+    proposals: list[Proposal] = []
     for place, event in enumerate(events):
         reasons.append(why(EventContext(event, place, past, causes)))
         ballot = _ballot_of(past, event)
@@ -101,13 +189,12 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
         if event.kind == "delivered" and (result := _result(causes, place)) is not None:
             reasons[place] = reasons[result]
     used = dict.fromkeys(reason[0] for reason in reasons if reason is not None)
-    copies = sorted(match_messages(events), key=lambda copy: (_began(copy), copy.again))
     return Explanation(
         said=tuple(_sentence(event, past.uids) for event in events),
         why=tuple(reasons),
         rules=_rules(past, used),
-        messages=tuple(_message(events, causes, copy) for copy in copies),
-        decisions=tuple(decision_of(past, choice) for choice in past.choices),
+        messages=messages_of(events, causes),
+        decisions=tuple(Decision(choice, past.voters(choice.link)) for choice in past.choices),
         proposals=tuple(proposals),
         violations=tuple(_violations(past, events)),
     )
@@ -122,50 +209,11 @@ def _sentence(event: TraceEvent, servers: Sequence[str]) -> str:
     return clipped(HARMS[name].capitalize() + said.removeprefix(name), SENTENCE_LENGTH_MAX)
 
 
-def _began(copy: Transmission) -> int:
-    place = copy.ended if copy.sent is None else copy.sent
-    assert place is not None, "a message was seen to leave or to end"
-    return place
-
-
-def _message(events: Sequence[TraceEvent], causes: Causes, copy: Transmission) -> Record:
-    """Describe one *copy* of a message: its way, and why it was lost or refused, if it was."""
-    refusal, reason, kind = None, "", copy.message["type"]
-    if copy.ended is not None and copy.fate is Fate.DROPPED:
-        reason = events[copy.ended].fields["reason"]
-    elif copy.ended is not None and (refusal := causes.refusal(copy.ended)) is not None:
-        reason = why_refused(events[refusal].fields)
-    return {
-        "id": events[_began(copy)].fields.get("id"),
-        "sender": copy.sender,
-        "receiver": copy.receiver,
-        "kind": kind,
-        "proposal": copy.message.get("proposal_id"),
-        "link": copy.instance,
-        "text": f"Sync, at link {copy.instance}" if kind == "Sync" else label(copy.message),
-        "sent": copy.sent,
-        "ended": copy.ended,
-        "fate": copy.fate.value,
-        "refused": refusal is not None,
-        "reason": text(reason, 200),
-        "again": copy.again,
-    }
-
-
-def _violations(past: ClusterState, events: Sequence[TraceEvent]) -> Iterator[Record]:
-    """Yield each violation, with the servers and the proposals that its text mentions."""
-    broken = [(place, each.fields) for place, each in enumerate(events) if each.kind == "violated"]
-    for place, fields in broken[:VIOLATIONS_MAX]:
-        explanation = fields["explanation"][:TEXT_LENGTH_MAX]
-        words = set(_WORD.findall(explanation))
-        yield {
-            "event": place,
-            "name": text(fields["name"], 60),
-            "link": fields["link"],
-            "text": text(fields.get("text") or explanation, TEXT_LENGTH_MAX),
-            "servers": [uid for uid in past.uids if uid in words],
-            "proposals": sorted(words.intersection(past.ballots.numbers(fields["link"]))),
-        }
+def _violations(past: ClusterState, events: Sequence[TraceEvent]) -> Iterator[Violation]:
+    broken = [place for place, event in enumerate(events) if event.kind == "violated"]
+    for place in broken[:VIOLATIONS_MAX]:
+        numbers = past.ballots.numbers(events[place].fields["link"])
+        yield violation_at(place, events[place], servers=past.uids, proposals=numbers)
 
 
 def _rules(past: ClusterState, used: Iterable[str]) -> tuple[Rule, ...]:

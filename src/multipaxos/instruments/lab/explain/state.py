@@ -177,6 +177,10 @@ class ClusterState:
         """The furthest link that any server works on."""
         return max((server.link or 0 for server in self.servers.values()), default=0)
 
+    def voters(self, link: int) -> tuple[str, ...]:
+        """Return who votes on *link*."""
+        return tuple(sorted(self.quorums.of(link).acceptors))
+
     def server(self, uid: str) -> ServerState:
         """Return the known state of *uid*."""
         server = self.servers.get(uid)
