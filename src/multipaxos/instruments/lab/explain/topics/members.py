@@ -65,7 +65,7 @@ RULES = (
         "knows, it begins a new life. This is an alarm, no guarantee: those who know may be down.",
         invariant=PROMISE_KEPT,
         function="multipaxos.runtime.old_copies:OldCopyAlarm._exposes",
-        mark="count.saves > own.saves",
+        mark="saves > own_saves",
     ),
     Rule(
         id="differs",
