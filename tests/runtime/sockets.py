@@ -18,7 +18,6 @@ from multipaxos.configuration.cluster_key import NO_KEY, Keys
 from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers.messenger import PeerMessenger
-from multipaxos.runtime.peers.resolver import PeerAddresses
 
 B_ADDRESS = ("127.0.0.1", 7102)
 
@@ -232,20 +231,18 @@ class Server:
         self.reactor = FakeReactor()
         self.received: list[Envelope] = []
         self.refused: list[tuple[str, str]] = []
-        peers = {uid: where.peer for uid, where in self.config.servers.items() if uid != "A"}
-        run_in_thread = self.reactor.threads.append
         self.messenger = PeerMessenger(
             self.config,
             "A",
             lambda *envelopes: self.received.extend(envelopes),
             lambda reason, address: self.refused.append((reason, address)),
-            addresses=self.look_up
-            and PeerAddresses(peers, run_in_thread=run_in_thread, look_up=self.look_up),
             position=lambda: self.position,
             ask=self.ask,
             tcp_only=self.tcp_only,
             rng=Random(1),
         )
+        resolver = vars(self.messenger.address_book.resolver)
+        resolver.update(look_up=self.look_up, run_in_thread=self.reactor.threads.append)
         self.messenger.seals.take(self.keys)
         self.messenger.listen(self.reactor)
 

@@ -19,9 +19,6 @@ class DelayedCall(Protocol):
     def reset(self, seconds: float, /) -> None:
         """Reschedule the call for *seconds* from now. Postponing is cheap in Twisted."""
 
-    def getTime(self) -> float:  # noqa: N802
-        """Return when the call is due."""
-
 
 class Scheduler(Protocol):
     """Tells the time, in seconds from an arbitrary origin, and schedules calls."""

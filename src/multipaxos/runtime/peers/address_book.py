@@ -1,14 +1,13 @@
 """Where the other servers are: by the chain, by the configuration, or by their own messages."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.machines.charter import Charter
-from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.readiness import Position
-from multipaxos.runtime.peers.resolver import PeerAddresses, SocketAddress
+from multipaxos.runtime.peers.resolver import Resolver, SocketAddress
 
 STRANGERS_MAX = 32
 """How many strangers' addresses are kept, so that stray traffic cannot fill the memory."""
@@ -27,46 +26,36 @@ class AddressBook:
     disk. So a stranger, a sender that neither knows at its address, is heard if it may know better:
     see :meth:`meets_stranger`. *position* returns this server's own.
 
-    State: the addresses from both sources; the *expected* members; the source by which each peer
+    State: the addresses from both sources; the *expected* members; the address at which each peer
     was last *heard*, and the peers that were ever *confirmed* at the chain's address; and the
     strangers' addresses since the members last changed, and which of them are *answering* there.
     A peer is *settled* at an address from its first message until anything could put that in doubt.
     """
 
-    def __init__(self, configured: PeerAddresses, position: Callable[[], Position]) -> None:
+    def __init__(
+        self, configured: Mapping[PeerID, Address], position: Callable[[], Position]
+    ) -> None:
         self._configured = configured
-        self._of_chain = configured.empty_copy()
+        self._of_chain: dict[PeerID, Address] = {}
         self._position = position
         self._expected: set[PeerID] = set()
-        self._heard: dict[PeerID, PeerAddresses] = {}
+        self._heard: dict[PeerID, Address] = {}
         self._confirmed: set[PeerID] = set()
         self._strangers: dict[PeerID, SocketAddress] = {}
         self.answering: set[PeerID] = set()
         self.settled: dict[PeerID, SocketAddress] = {}
-        configured.on_change = self._of_chain.on_change = self.settled.clear
-
-    def start(self, reactor: Reactor, family: int) -> None:
-        """Resolve host names in *family*, and keep refreshing them on *reactor*."""
-        self._configured.start(reactor, family)
-        self._of_chain.start(reactor, family)
-
-    def stop(self) -> None:
-        """Stop resolving names."""
-        self._configured.stop()
-        self._of_chain.stop()
-
-    def doubt(self) -> None:
-        """Resolve the names again soon: a peer may have moved."""
-        self._configured.doubt()
-        self._of_chain.doubt()
+        self.resolver = Resolver(on_change=self.settled.clear)
+        self.resolver.track(configured.values())
 
     def follow(self, charter: Charter, own: PeerID) -> None:
         """Take the addresses in *charter*. Removed members keep theirs, to learn of the removal."""
         told = {m.uid: address_or_none(m.peer) for m in charter.members if m.uid != own}
-        changed = self._of_chain.update({uid: at for uid, at in told.items() if at is not None})
+        changed = {uid: at for uid, at in told.items() if at and at != self._of_chain.get(uid)}
+        self._of_chain |= changed
+        self.resolver.track([*self._configured.values(), *self._of_chain.values()])
         self._expected = {member.uid for member in charter.members if not member.birth}
-        self._confirmed -= changed
-        for uid in changed | self._expected:
+        self._confirmed -= changed.keys()
+        for uid in changed.keys() | self._expected:
             self._heard.pop(uid, None)
         self._strangers.clear()
         self.settled.clear()
@@ -77,20 +66,22 @@ class AddressBook:
         """Return where to send messages to *uid*: several addresses while it is in doubt."""
         heard = self._heard.get(uid)
         if heard is not None and uid not in self._strangers:
-            return heard.known[uid][:1]
-        found = [at for source in self._sources(uid) for at in source.known.get(uid, ())[:1]]
+            return self.resolver.known[heard][:1]
+        found = [at for address in self._written(uid) for at in self.resolver.known[address][:1]]
         if uid in self._strangers:
             found.append(self._strangers[uid])
         return tuple(dict.fromkeys(found))
 
     def trouble(self, uid: PeerID) -> str:
         """Explain why *uid* has no destination."""
-        return next(iter(self._sources(uid)), self._configured).trouble(uid)
+        address = self.address_of(uid)
+        if address is None:
+            return "there is no other server with that name"
+        return self.resolver.trouble(address)
 
     def address_of(self, uid: PeerID) -> Address | None:
         """Return the address of *uid* as it is written; None if neither source has one."""
-        source = self._heard.get(uid) or next(iter(self._sources(uid)), None)
-        return None if source is None else source.written(uid)
+        return self._heard.get(uid) or next(iter(self._written(uid)), None)
 
     # -- receiving ---------------------------------------------------------------------------------
 
@@ -98,20 +89,20 @@ class AddressBook:
         """Tell whether the sender of *envelope* lives at *host* and *port*; None is any port."""
         uid = envelope.sender
         heard = self._heard.get(uid)
-        if heard is None or not heard.has(uid, host, port):
-            found = [source for source in self._sources(uid) if source.has(uid, host, port)]
+        if heard is None or not self.resolver.leads_to(heard, host, port):
+            found = [at for at in self._written(uid) if self.resolver.leads_to(at, host, port)]
             is_rival = uid in self._confirmed and not envelope.chain_id
-            if not found or (is_rival and found[0] is self._configured):
+            if not found or (is_rival and found[0] != self._of_chain[uid]):
                 return False
             # Without a port, it may be open which of two addresses is in use.
             if port is not None or len(found) == 1:
                 self._heard[uid] = found[0]
-                if found[0] is self._of_chain:
+                if found[0] == self._of_chain.get(uid):
                     self._confirmed.add(uid)
         if port is not None:
             self._strangers.pop(uid, None)
         if uid in self._heard and uid not in self._strangers:
-            self.settled[uid] = self._heard[uid].known[uid][0]
+            self.settled[uid] = self.resolver.known[self._heard[uid]][0]
         return True
 
     def meets_stranger(self, envelope: Envelope, host: str, port: int | None) -> bool:
@@ -125,7 +116,7 @@ class AddressBook:
         uid = envelope.sender
         chain_id, instance = self._position()
         is_ahead = envelope.chain_id == chain_id and envelope.instance > instance
-        may_know_better = is_ahead or not chain_id or not self._sources(uid)
+        may_know_better = is_ahead or not chain_id or not self._written(uid)
         if not (envelope.chain_id and may_know_better and uid != envelope.receiver):
             return False
         if port is None:
@@ -141,10 +132,10 @@ class AddressBook:
     def is_known_host(self, host: str) -> bool:
         """Tell whether some peer, or a stranger that answers, has the address *host*."""
         strangers = tuple(at for uid, at in self._strangers.items() if uid in self.answering)
-        known = (*self._configured.known.values(), *self._of_chain.known.values(), strangers)
+        known = (*self.resolver.known.values(), strangers)
         return any(host == each for found in known for each, _ in found)
 
-    def _sources(self, uid: PeerID) -> list[PeerAddresses]:
-        """Return the sources that count for *uid*, the chain first."""
-        sources = [source for source in (self._of_chain, self._configured) if uid in source]
-        return sources[:1] if uid in self._expected else sources
+    def _written(self, uid: PeerID) -> list[Address]:
+        """Return the addresses that count for *uid*, the chain's first."""
+        written = [source[uid] for source in (self._of_chain, self._configured) if uid in source]
+        return written[:1] if uid in self._expected else written

@@ -28,7 +28,7 @@ from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MA
 from multipaxos.runtime.peers.long_messages import work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
 from multipaxos.runtime.peers.readiness import Position
-from multipaxos.runtime.peers.resolver import PeerAddresses, SocketAddress, look_up_own
+from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
 from multipaxos.runtime.peers.seals import MARK, Seals
 from multipaxos.runtime.peers.stream_port import StreamPort
 from multipaxos.runtime.peers.stream_sender import Message, StreamSender
@@ -82,7 +82,6 @@ class PeerMessenger:
         *,
         position: Callable[[], Position] = lambda: ("", 0),
         ask: Callable[[str], None] = lambda _: None,
-        addresses: PeerAddresses | None = None,
         tcp_only: bool = False,
         own_messages: tuple[type, ...] = (),
         rng: Random | None = None,
@@ -92,9 +91,7 @@ class PeerMessenger:
     ) -> None:
         self._uid = uid
         self._own = config.server(uid).peer
-        configured = addresses or PeerAddresses(
-            {peer: server.peer for peer, server in config.servers.items() if peer != uid}
-        )
+        configured = {peer: server.peer for peer, server in config.servers.items() if peer != uid}
         self.address_book = AddressBook(configured, position)
         self._cluster = config.cluster
         self._own_messages = own_messages
@@ -135,11 +132,11 @@ class PeerMessenger:
                 f"{why_not_listening(error)}"
             ) from error
         self._stream_sender.start(reactor, own[0])
-        self.address_book.start(reactor, family)
+        self.address_book.resolver.start(reactor, family)
 
     def close(self) -> None:
         """Stop receiving and sending."""
-        self.address_book.stop()
+        self.address_book.resolver.stop()
         self._stream_sender.close()
         self.stream_port.close()
         self.udp.close()
@@ -215,7 +212,7 @@ class PeerMessenger:
         """Count and report a dropped message from or to *where*."""
         self.refused[refusal] += 1
         if refusal is Refusal.WRONG_ADDRESS:
-            self.address_book.doubt()
+            self.address_book.resolver.doubt()
         text = where if isinstance(where, str) else str(Address(host=where[0], port=where[1]))
         self.last_refused[refusal] = text
         self._on_refused(reason, text)
@@ -280,7 +277,7 @@ class PeerMessenger:
         So no stray datagram can change a server's state.
         """
         book, uid = self.address_book, envelope.sender
-        book.doubt()
+        book.resolver.doubt()
         if isinstance(envelope.message, IAmAt) and self._questions.unmarked(envelope) is not None:
             book.answering.add(uid)
         if uid in book.answering:

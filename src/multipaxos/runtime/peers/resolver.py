@@ -1,19 +1,17 @@
-"""Resolves and tracks the peers' addresses."""
+"""Resolves the peers' host names, and keeps the results up to date."""
 
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from ipaddress import ip_address
 from threading import Thread
 from typing import TypeAlias
 
 from multipaxos.configuration.config import Address
-from multipaxos.runtime.loop.reactor import DelayedCall, Reactor
+from multipaxos.runtime.loop.reactor import Reactor, Timeout
 
 SocketAddress: TypeAlias = tuple[str, int]
 """A numeric address and a port."""
-Lookup: TypeAlias = Callable[[Address, int], tuple[SocketAddress, ...]]
-RunInThread: TypeAlias = Callable[[Callable[[], None]], None]
 
 RESOLVE_SECONDS = 10.0
 """How often host names are resolved again: a peer may start later than we do, or move."""
@@ -40,129 +38,94 @@ def run_in_thread(action: Callable[[], None]) -> None:
     Thread(target=action, daemon=True, name="look up a host").start()
 
 
-class PeerAddresses:
+class Resolver:
     """
-    The numeric addresses of the *peers*, kept up to date.
+    The numeric addresses behind the written ones; it calls *on_change* after each lookup.
 
-    State: each peer's *known* addresses, the preferred one first; each host name's last lookup
+    State: what is *known* for each address, the preferred result first; each one's last lookup
     error; and the time of the last lookup. Numeric addresses never change. Names are resolved in
     threads: at start, every RESOLVE_SECONDS, and sooner after :meth:`doubt`. A failed lookup keeps
-    the previous addresses.
+    the previous results.
     """
 
-    def __init__(
-        self,
-        peers: Mapping[str, Address],
-        *,
-        look_up: Lookup = look_up,
-        run_in_thread: RunInThread = run_in_thread,
-    ) -> None:
-        self._peers: dict[str, Address] = {}
-        self._look_up = look_up
-        self._run_in_thread = run_in_thread
-        self.known: dict[str, tuple[SocketAddress, ...]] = {}
-        self._trouble: dict[str, str] = {}
-        self._under_way: set[tuple[str, Address]] = set()
-        self._again: DelayedCall | None = None
+    look_up, run_in_thread = staticmethod(look_up), staticmethod(run_in_thread)
+
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self._on_change = on_change
+        self.known: dict[Address, tuple[SocketAddress, ...]] = {}
+        self._trouble: dict[Address, str] = {}
+        self._names: set[Address] = set()
+        self._under_way: set[Address] = set()
+        self._again = Timeout()
         self._looked_up_at = 0.0
         self._start: tuple[Reactor, int] | None = None
-        self.on_change: Callable[[], None] = lambda: None
-        """Called after a lookup, which may have changed what is known."""
-        self.update(peers)
 
-    def empty_copy(self) -> "PeerAddresses":
-        """Return an instance without peers that resolves names in the same way."""
-        return PeerAddresses({}, look_up=self._look_up, run_in_thread=self._run_in_thread)
+    def track(self, addresses: Iterable[Address]) -> None:
+        """Resolve these *addresses* from now on, and no others."""
+        before = self.known
+        self.known = {address: before.get(address) or _numeric(address) for address in addresses}
+        self._names = {address for address in self.known if not _numeric(address)}
+        if self._start is not None and self._names - before.keys():
+            self.start(*self._start)
 
-    def __contains__(self, uid: str) -> bool:
-        """Return whether *uid* is another server of the cluster."""
-        return uid in self._peers
-
-    def written(self, uid: str) -> Address:
-        """Return the address of *uid* before it is resolved."""
-        return self._peers[uid]
-
-    def has(self, uid: str, host: str, port: int | None) -> bool:
-        """Return whether *uid* is known at *host* and *port*; None is any port."""
-        known = self.known.get(uid, ())
+    def leads_to(self, address: Address, host: str, port: int | None) -> bool:
+        """Return whether *address* resolves to *host* and *port*; None is any port."""
+        known = self.known[address]
         return host in dict(known) if port is None else (host, port) in known
 
-    def update(self, peers: Mapping[str, Address]) -> set[str]:
-        """Add *peers*, or replace their addresses; return those for which that is a change."""
-        changed = {uid for uid, address in peers.items() if self._peers.get(uid) != address}
-        for uid in changed:
-            address = self._peers[uid] = peers[uid]
-            self._trouble.pop(uid, None)
-            self.known[uid] = ((address.host, address.port),) if _is_numeric(address) else ()
-        if changed and self._start is not None:
-            self.stop()
-            self.start(*self._start)
-        return changed
-
-    def trouble(self, uid: str) -> str:
-        """Explain why *uid* has no known address."""
-        if uid not in self._peers:
-            return "there is no other server with that name"
-        return self._trouble.get(uid, f"{self._peers[uid].host} is still being looked up")
+    def trouble(self, address: Address) -> str:
+        """Explain why nothing is known for *address*."""
+        return self._trouble.get(address, f"{address.host} is still being looked up")
 
     def start(self, reactor: Reactor, family: int) -> None:
-        """Resolve the addresses in *family*, and keep refreshing them on *reactor*."""
-        self._start = (reactor, family)
-        names = {uid: where for uid, where in self._peers.items() if not _is_numeric(where)}
-        if names:
-            self._look_up_all(reactor, family, names)
+        """Resolve the names in *family*, and keep refreshing them on *reactor*."""
+        self._start, self._looked_up_at = (reactor, family), reactor.seconds()
+        for name in self._names - self._under_way:
+            self._under_way.add(name)
+            self.run_in_thread(partial(self._find, name, family, reactor))
+        self._repeat_after(RESOLVE_SECONDS)
 
     def stop(self) -> None:
         """Stop resolving names."""
-        if self._again is not None:
-            self._again.cancel()
-            self._again = None
+        self._start = None
+        self._again.cancel()
 
     def doubt(self) -> None:
         """Resolve the names again soon: a peer may have moved, as a restarted container does."""
-        if self._again is not None and self._start is not None:
-            now = self._start[0].seconds()
-            soon = max(now, self._looked_up_at + DOUBT_SECONDS)
-            if soon < self._again.getTime():
-                self._again.reset(soon - now)
+        self._repeat_after(DOUBT_SECONDS)
 
-    def _look_up_all(self, reactor: Reactor, family: int, names: Mapping[str, Address]) -> None:
-        self._looked_up_at = reactor.seconds()
-        for uid, address in names.items() - self._under_way:
-            self._under_way.add((uid, address))
-            self._run_in_thread(partial(self._find, uid, address, family, reactor))
-        self._again = reactor.callLater(
-            RESOLVE_SECONDS, lambda: self._look_up_all(reactor, family, names)
-        )
+    def _repeat_after(self, seconds: float) -> None:
+        """Plan the next lookup, so many *seconds* after the last one."""
+        if self._start is not None and self._names:
+            reactor, family = self._start
+            left = max(0.0, self._looked_up_at + seconds - reactor.seconds())
+            self._again.set(reactor, left, partial(self.start, reactor, family))
 
-    def _learn(
-        self, uid: str, address: Address, found: tuple[SocketAddress, ...] | OSError
-    ) -> None:
-        """Record the result of resolving *address*, unless *uid* has another one by now."""
-        self._under_way.discard((uid, address))
-        if address != self._peers[uid]:
-            return
+    def _learn(self, address: Address, found: tuple[SocketAddress, ...] | OSError) -> None:
+        """Record the result of resolving *address*, unless no peer has that one any more."""
+        self._under_way.discard(address)
         if isinstance(found, OSError):
-            self._trouble[uid] = f"{self._peers[uid].host} cannot be looked up: {found.strerror}"
-        else:
+            self._trouble[address] = f"{address.host} cannot be looked up: {found.strerror}"
+        elif address in self.known:
             # Some resolvers rotate their answers; keep the address in use first.
-            used = [each for each in self.known[uid][:1] if each in found]
-            self.known[uid] = tuple(dict.fromkeys([*used, *found]))
-            self.on_change()
+            used = [each for each in self.known[address][:1] if each in found]
+            self.known[address] = tuple(dict.fromkeys([*used, *found]))
+            self._on_change()
 
-    def _find(self, uid: str, address: Address, family: int, reactor: Reactor) -> None:
+    def _find(self, address: Address, family: int, reactor: Reactor) -> None:
         """Resolve *address*, blocking. Only this method runs in a thread; it changes no state."""
         found: tuple[SocketAddress, ...] | OSError
         try:
-            found = self._look_up(address, family)
+            found = self.look_up(address, family)
         except OSError as error:
             found = error
-        reactor.callFromThread(partial(self._learn, uid, address, found))
+        reactor.callFromThread(partial(self._learn, address, found))
 
 
-def _is_numeric(address: Address) -> bool:
+def _numeric(address: Address) -> tuple[SocketAddress, ...]:
+    """Return *address* itself if it needs no lookup; otherwise nothing."""
     try:
         ip_address(address.host)
     except ValueError:
-        return False
-    return True
+        return ()
+    return ((address.host, address.port),)
