@@ -225,6 +225,7 @@ class Server:
     tcp_only: bool = False
     keys: Keys = NO_KEY
     position: tuple[str, int] = ("", 0)
+    seed: int = 1
 
     def __post_init__(self) -> None:
         """Listen."""
@@ -239,7 +240,7 @@ class Server:
             position=lambda: self.position,
             ask=self.ask,
             tcp_only=self.tcp_only,
-            rng=Random(1),
+            rng=Random(self.seed),
         )
         resolver = vars(self.messenger.address_book.resolver)
         resolver.update(look_up=self.look_up, run_in_thread=self.reactor.threads.append)

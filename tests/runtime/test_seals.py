@@ -262,5 +262,5 @@ def test_copies_for_both_keys_travel_over_either_transport() -> None:
         server.messenger.receive([(sealed_by_b(NEW), B_ADDRESS)])
 
         assert [open_at_b(each, (OLD, NEW)) for each in sent] == [encode_envelope(from_a())] * 2
-        assert len(server.messenger.seal(b"{}", "B")) == 1
+        assert len(server.messenger.seals.seal(b"{}", "B")) == 1
         assert server.received == [to_a()]

@@ -14,7 +14,7 @@ from multipaxos.chain.links import Founding, RequestID, Snapshot, Update, Update
 from multipaxos.chain.messages import CatchUp, Envelope
 from multipaxos.configuration.config import Address, built_in_config
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.peers import sending_connection, stream_port, stream_sender
+from multipaxos.runtime.peers import stream_port, stream_sender
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.frames import (
     DATAGRAM_BYTES_MAX,
@@ -123,7 +123,7 @@ def test_an_idle_connection_is_closed() -> None:
     connection = server.attempt.succeed()
     connection.drain()
 
-    server.reactor.advance(sending_connection.IDLE_SECONDS_MAX)
+    server.reactor.advance(stream_sender.IDLE_SECONDS_MAX)
     assert connection.disconnected
     connection.end()
     server.messenger.send(catch_up(MEBIBYTE))
@@ -241,7 +241,7 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
     sent = read(connection.drain())
 
     kept = count - server.messenger.refused[Refusal.DISPLACED]
-    assert held == sending_connection.CHUNK_BYTES + 4
+    assert held == stream_sender.CHUNK_BYTES + 4
     assert sent[1:] == [
         encode_envelope(from_a(accept(MEBIBYTE, sequence)))
         for sequence in range(count - kept + 1, count + 1)
@@ -256,12 +256,12 @@ def test_a_stalled_connection_is_dropped() -> None:
     server.messenger.send(from_a(accept(MEBIBYTE, 1)))
     connection = server.attempt.succeed()
     for _ in range(3):
-        server.reactor.advance(sending_connection.STALL_SECONDS_MAX - 1)
+        server.reactor.advance(stream_sender.STALL_SECONDS_MAX - 1)
         connection.drain_once()
         assert not connection.disconnected
     server.messenger.send(from_a(accept(MEBIBYTE, 2)))
 
-    server.reactor.advance(sending_connection.STALL_SECONDS_MAX)
+    server.reactor.advance(stream_sender.STALL_SECONDS_MAX)
     assert connection.disconnected
     connection.end()
 

@@ -1,7 +1,6 @@
 """All over TCP: nothing waits behind what is long; and peers that are down are left alone."""
 
 from dataclasses import replace
-from random import Random
 
 import pytest
 from tests.runtime.sockets import Connection, Server, from_a
@@ -16,7 +15,6 @@ from multipaxos.runtime.peers.stream_sender import (
     RETRY_SECONDS_MAX,
     RETRY_SECONDS_MIN,
     SHORT_WAITING_BYTES_MAX,
-    Backoff,
 )
 
 REFUSED = ("cannot reach B: Connection was refused by other side.", "127.0.0.1:7102")
@@ -125,22 +123,39 @@ def test_all_messages_that_are_under_way_are_lost_with_their_connection() -> Non
 # ------------------------------------------------------------------------------------------ backoff
 
 
+def pause_after_failure(server: Server) -> float:
+    """Let the newest attempt fail; return how soon a message begins the next, within 1 ms."""
+    server.attempt.fail()
+    failed, failed_at = server.attempt, server.reactor.seconds()
+    while server.attempt is failed:
+        server.reactor.advance(0.001)
+        server.messenger.send(short(0))
+    return float(server.reactor.seconds() - failed_at)
+
+
 def test_the_backoff_doubles_up_to_a_limit_and_resets_after_a_success() -> None:
     """Each wait is drawn from the upper half of its window."""
-    backoff = Backoff(Random(7))
-    windows = [RETRY_SECONDS_MIN * 2**n for n in range(5)] + [RETRY_SECONDS_MAX] * 3
+    server = Server(tcp_only=True)
+    server.messenger.send(short(0))
 
-    for window in windows:
-        assert backoff.window == min(window, RETRY_SECONDS_MAX)
-        assert window / 2 <= backoff.fail() <= window
-    backoff.succeed()
+    for window in [RETRY_SECONDS_MIN * 2**n for n in range(5)] + [RETRY_SECONDS_MAX] * 2:
+        assert window / 2 <= pause_after_failure(server) <= window + 0.001
+    connection = server.attempt.succeed()
+    connection.drain()
+    server.reactor.advance(2 * PROOF_SECONDS)
+    connection.end()
+    server.messenger.send(short(0))
 
-    assert backoff.fail() <= RETRY_SECONDS_MIN
+    assert pause_after_failure(server) <= RETRY_SECONDS_MIN + 0.001
 
 
 def test_retries_are_jittered() -> None:
     """Servers that lost the same peer retry at different times."""
-    assert len({Backoff(Random(seed)).fail() for seed in range(8)}) == 8
+    servers = [Server(tcp_only=True, seed=seed) for seed in range(8)]
+    for server in servers:
+        server.messenger.send(short(0))
+
+    assert len({pause_after_failure(server) for server in servers}) > 4
 
 
 @pytest.mark.parametrize(

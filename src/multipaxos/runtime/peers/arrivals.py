@@ -46,9 +46,6 @@ class Arrivals(Protocol):
     def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
         """Deliver or refuse the messages that *arrived*."""
 
-    def seal(self, text: bytes, receiver: str) -> list[bytes]:
-        """Seal *text* for *receiver*; during key rotation there may be several copies."""
-
     def is_known_host(self, host: str) -> bool:
         """Return whether some other server of the cluster has the address *host*."""
 

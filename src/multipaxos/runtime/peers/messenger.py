@@ -109,7 +109,7 @@ class PeerMessenger:
         self.last_refused: dict[Refusal, str] = {}
         self.udp = Datagrams(self)
         self.stream_port = StreamPort(self)
-        self._stream_sender = StreamSender(self, rng or SystemRandom())
+        self._stream_sender = StreamSender(self, self.seals, rng or SystemRandom())
         self._datagram_bytes_max = 0 if tcp_only else DATAGRAM_BYTES_MAX
 
     def listen(self, reactor: Reactor, address: Address | None = None) -> None:
@@ -180,10 +180,6 @@ class PeerMessenger:
         else:
             reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
             self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
-
-    def seal(self, text: bytes, receiver: str) -> list[bytes]:
-        """Seal *text* for *receiver*; during key rotation there may be several copies."""
-        return self.seals.seal(text, receiver)
 
     def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
         """

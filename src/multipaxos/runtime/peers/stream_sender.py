@@ -6,20 +6,24 @@ nothing is retried, and if a peer does not keep up, the oldest queued messages a
 ones are more relevant.
 """
 
+import socket
 from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, cast
 
-from twisted.internet.protocol import ClientFactory, Protocol
+from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.runtime.loop.reactor import Reactor
+from multipaxos.runtime.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, send
 from multipaxos.runtime.peers.arrivals import Arrivals, Refusal
-from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX, header
 from multipaxos.runtime.peers.resolver import SocketAddress
-from multipaxos.runtime.peers.sending_connection import CHUNK_BYTES, SendingConnection
+from multipaxos.runtime.peers.seals import Seals
 
 WAITING_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
 """The queue limit per peer for long messages: any Accept fits, with the Accepted that follows."""
@@ -42,6 +46,14 @@ The maximum backoff window: about the protocol's retransmission interval.
 A returning peer thus misses at most one retransmission, and a dead one costs each server at most
 two attempts per second.
 """
+IDLE_SECONDS_MAX = 60.0
+"""The idle timeout of a connection."""
+STALL_SECONDS_MAX = 10.0
+"""A connection that makes no progress for this long is aborted."""
+CHUNK_BYTES = 128 * 1024
+
+_USER_TIMEOUT: int | None = getattr(socket, "TCP_USER_TIMEOUT", None)
+"""Linux only. Other systems take minutes to give up on a broken connection."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,28 +69,6 @@ class Message:
         return hash((len(self.text), self.text[:512]))
 
 
-class Backoff:
-    """
-    Exponential backoff, with jitter from *rng*.
-
-    State: the *window* that the next wait is drawn from. It doubles with each failure.
-    """
-
-    def __init__(self, rng: Random) -> None:
-        """Start with the initial window."""
-        self._rng = rng
-        self.window = RETRY_SECONDS_MIN
-
-    def fail(self) -> float:
-        """Return the seconds to wait, from the upper half of the window, so never near zero."""
-        window, self.window = self.window, min(2 * self.window, RETRY_SECONDS_MAX)
-        return self._rng.uniform(window / 2, window)
-
-    def succeed(self) -> None:
-        """Reset the window."""
-        self.window = RETRY_SECONDS_MIN
-
-
 class StreamSender:
     """
     Sends to each peer over connections that are opened on demand.
@@ -87,22 +77,23 @@ class StreamSender:
     in use, by peer and size class, and by address.
     """
 
-    def __init__(self, arrivals: Arrivals, rng: Random) -> None:
+    def __init__(self, arrivals: Arrivals, seals: Seals, rng: Random) -> None:
         """Use *rng* for backoff jitter."""
-        self._arrivals = arrivals
-        self._rng = rng
+        self.arrivals = arrivals
+        self.seals = seals
+        self.rng = rng
         self._lines: dict[tuple[str, bool], dict[SocketAddress, Line]] = {}
-        self._reactor: Reactor | None = None
-        self._own_host = ""
+        self.reactor: Reactor | None = None
+        self.own_host = ""
 
     def start(self, reactor: Reactor, own_host: str) -> None:
         """Start sending from *own_host*, the address by which the peers recognize us."""
-        self._reactor = reactor
-        self._own_host = own_host
+        self.reactor = reactor
+        self.own_host = own_host
 
     def close(self) -> None:
         """Close all connections, dropping unsent messages."""
-        self._reactor = None
+        self.reactor = None
         for lines in self._lines.values():
             for line in lines.values():
                 line.close()
@@ -110,9 +101,9 @@ class StreamSender:
 
     def send(self, message: Message, receiver: str, *addresses: SocketAddress) -> None:
         """Send *message* to *receiver* at all its *addresses*, or count it as refused."""
-        if self._reactor is None:
+        if self.reactor is None:
             reason = f"cannot reach {receiver}: the socket is closed"
-            self._arrivals.refuse(Refusal.UNREACHABLE, reason, addresses[0])
+            self.arrivals.refuse(Refusal.UNREACHABLE, reason, addresses[0])
             return
         is_long = len(message.text) > DATAGRAM_BYTES_MAX
         lines = self._lines.setdefault((receiver, is_long), {})
@@ -121,15 +112,7 @@ class StreamSender:
             lines.pop(former).close()
         for address in addresses:
             if address not in lines:
-                lines[address] = Line(
-                    receiver,
-                    address,
-                    self._arrivals,
-                    self._reactor,
-                    own_host=self._own_host,
-                    waiting_bytes_max=WAITING_BYTES_MAX if is_long else SHORT_WAITING_BYTES_MAX,
-                    backoff=Backoff(self._rng),
-                )
+                lines[address] = Line(self, receiver, address, is_long=is_long)
             lines[address].send(message)
 
 
@@ -139,35 +122,28 @@ class Line(ClientFactory):
 
     State: the queued messages, oldest first, and their size; the open connection and when it
     opened, or the attempt to connect. One of the two exists whenever messages are queued. After a
-    failure neither does, until the backoff has passed.
+    failure neither does, until the backoff has passed. That is drawn from the upper half of a
+    *window*, so it is never near zero. The window doubles with each failure.
     """
 
     noisy = False
 
     def __init__(
-        self,
-        peer: str,
-        address: SocketAddress,
-        arrivals: Arrivals,
-        reactor: Reactor,
-        *,
-        own_host: str,
-        waiting_bytes_max: int,
-        backoff: Backoff,
+        self, sender: StreamSender, peer: str, address: SocketAddress, *, is_long: bool
     ) -> None:
         """Begin without a connection."""
-        self.reactor = reactor
+        assert sender.reactor is not None, "only a sender that has started opens a line"
+        self.reactor = sender.reactor
+        self._sender = sender
         self._peer = peer
-        self._arrivals = arrivals
-        self._own_host = own_host
-        self._waiting_bytes_max = waiting_bytes_max
-        self._backoff = backoff
+        self._waiting_bytes_max = WAITING_BYTES_MAX if is_long else SHORT_WAITING_BYTES_MAX
         self._address = address
         self._waiting: OrderedDict[Message, None] = OrderedDict()
         self._waiting_bytes = 0
         self._connection: SendingConnection | None = None
         self._connected_at = 0.0
         self._attempt: Any = None
+        self._window = RETRY_SECONDS_MIN
         self._until = 0.0
         self._trouble = ""
 
@@ -205,7 +181,7 @@ class Line(ClientFactory):
 
     def seal(self, message: bytes) -> list[bytes]:
         """Seal *message*. Messages are queued unsealed, so that duplicates can be recognized."""
-        return self._arrivals.seal(message, self._peer)
+        return self._sender.seals.seal(message, self._peer)
 
     def close(self) -> None:
         """Drop the queue and disconnect."""
@@ -242,14 +218,14 @@ class Line(ClientFactory):
         return count
 
     def _refuse(self, refusal: Refusal, reason: str) -> None:
-        self._arrivals.refuse(refusal, reason, self._address)
+        self._sender.arrivals.refuse(refusal, reason, self._address)
 
     # ---------------------------------------------------------------------------------- connections
 
     def _connect(self) -> None:
         host, port = self._address
         self.reactor.connectTCP(
-            host, port, self, timeout=CONNECT_SECONDS_MAX, bindAddress=(self._own_host, 0)
+            host, port, self, timeout=CONNECT_SECONDS_MAX, bindAddress=(self._sender.own_host, 0)
         )
 
     @override
@@ -271,27 +247,116 @@ class Line(ClientFactory):
         self._attempt = None
         self._pause(reason.getErrorMessage())
 
-    def lose(self, connection: Any, reason: str) -> None:
+    def lose(self, connection: "SendingConnection", reason: str) -> None:
         """Handle the loss of *connection* and of its messages in transit."""
-        if self._connection is None or connection is not self._connection:
+        if connection is not self._connection:
             return  # We closed it ourselves.
-        lost, self._connection = self._connection.under_way, None
-        for _ in lost:
+        self._connection = None
+        for _ in connection.under_way:
             self._refuse(Refusal.UNREACHABLE, f"a message to {self._peer} is lost: {reason}")
         if self.reactor.seconds() - self._connected_at < PROOF_SECONDS:
             self._pause(reason)
             return
-        self._backoff.succeed()
+        self._window = RETRY_SECONDS_MIN
         if self._waiting:
             self._connect()
 
     def _pause(self, trouble: str) -> None:
         """Back off and drop the queue: a peer that comes back must not receive stale messages."""
         self._trouble = trouble
-        self._until = self.reactor.seconds() + self._backoff.fail()
+        window, self._window = self._window, min(2 * self._window, RETRY_SECONDS_MAX)
+        self._until = self.reactor.seconds() + self._sender.rng.uniform(window / 2, window)
         for _ in range(self._forget_all()):
             self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {trouble}")
 
     def _is_paused(self) -> bool:
         # The upper bound guards against a clock that was set back.
         return 0 < self._until - self.reactor.seconds() <= RETRY_SECONDS_MAX
+
+
+class SendingConnection(Protocol):
+    """
+    A send-only connection.
+
+    State: *under_way*, the messages being sent; and the unsent part of the last one. This is a
+    Twisted pull producer: the transport asks for a chunk when its buffer is empty. So it never
+    holds more than two chunks, and a message is under way until the operating system has all of it.
+    """
+
+    def __init__(self, line: Line) -> None:
+        """Create a connection for *line*, not yet connected."""
+        self._line = line
+        self.under_way: list[bytes] = []
+        self._left = memoryview(b"")
+        self._is_stalled = False
+        self._time_out = Timeout()
+
+    @property
+    def tcp(self) -> TcpTransport:
+        """The transport, typed as a TCP connection."""
+        return cast("TcpTransport", self.transport)
+
+    @override
+    def connectionMade(self) -> None:
+        """Start sending."""
+        # On a one-way connection, Nagle's algorithm would make short messages wait for an ACK.
+        self._set_option(socket.TCP_NODELAY, 1)
+        if _USER_TIMEOUT is not None:
+            self._set_option(_USER_TIMEOUT, int(1000 * STALL_SECONDS_MAX))
+        self.tcp.registerProducer(self, False)  # noqa: FBT003 - a pull producer
+
+    @override
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Notify the line."""
+        self._time_out.cancel()
+        stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
+        self._line.lose(self, stalled if self._is_stalled else reason.getErrorMessage())
+
+    def wake(self) -> None:
+        """Send the queued messages, unless some are already under way."""
+        if self.under_way:
+            return
+        # Straight into the socket: the reactor's next turn may come only after a long save.
+        self._begin_next_messages(partial(send, self.tcp))
+        self.resumeProducing()
+
+    def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
+        """Write the next chunk: the transport's buffer is empty."""
+        if self._left and is_drained(self.tcp):
+            # One chunk in each turn would take a busy server minutes for a long message.
+            with suppress(OSError):  # The transport will meet the error again.
+                self._left = self._left[self.tcp.getHandle().send(self._left) :]
+        if not self._left:
+            self._begin_next_messages(self.tcp.write)
+        if not self.under_way:
+            self._time_out.set(self._line.reactor, IDLE_SECONDS_MAX, self.abort)
+            return
+        self.tcp.write(bytes(self._left[:CHUNK_BYTES]))
+        self._left = self._left[CHUNK_BYTES:]
+        self._time_out.set(self._line.reactor, STALL_SECONDS_MAX, self._stall)
+
+    def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
+        """Do nothing: :meth:`connectionLost` follows."""
+
+    def abort(self) -> None:
+        """Close now."""
+        self._time_out.cancel()
+        self.tcp.abortConnection()
+
+    def _begin_next_messages(self, write: Callable[[bytes], object]) -> None:
+        self.under_way = self._line.take()
+        sealed = [each for message in self.under_way for each in self._line.seal(message)]
+        for message in sealed[:-1]:
+            write(header(message) + message)
+        if sealed:
+            last = sealed[-1]
+            write(header(last))
+            self._left = memoryview(last)
+
+    def _set_option(self, option: int, value: int) -> None:
+        with suppress(OSError):
+            self.tcp.getHandle().setsockopt(socket.IPPROTO_TCP, option, value)
+
+    def _stall(self) -> None:
+        self._is_stalled = True
+        self.abort()
