@@ -14,7 +14,6 @@ from tests.runtime.test_stream import MEBIBYTE, catch_up, framed, read
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, Keys
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.peers import cipher
 from multipaxos.runtime.peers.arrivals import Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
 from multipaxos.runtime.peers.seals import SEAL_BYTES, Seals
@@ -161,7 +160,7 @@ def test_a_library_without_the_cipher_gets_a_clear_error(monkeypatch: pytest.Mon
     def lack(_: bytes) -> None:
         raise UnsupportedAlgorithm("no such cipher")
 
-    monkeypatch.setattr(cipher, "AESGCMSIV", lack)
+    monkeypatch.setattr("cryptography.hazmat.primitives.ciphers.aead.AESGCMSIV", lack)
 
     with pytest.raises(ConfigError, match="OpenSSL older than 3"):
         Seals("main", "A", (NEW,))

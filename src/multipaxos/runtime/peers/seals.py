@@ -8,22 +8,27 @@ A sealed message is::
 The associated data is the cluster's name and the receiver, both known to the receiver before it
 decrypts. The sender is inside the text. Each receiver therefore needs its own seal, which costs
 nothing extra, because each text already names a single receiver.
+
+The cipher is AES-256-GCM-SIV (RFC 8452), so random nonces are safe for any number of messages. A
+repeated nonce, as after cloning a virtual machine, reveals only whether two messages are equal.
+With plain AES-GCM it would allow forgery. Only servers with a key import the library
+``cryptography``, because it slows start-up noticeably.
 """
 
-from typing import TYPE_CHECKING
+import os
+from typing import Any
 
+from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.cluster_key import NAME_BYTES, NO_KEY, ClusterKey, Keys
 from multipaxos.runtime.peers.arrivals import Refusal, RefusedError
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.peers.cipher import Cipher
 
 MARK = b"MPX1"
 """No JSON text starts with these bytes."""
 NONCE_BYTES = 12
 TAG_BYTES = 16
 _HEAD_BYTES = len(MARK) + NAME_BYTES
-SEAL_BYTES = _HEAD_BYTES + NONCE_BYTES + TAG_BYTES
+_TEXT_AT = _HEAD_BYTES + NONCE_BYTES
+SEAL_BYTES = _TEXT_AT + TAG_BYTES
 """The size overhead of a seal."""
 TRIED_BYTES_MAX = 65_507
 """Longer messages are not duplicated to probe for a newer key."""
@@ -86,14 +91,17 @@ class Seals:
         if name not in self._ciphers:
             reason = f"a message sealed with key {name.hex()}, which this server does not have"
             raise RefusedError(Refusal.UNKNOWN_KEY, reason)
+        from cryptography.exceptions import InvalidTag  # noqa: PLC0415 - slow import
+
         key, cipher = self._ciphers[name]
-        text = cipher.decrypt(message[_HEAD_BYTES:], self._own_binding)
-        if text is None:
+        nonce, sealed = message[_HEAD_BYTES:_TEXT_AT], message[_TEXT_AT:]
+        try:
+            return cipher.decrypt(nonce, sealed, self._own_binding), key
+        except (InvalidTag, ValueError):  # ValueError: the nonce is truncated.
             reason = (
                 "a message with a broken seal: damaged, forged, or for another server or cluster"
             )
-            raise RefusedError(Refusal.BROKEN_SEAL, reason)
-        return text, key
+            raise RefusedError(Refusal.BROKEN_SEAL, reason) from None
 
     def note(self, sender: str, key: ClusterKey | None) -> None:
         """Note that *sender* has used *key*."""
@@ -106,17 +114,25 @@ class Seals:
         return self.keys.index(key) if key in self.keys else 0
 
     def _sealed(self, text: bytes, receiver: str, key: ClusterKey) -> bytes:
-        name = bytes.fromhex(key.name)
-        return MARK + name + self._ciphers[name][1].encrypt(text, self._binding(receiver))
+        name, nonce = bytes.fromhex(key.name), os.urandom(NONCE_BYTES)
+        sealed: bytes = self._ciphers[name][1].encrypt(nonce, text, self._binding(receiver))
+        return MARK + name + nonce + sealed
 
     def _binding(self, receiver: str) -> bytes:
         return f"{self._cluster}/{receiver}".encode()
 
 
-def _ciphers_of(keys: Keys) -> dict[bytes, tuple[ClusterKey, "Cipher"]]:
+def _ciphers_of(keys: Keys) -> dict[bytes, tuple[ClusterKey, Any]]:
     """Return each key with its cipher, indexed by the key's name on the wire."""
     if keys == NO_KEY:
         return {}
-    from multipaxos.runtime.peers.cipher import Cipher  # noqa: PLC0415 - slow import
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - slow import
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV  # noqa: PLC0415
 
-    return {bytes.fromhex(key.name): (key, Cipher(key.secret, NONCE_BYTES)) for key in keys if key}
+    try:
+        return {bytes.fromhex(key.name): (key, AESGCMSIV(key.secret)) for key in keys if key}
+    except UnsupportedAlgorithm as error:
+        raise ConfigError(
+            "cluster_key_file: the installed 'cryptography' was built with an OpenSSL older "
+            "than 3.2, which has no AES-GCM-SIV: install it as a wheel"
+        ) from error
