@@ -241,6 +241,7 @@ class Server:
             ask=self.ask,
             tcp_only=self.tcp_only,
             rng=Random(self.seed),
+            seconds=self.reactor.seconds,
         )
         resolver = vars(self.messenger.address_book.resolver)
         resolver.update(look_up=self.look_up, run_in_thread=self.reactor.threads.append)

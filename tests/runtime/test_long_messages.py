@@ -50,9 +50,7 @@ def test_a_masters_own_lease_is_never_extended(timer: Timer) -> None:
 def watched() -> tuple[Server, LongMessages]:
     """Return a server, and what it knows of long messages."""
     server = Server()
-    long_messages = LongMessages(server.reactor.seconds)
-    server.messenger.on_transfer = long_messages.note
-    return server, long_messages
+    return server, server.messenger.long_messages
 
 
 @pytest.mark.parametrize("size, seconds", [(LONG_BYTES // 2, 0), (BYTES_PER_SECOND, 1)])

@@ -40,7 +40,6 @@ from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.key_watch import KeyWatch
-from multipaxos.runtime.peers.long_messages import LongMessages
 from multipaxos.runtime.peers.messenger import (
     PeerMessenger,
 )
@@ -115,7 +114,6 @@ class Node:
         self._saves_seen, self._saved_at = storage.saves, clock.seconds()
         self.replica = replica
         self.log = OperatorLog(replica, clock.seconds)
-        self._long_messages = LongMessages(clock.seconds)
         self.messenger = PeerMessenger(
             self.config,
             options.uid,
@@ -126,7 +124,6 @@ class Node:
             tcp_only=options.transport == "tcp",
             own_messages=own_messages(replica),
             rng=replica.rng,
-            on_transfer=self._long_messages.note,
             on_greeting=self._greeted,
             seconds=clock.seconds,
         )
@@ -135,7 +132,11 @@ class Node:
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.logins = Logins(self.config, reactor, self.log)
         self.users_watch = UsersWatch(self.config, self.logins, reactor, tell)
-        self.faulty = self._make_faulty() if options.takes_faults else None
+        self.faulty = (
+            FaultyMessenger(self.messenger, reactor.callLater, replica.rng, observer.dropped)
+            if options.takes_faults
+            else None
+        )
         self.certificate = certificate
         # Protocol events take time to create, and most servers have no observer.
         if watching is None and observer.sinks:
@@ -170,7 +171,7 @@ class Node:
                 on_charter=self._charter_changed,
                 on_warning=tell,
                 on_idle=self.requests.hand_over,
-                peers_busy_seconds=self._long_messages.seconds_left,
+                peers_busy_seconds=self.messenger.long_messages.seconds_left,
             ),
             storage=storage,
             messenger=self.faulty or self.messenger,
@@ -439,20 +440,13 @@ class Node:
             uid: round(now - times[uid], 3) if uid in times else None for uid in self.replica.peers
         }
 
-    def _make_faulty(self) -> FaultyMessenger:
-        return FaultyMessenger(
-            self.messenger,
-            call_later=self.reactor.callLater,
-            rng=self.replica.rng,
-            on_lost=self.observer.dropped,
-        )
-
     def _halt(self, reason: str) -> None:
         self.driver.stop(reason)
         self.driver.host.on_halt(reason)
 
     def _plan_look(self) -> None:
-        seconds = max(self.config.settings.retransmit_seconds, self._long_messages.seconds_left())
+        busy_seconds = self.messenger.long_messages.seconds_left()
+        seconds = max(self.config.settings.retransmit_seconds, busy_seconds)
         self._look = self.reactor.callLater(seconds, self._look_for_majority)
 
     def _check_disk(self) -> None:

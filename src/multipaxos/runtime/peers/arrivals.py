@@ -1,9 +1,11 @@
 """The reasons for dropping a peer message, and the transports' interface to the messenger."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Protocol, TypeAlias
 
+from multipaxos.runtime.peers.address_book import AddressBook
+from multipaxos.runtime.peers.long_messages import LongMessages
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 Arrived: TypeAlias = tuple[bytes, SocketAddress]
@@ -41,13 +43,11 @@ class RefusedError(Exception):
 class Arrivals(Protocol):
     """What the TCP connections between servers need of their messenger."""
 
-    on_transfer: Callable[[int], None]
+    address_book: AddressBook
+    long_messages: LongMessages
 
     def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
         """Deliver or refuse the messages that *arrived*."""
-
-    def is_known_host(self, host: str) -> bool:
-        """Return whether some other server of the cluster has the address *host*."""
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
         """Count and report a dropped message from or to *where*."""

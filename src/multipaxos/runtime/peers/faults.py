@@ -7,7 +7,7 @@ messenger. It is controlled through standard input, so only the server's parent 
 
 import json
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from math import isfinite
 from random import Random
@@ -91,6 +91,7 @@ def _number(told: Any, name: str, most: float) -> float:
     return float(told)
 
 
+@dataclass(eq=False)
 class FaultyMessenger:
     """
     Wraps *messenger*, and drops or delays its messages.
@@ -99,29 +100,20 @@ class FaultyMessenger:
     State: the current *faults*.
     """
 
-    def __init__(
-        self,
-        messenger: Messenger,
-        *,
-        call_later: Callable[[float, Callable[[], None]], object],
-        rng: Random,
-        on_lost: Callable[[Envelope, str], None],
-    ) -> None:
-        """Start without faults."""
-        self.faults = NetworkFaults()
-        self._messenger = messenger
-        self._call_later = call_later
-        self._rng = rng
-        self._on_lost = on_lost
+    messenger: Messenger
+    call_later: Callable[[float, Callable[[], None]], object]
+    rng: Random
+    on_lost: Callable[[Envelope, str], None]
+    faults: NetworkFaults = field(default_factory=NetworkFaults)
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*, now or later, or lose it."""
         faults = self.faults
         if (envelope.sender, envelope.receiver) in faults.blocked:
-            self._on_lost(envelope, CUT_OFF)
-        elif faults.loss and self._rng.random() < faults.loss:
-            self._on_lost(envelope, LOST)
+            self.on_lost(envelope, CUT_OFF)
+        elif faults.loss and self.rng.random() < faults.loss:
+            self.on_lost(envelope, LOST)
         elif faults.delay_seconds:
-            self._call_later(faults.delay_seconds, partial(self._messenger.send, envelope))
+            self.call_later(faults.delay_seconds, partial(self.messenger.send, envelope))
         else:
-            self._messenger.send(envelope)
+            self.messenger.send(envelope)

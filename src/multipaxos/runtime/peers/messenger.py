@@ -25,7 +25,7 @@ from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
-from multipaxos.runtime.peers.long_messages import work_in
+from multipaxos.runtime.peers.long_messages import LongMessages, work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
 from multipaxos.runtime.peers.readiness import Position
 from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
@@ -59,7 +59,7 @@ class PeerMessenger:
 
     *on_envelopes* receives incoming messages in batches. Before that, *on_greeting* sees a peer's
     first message, and each WhereAreYou or IAmAt. With *tcp_only* the messenger sends no datagrams
-    but still accepts them, so servers need not agree on this setting. *on_transfer* gets the size
+    but still accepts them, so servers need not agree on this setting. *long_messages* gets the size
     of a message that is sent by TCP, and of one from a peer whenever more of it arrives.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
@@ -85,7 +85,6 @@ class PeerMessenger:
         tcp_only: bool = False,
         own_messages: tuple[type, ...] = (),
         rng: Random | None = None,
-        on_transfer: Callable[[int], None] = lambda _: None,
         on_greeting: Callable[[Envelope], None] = lambda _: None,
         seconds: Callable[[], float] = lambda: 0.0,
     ) -> None:
@@ -104,7 +103,7 @@ class PeerMessenger:
         self._encoder = Encoder()
         self._on_refused = on_refused
         self._ask = ask
-        self.on_transfer = on_transfer
+        self.long_messages = LongMessages(seconds)
         self.refused: Counter[Refusal] = Counter()
         self.last_refused: dict[Refusal, str] = {}
         self.udp = Datagrams(self)
@@ -176,7 +175,7 @@ class PeerMessenger:
             # A catch-up supersedes any earlier one.
             message = Message(text=text, supersedes=isinstance(envelope.message, CatchUp))
             self._stream_sender.send(message, receiver, *addresses)
-            self.on_transfer(work_in(text))
+            self.long_messages.note(work_in(text))
         else:
             reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
             self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
@@ -199,10 +198,6 @@ class PeerMessenger:
                 self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
         if opened:
             self.on_envelopes(*opened)
-
-    def is_known_host(self, host: str) -> bool:
-        """Return whether some other server of the cluster has the address *host*."""
-        return self.address_book.is_known_host(host)
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
         """Count and report a dropped message from or to *where*."""
@@ -233,7 +228,7 @@ class PeerMessenger:
         if kind in _SPEAKER_OF and (speaker := _SPEAKER_OF[kind](envelope.message)) != sender:
             raise RefusedError(Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}")
         if by_stream:
-            self.on_transfer(work_in(text))
+            self.long_messages.note(work_in(text))
         if needs_seal:
             self.seals.note(sender, key)
         if kind in _MARKED or sender not in self.last_heard:

@@ -63,7 +63,7 @@ class StreamPort(Factory):
         """Return a connection for *addr*, or None to refuse it."""
         source = (addr.host, addr.port)
         strangers = sum(connection.is_stranger for connection in self.connections)
-        if strangers >= STRANGERS_MAX and not self.arrivals.is_known_host(addr.host):
+        if strangers >= STRANGERS_MAX and not self.arrivals.address_book.is_known_host(addr.host):
             reason = "a connection from an address that no other server of this cluster has"
             self.arrivals.refuse(Refusal.WRONG_ADDRESS, reason, source)
             return None
@@ -89,7 +89,7 @@ class StreamConnection(Protocol):
     @property
     def is_stranger(self) -> bool:
         """Whether no known server has the host at the other end."""
-        return not self._stream_port.arrivals.is_known_host(self._source[0])
+        return not self._stream_port.arrivals.address_book.is_known_host(self._source[0])
 
     @override
     def connectionMade(self) -> None:
@@ -106,7 +106,7 @@ class StreamConnection(Protocol):
         arrivals = self._stream_port.arrivals
         size = self._reader.announced_bytes
         if DATAGRAM_BYTES_MAX < size <= FRAME_BYTES_MAX and not self.is_stranger:
-            arrivals.on_transfer(size)
+            arrivals.long_messages.note(size)
         arrived: list[Arrived] = []
         try:
             while (message := self._reader.next_message()) is not None:
