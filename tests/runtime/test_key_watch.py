@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, Keys, written
 from multipaxos.configuration.config import ConfigError, load_config
-from multipaxos.runtime.peers.key_watch import LOOK_SECONDS, KeyWatch
+from multipaxos.runtime.node.file_watch import KeyWatch
 from multipaxos.runtime.peers.seals import Seals
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
@@ -44,7 +44,7 @@ class Watched:
     def look(self, times: int = 1) -> Keys:
         """Let the server look for changes; return the keys that it has then."""
         for _ in range(times):
-            self.clock.advance(LOOK_SECONDS)
+            self.clock.advance(KeyWatch.seconds)
         return self.seals.keys
 
 

@@ -28,6 +28,7 @@ from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.alarms import alarms_of
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.file_watch import KeyWatch, UsersWatch
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, Majority
@@ -35,11 +36,9 @@ from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.role import Role, role_of
 from multipaxos.runtime.node.status import Addresses
-from multipaxos.runtime.node.users_watch import UsersWatch
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
-from multipaxos.runtime.peers.key_watch import KeyWatch
 from multipaxos.runtime.peers.messenger import (
     PeerMessenger,
 )

@@ -1,18 +1,26 @@
-"""Reloads a file that the configuration names, while the server runs."""
+"""Reloads the cluster's keys and the users while the server runs."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, Generic, TypeVar
+
+from typing_extensions import override
 
 from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.cluster_key import NO_KEY, names_of, read_keys
 from multipaxos.configuration.config import Config, load_config
+from multipaxos.configuration.users import Users, read_users
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
+from multipaxos.runtime.node.logins import Logins
+from multipaxos.runtime.peers.seals import Seals
+
+T = TypeVar("T")
 
 
-class FileWatch(ABC):
+class FileWatch(ABC, Generic[T]):
     """
-    Polls the file that a *setting* names, every so many *seconds*. The file holds *what*.
+    Polls the file that a *setting* names, every so many *seconds*, for *what* the *taker* needs.
 
     A server without the file also polls its configuration, in case the setting is added. An invalid
     file changes nothing. Errors are reported to *tell*.
@@ -26,8 +34,11 @@ class FileWatch(ABC):
     what: ClassVar[str]
     seconds: ClassVar[float]
 
-    def __init__(self, config: Config, scheduler: Scheduler, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self, config: Config, taker: T, scheduler: Scheduler, tell: Callable[[str], None]
+    ) -> None:
         """Load the file that *config* names, or raise ConfigError."""
+        self._taker = taker
         self._path: Path | None = getattr(config, self.setting)
         self._config_path = config.path
         self._config_text = b""
@@ -74,3 +85,39 @@ class FileWatch(ABC):
             config = load_config(self._config_path, reads_password=False)
             self._found, self._config_text = getattr(config, self.setting), text
         return self._found
+
+
+class KeyWatch(FileWatch[Seals]):
+    """Polls the cluster key file, and passes changed keys to the seals. Each look begins a turn."""
+
+    setting, what, seconds = "cluster_key_file", "keys", 1.0
+
+    @override
+    def _load(self, path: Path | None, *, is_first: bool) -> None:
+        self._taker.turn()
+        keys = NO_KEY if path is None else read_keys(path)
+        if is_first:
+            self._taker.take(keys)
+        elif keys != self._taker.keys:
+            self._taker.take(keys)
+            self._tell(f"reloaded the cluster's keys: {', '.join(names_of(keys))}")
+
+
+class UsersWatch(FileWatch[Logins]):
+    """
+    Polls the users' file, and passes changed users to the logins.
+
+    The first half of a file may be valid, too, and must not revoke the users of the second while it
+    is being copied. So a change counts when two looks in a row find it. State: the users last seen.
+    """
+
+    setting, what, seconds = "users_file", "users", 0.75
+    _seen: Users | None = None
+
+    @override
+    def _load(self, path: Path | None, *, is_first: bool) -> None:
+        before, self._seen = self._seen, None
+        if path is not None:
+            users = self._seen = read_users(path)
+            if users != self._taker.users and (is_first or users == before):
+                self._taker.take(users)
