@@ -65,7 +65,7 @@ def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
         message=Sync(votes_from=0),
     )
     server.health.look()
-    server.health.lag.heard(ahead)
+    server.health.heard(ahead)
     server.health.look()
     server.reactor.advance(30)
     assert alarms(server) == {}

@@ -33,16 +33,16 @@ def told(server: Watched, link: int, *, chain: str | None = None) -> Envelope:
 def test_a_server_that_does_not_reach_a_link_is_behind() -> None:
     """The lag counts from when the others first had that link."""
     server = founded(Watched())
-    server.health.lag.look()
+    server.health.look()
     server.reactor.advance(100)
-    server.health.lag.heard(told(server, 9))
+    server.health.heard(told(server, 9))
 
-    server.health.lag.look()
+    server.health.look()
     at_once = server.samples()["behind_seconds"]
     for link in range(10, 70):
-        server.health.lag.heard(told(server, link))
+        server.health.heard(told(server, link))
         server.reactor.advance(1)
-        server.health.lag.look()
+        server.health.look()
 
     assert at_once == 0
     assert server.samples()["behind_seconds"] == 60
@@ -52,24 +52,24 @@ def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:
     """On a busy chain it never has the newest link, but soon those of a moment ago."""
     server = founded(Watched())
     for link in range(10, 70):
-        server.health.lag.heard(told(server, link))
-        server.health.lag.look()
+        server.health.heard(told(server, link))
+        server.health.look()
         server.reactor.advance(1)
         server.replica.instance = link - 2
-        server.health.lag.look()
+        server.health.look()
 
-        assert server.health.lag.behind_seconds <= 3
+        assert server.health.behind_seconds <= 3
 
 
 def test_links_of_another_chain_do_not_count_as_lag() -> None:
     """Not even those of the chain that this one succeeds."""
     server = founded(Watched())
-    server.health.lag.heard(told(server, 900, chain="another"))
-    server.health.lag.look()
-    server.health.lag.look()
+    server.health.heard(told(server, 900, chain="another"))
+    server.health.look()
+    server.health.look()
     server.reactor.advance(100)
 
-    assert server.health.lag.behind_seconds == 0
+    assert server.health.behind_seconds == 0
 
 
 def test_counts_are_reported_for_one_window() -> None:

@@ -1,6 +1,5 @@
 """A server with its metrics, for tests: on a simulated disk, without a socket."""
 
-from collections import Counter
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -81,8 +80,8 @@ class Watched:
         self.watching = Observers(self.metrics)
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
         self.log = OperatorLog(self.replica, clock.seconds)
-        self._saves: Counter[bool] = Counter()
-        self.health = Health(self.replica, self._saves, self.messenger, clock.seconds)
+        self.health = Health(self.replica, self.messenger, clock.seconds)
+        self._saves = self.health.saves.counts
         server: Any = self
         self.config = config
         self.logins = Logins(config, server.reactor, server.log)

@@ -84,7 +84,7 @@ class Readings(Collector):
         yield _gauge(
             "behind_seconds",
             "How long ago the others had a link that this server has not reached yet.",
-            server.health.lag.behind_seconds,
+            server.health.behind_seconds,
         )
         yield _gauge(
             "differing_peers",

@@ -63,7 +63,7 @@ def alarms_of(
     # If it is not serving yet, its phase already says so.
     if why_not_ready is not None and phase(replica) == "serving":
         yield "MultipaxosServerMissing", f"does not take part: {why_not_ready}"
-    behind_seconds = health.lag.behind_seconds
+    behind_seconds = health.behind_seconds
     if behind_seconds > BEHIND_SECONDS:
         yield (
             "MultipaxosServerBehind",

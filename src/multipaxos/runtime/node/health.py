@@ -4,14 +4,14 @@ A server's own health checks, which run even if it is not monitored.
 They cost almost nothing: two clock readings per save, and an occasional message to the peers.
 """
 
-import os
+import shutil
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.runtime.node.clock_rates import ClockRates
 from multipaxos.runtime.peers.messenger import PeerMessenger
@@ -24,44 +24,6 @@ WINDOW_SECONDS = 300.0
 """Events are counted in windows of this length, and reported for one more window."""
 
 
-class Lag:
-    """
-    How long ago the others had a link that this server has not reached yet.
-
-    The number of links between them says little: a busy chain makes thousands in a second.
-
-    State: the *newest* link that any peer reported, and its chain; the *mark*, an earlier value of
-    that, with its time. When this server reaches the mark, the next one is set.
-    """
-
-    def __init__(self, replica: BaseReplicatedValue, seconds: Callable[[], float]) -> None:
-        """Begin without lag."""
-        self._replica = replica
-        self._seconds = seconds
-        self._chain_id = replica.chain_id
-        self._newest = 0
-        self._mark = 0
-        self._marked_at = seconds()
-
-    def heard(self, envelope: Envelope) -> None:
-        """Record the position of *envelope*'s sender; twice a minute is enough."""
-        if envelope.instance > self._newest and envelope.chain_id == self._chain_id:
-            self._newest = envelope.instance
-
-    def look(self) -> None:
-        """Set the next mark if this one is reached; to be called every second or so."""
-        replica = self._replica
-        if replica.chain_id != self._chain_id:
-            self._chain_id, self._newest, self._mark = replica.chain_id, 0, 0
-        if replica.instance >= self._mark:
-            self._mark, self._marked_at = self._newest, self._seconds()
-
-    @property
-    def behind_seconds(self) -> float:
-        """The age of the mark; 0 if this server has reached it."""
-        return self._seconds() - self._marked_at if self._replica.instance < self._mark else 0.0
-
-
 class Lately(Generic[T]):
     """
     How much some *counts* have grown in the last minutes.
@@ -71,7 +33,7 @@ class Lately(Generic[T]):
 
     def __init__(self, counts: Counter[T], seconds: Callable[[], float]) -> None:
         """Begin with the first window."""
-        self._counts = counts
+        self.counts = counts
         self._seconds = seconds
         self._before = self._then = Counter(counts)
         self._began = seconds()
@@ -79,42 +41,61 @@ class Lately(Generic[T]):
     def look(self) -> None:
         """Begin the next window if it is time; to be called every second or so."""
         if self._seconds() - self._began >= WINDOW_SECONDS:
-            self._before, self._then = self._then, Counter(self._counts)
+            self._before, self._then = self._then, Counter(self.counts)
             self._began = self._seconds()
 
     def growth(self) -> Counter[T]:
         """Return by how much they have grown in WINDOW_SECONDS, or up to twice as long."""
-        return self._counts - self._before
+        return self.counts - self._before
 
 
 class Health:
-    """One server's health: its *lag*, the rates of the *clocks*, and recent events."""
+    """
+    One server's health: its lag, the rates of the *clocks*, and recent *saves* and refusals.
+
+    The lag is how long ago the others had a link that this server has not reached yet. The number
+    of links between them says little: a busy chain makes thousands in a second.
+
+    State: the *newest* link that any peer reported, and its chain; the *mark*, an earlier value of
+    that, with its time. When this server reaches the mark, the next one is set.
+    """
 
     def __init__(
-        self,
-        replica: BaseReplicatedValue,
-        saves: Counter[bool],
-        messenger: PeerMessenger,
-        seconds: Callable[[], float],
+        self, replica: BaseReplicatedValue, messenger: PeerMessenger, seconds: Callable[[], float]
     ) -> None:
-        """Watch *replica*, its *saves* that were slow (True) or not, and *messenger*'s refusals."""
-        self.lag = Lag(replica, seconds)
+        """Watch *replica*, its saves that were slow (True) or not, and *messenger*'s refusals."""
         self.clocks = ClockRates(seconds)
-        self.saves = Lately(saves, seconds)
+        self.saves = Lately(Counter[bool](), seconds)
         self.refused = Lately(messenger.refused, seconds)
         self.last_refused = messenger.last_refused
+        self._replica = replica
+        self._seconds = seconds
+        self._chain_id = replica.chain_id
+        self._newest = 0
+        self._mark = 0
+        self._marked_at = seconds()
 
-    def heard(self, envelope: Envelope, answer: IAmAt) -> None:
-        """Handle a peer's position report in *envelope*."""
-        self.lag.heard(envelope)
-        if answer.clock is not None:
-            self.clocks.heard(envelope.sender, answer.clock)
+    def heard(self, envelope: Envelope, clock: float | None = None) -> None:
+        """Record the position of *envelope*'s sender, and its *clock*; twice a minute is enough."""
+        if envelope.instance > self._newest and envelope.chain_id == self._chain_id:
+            self._newest = envelope.instance
+        if clock is not None:
+            self.clocks.heard(envelope.sender, clock)
 
     def look(self) -> None:
         """Update the readings; to be called every second or so."""
-        self.lag.look()
+        replica = self._replica
+        if replica.chain_id != self._chain_id:
+            self._chain_id, self._newest, self._mark = replica.chain_id, 0, 0
+        if replica.instance >= self._mark:
+            self._mark, self._marked_at = self._newest, self._seconds()
         self.saves.look()
         self.refused.look()
+
+    @property
+    def behind_seconds(self) -> float:
+        """The age of the mark; 0 if this server has reached it."""
+        return self._seconds() - self._marked_at if self._replica.instance < self._mark else 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,15 +110,11 @@ class Room:
 def room_for(state_path: Path) -> Room | None:
     """Return the disk space at *state_path*; None if it is unknown."""
     try:
-        disk = os.statvfs(state_path.parent)
+        disk = shutil.disk_usage(state_path.parent)
         # Companion files hold SQLite's latest changes, or the log's next checkpoint.
         state_bytes = sum(
             each.stat().st_size for each in state_path.parent.glob(f"{state_path.name}*")
         )
     except OSError:
         return None
-    return Room(
-        free_bytes=disk.f_bavail * disk.f_frsize,
-        size_bytes=disk.f_blocks * disk.f_frsize,
-        state_bytes=state_bytes,
-    )
+    return Room(free_bytes=disk.free, size_bytes=disk.total, state_bytes=state_bytes)

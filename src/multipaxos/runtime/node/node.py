@@ -2,7 +2,6 @@
 
 import os
 import sys
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -109,7 +108,6 @@ class Node:
         self._last_answered: dict[str, float] = {}
         self.tell = tell
         self.is_plain = SHORTCUTS in options.without
-        self._saves: Counter[bool] = Counter()
         self._saves_seen, self._saved_at = storage.saves, clock.seconds()
         self.replica = replica
         self.log = OperatorLog(replica, clock.seconds)
@@ -127,7 +125,8 @@ class Node:
             seconds=clock.seconds,
         )
         self.last_heard = self.messenger.last_heard
-        self.health = Health(replica, self._saves, self.messenger, clock.seconds)
+        self.health = Health(replica, self.messenger, clock.seconds)
+        self._saves = self.health.saves.counts
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.logins = Logins(self.config, reactor, self.log)
         self.users_watch = UsersWatch(self.config, self.logins, reactor, tell)
@@ -489,7 +488,7 @@ class Node:
         self.first_heard_at.setdefault(sender, (envelope.chain_id, envelope.instance))
         if isinstance(message, IAmAt):
             self._last_answered[sender] = self.clock.seconds()
-            self.health.heard(envelope, message)
+            self.health.heard(envelope, message.clock)
         elif isinstance(message, WhereAreYou):
             # Only questions tell the true release: a holding peer answers with an older one.
             self.log.look_at_peer(sender, message.release)
