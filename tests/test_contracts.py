@@ -29,7 +29,7 @@ BREACHES = [
     ("layers", "multipaxos.cli.entry", "multipaxos.instruments.example"),
     ("roles", "composable_paxos.paxos", "multipaxos.errors"),
     ("acyclic", "multipaxos.runtime.redis.port.context", "multipaxos.runtime.redis.port.port"),
-    ("runtime-layers", "multipaxos.runtime.node.role", "multipaxos.runtime.redis.commands.resp"),
+    ("runtime-layers", "multipaxos.runtime.node.status", "multipaxos.runtime.redis.commands.resp"),
     ("instrument-layers", "multipaxos.instruments.bench", "multipaxos.instruments.lab"),
     ("pure", "multipaxos.chain.ledger", "time"),
     ("simulated", "multipaxos.instruments.simulation", "multipaxos.runtime.codec"),

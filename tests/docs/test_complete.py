@@ -5,7 +5,6 @@ import json
 import re
 import shlex
 import tomllib
-from collections import Counter
 from pathlib import Path
 from random import Random
 
@@ -15,6 +14,7 @@ from tests.docs.documents import ROOT, documents, prose_of, read, section
 from tests.docs.tables import rows
 from tests.docs.traces import TRACE_PAGE, documented_kinds, documented_reasons
 from tests.docs.wire import links, messages
+from tests.users.server import running
 
 from composable_paxos import LOWEST
 from multipaxos.chain.events import Reason
@@ -25,13 +25,11 @@ from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import MASTER_ONLY, NOT_PLAIN, ON_REQUEST, compose, strategy_names
 from multipaxos.configuration.config import ConfigError, read_config
 from multipaxos.configuration.limits import HISTORY_MAX, TABLES, VALUE_BYTES_DEFAULT
-from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.runtime import codec
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.monitoring.metrics import OUTCOMES
-from multipaxos.runtime.node import status
 from multipaxos.runtime.peers.arrivals import Refusal as DatagramRefusal
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
 from multipaxos.runtime.redis.commands.interpreter import TABLE, interpret
@@ -79,22 +77,10 @@ def test_the_keys_of_a_configuration_are_those_that_are_read() -> None:
 # ----------------------------------------------------------------------------------------- commands
 
 
-def test_every_field_of_the_status_is_described() -> None:
+def test_every_field_of_the_status_is_described(tmp_path: Path) -> None:
     """What ``status --json`` prints can be looked up."""
-    cluster = SimulatedCluster()
-    cluster.start()
-    printed = json.loads(
-        status.status(
-            cluster.servers["A"].replica,
-            seconds_left=lambda _: 0.0,
-            silence_seconds={},
-            refused=Counter(),
-            addresses={},
-            faults=None,
-            alarms={},
-            cluster_keys=(),
-        )
-    )
+    with running(tmp_path, None) as site:
+        printed = json.loads(site.server.status())
     table = rows(section(COMMANDS_PAGE, "## Fields of a status"), ("field", "meaning"))
     described = {word for names, _ in table for word in code_words(names)}
 

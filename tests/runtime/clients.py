@@ -19,7 +19,7 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import CannotGoOnError
-from multipaxos.runtime.node.role import Role
+from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands.script_sources import SourceCache
 from multipaxos.runtime.redis.port.connection import ClientConnection

@@ -27,7 +27,7 @@ from multipaxos.machines.state_machine import (
 )
 from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.node import logins
-from multipaxos.runtime.node.role import Role
+from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,

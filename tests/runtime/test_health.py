@@ -11,7 +11,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import compose, strategy_names, with_quorums
 from multipaxos.machines.register import Register
-from multipaxos.runtime.peers.readiness import why_not_ready
+from multipaxos.runtime.node.status import why_not_ready
 
 PLAIN = compose(strategy_names(master=False))
 FOUNDING = Founding(chain_id="chain-1", machine_kind="register", founders=(("A", "b"),))

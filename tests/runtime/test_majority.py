@@ -13,7 +13,7 @@ from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.majority import VAIN_LOOKS_MAX, Majority
 from multipaxos.runtime.node.operator_log import OperatorLog
-from multipaxos.runtime.peers.readiness import why_not_ready
+from multipaxos.runtime.node.status import why_not_ready
 
 
 class Watched:

@@ -7,7 +7,7 @@ import pytest
 from tests.runtime.test_client_commands import ask
 
 from multipaxos.configuration.address import Address
-from multipaxos.runtime.node.role import Role
+from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.port.sentinel import sentinel_reply

@@ -23,9 +23,9 @@ from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.operator_log import OperatorLog
+from multipaxos.runtime.node.status import why_not_ready
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.messenger import PeerMessenger
-from multipaxos.runtime.peers.readiness import why_not_ready
 from multipaxos.runtime.ports import Host
 from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.system.memory import Headroom

@@ -1,5 +1,6 @@
 """One member of the cluster: the protocol, its driver, its peers and its requests."""
 
+import json
 import os
 import sys
 from collections.abc import Callable
@@ -33,15 +34,14 @@ from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, Majority
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.requests import Requests
-from multipaxos.runtime.node.role import Role, role_of
-from multipaxos.runtime.node.status import Addresses
+from multipaxos.runtime.node.status import Addresses, Role
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.peers.address_book import Position
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.messenger import (
     PeerMessenger,
 )
-from multipaxos.runtime.peers.readiness import Position, why_not_ready
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import Host, Storage, StorageError
 from multipaxos.runtime.storage import LogStorage
@@ -313,16 +313,19 @@ class Node:
 
     def status(self) -> str:
         """Return the server's status as JSON."""
-        return status.status(
-            self.replica,
-            seconds_left=self.driver.seconds_left,
-            silence_seconds=self.silence_seconds(),
-            refused=self.messenger.refused,
-            faults=None if self.faulty is None else self.faulty.faults,
-            addresses=self.addresses(),
-            alarms=self.alarms(),
-            cluster_keys=names_of(self.messenger.seals.keys),
-            users=self.logins.digest,
+        refused = self.messenger.refused
+        return json.dumps(
+            {
+                **status.of_replica(self.replica, self.driver.seconds_left),
+                "peers": self.silence_seconds(),
+                "refused_datagrams": refused.total(),
+                "refused_by_reason": refused,
+                "cluster_keys": names_of(self.messenger.seals.keys),
+                "users": self.logins.digest,
+                **status.of_charter(self.replica.snapshot.charter, self.addresses()),
+                "fault_layer": "off" if self.faulty is None else self.faulty.faults.plain(),
+                "alarms": self.alarms(),
+            }
         )
 
     def alarms(self) -> dict[str, str]:
@@ -395,9 +398,11 @@ class Node:
 
     def role(self) -> Role:
         """Return this server's current role, as Redis clients see it."""
-        return role_of(
-            self.replica,
-            self.client_addresses(),
+        master = self.replica.master
+        return Role(
+            link=self.instance - 1,
+            # The configuration may have changed since the chain named its master.
+            master=None if master in (None, self.uid) else self.client_addresses().get(master),
             is_followed=self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0,
         )
 
@@ -423,7 +428,7 @@ class Node:
 
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
-        return why_not_ready(self.replica, self._majority.waits_for(), self.first_heard_at)
+        return status.why_not_ready(self.replica, self._majority.waits_for(), self.first_heard_at)
 
     def take_faults(self, line: bytes) -> None:
         """Inject the network faults in *line*, or raise FaultLineError. Needs *takes_faults*."""

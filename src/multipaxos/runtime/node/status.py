@@ -1,8 +1,7 @@
-"""A server's status and history, as JSON."""
+"""What a server tells of itself: its status, role, readiness and history."""
 
 import json
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -18,8 +17,7 @@ from multipaxos.machines.charter import Charter
 from multipaxos.machines.pages import HEAD
 from multipaxos.runtime.node.majority import link_at
 from multipaxos.runtime.node.operator_log import release
-from multipaxos.runtime.peers.arrivals import Refusal
-from multipaxos.runtime.peers.faults import NetworkFaults
+from multipaxos.runtime.peers.address_book import Position
 from multipaxos.trace import plain, quoted
 
 HISTORY_BYTES_MAX = 16 * 2**20
@@ -45,6 +43,20 @@ class Addresses:
 NOWHERE = Addresses(peer=None, client=None)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Role:
+    """
+    A server's role: it either proposes requests itself or forwards them to a master.
+
+    *master* is the master's client address, or None if no other server is master. *is_followed*
+    holds while its lease is respected. *link* is the newest link that the server knows.
+    """
+
+    link: int
+    master: Address | None = None
+    is_followed: bool = False
+
+
 def addresses(
     charter: Charter | None, config: Config, peer_in_use: Callable[[PeerID], Address | None]
 ) -> dict[PeerID, Addresses]:
@@ -57,56 +69,29 @@ def addresses(
     return found
 
 
-def status(  # noqa: PLR0913 - all that it reports
-    replica: BaseReplicatedValue,
-    *,
-    seconds_left: Callable[[Timer], float],
-    silence_seconds: Mapping[str, float | None],
-    refused: Counter[Refusal],
-    faults: NetworkFaults | None,
-    addresses: Mapping[PeerID, Addresses],
-    alarms: Mapping[str, str],
-    cluster_keys: Sequence[str],
-    users: str | None = None,
-) -> str:
-    """
-    Return the server's status as JSON.
-
-    *seconds_left* queries the driver's timers. *silence_seconds* has the time since each peer was
-    last heard from, or None if it never was. *refused* counts refused messages by reason. *faults*
-    are the injected network faults, or None if injection is off. *addresses* covers all servers,
-    *alarms* are the active alarms, *cluster_keys* names the valid keys, and *users* is the digest
-    of the users, if there are any.
-    """
+def of_replica(
+    replica: BaseReplicatedValue, seconds_left: Callable[[Timer], float]
+) -> dict[str, object]:
+    """Return the part of the status that *replica* knows; *seconds_left* queries its timers."""
     acceptor = replica.paxos.state
-    return json.dumps(
-        {
-            "uid": replica.uid,
-            "cluster": replica.membership.cluster,
-            "chain": replica.chain_id,
-            "phase": phase(replica),
-            "link": replica.instance - 1,
-            "state": replica.machine.kind,
-            "release": release(),
-            "machine_version": replica.newest_machine.version,
-            "holds_version": replica.holds_version,
-            "value": replica.machine.summary(replica.snapshot.value),
-            "has_keys": isinstance(replica.snapshot.value, Map),
-            "master": replica.master,
-            "lease": _lease(replica, seconds_left),
-            "promised": _proposal(acceptor.promised_id),
-            "accepted": _proposal(acceptor.accepted_id),
-            "queue_length": len(replica.queue),
-            "peers": dict(silence_seconds),
-            "refused_datagrams": refused.total(),
-            "refused_by_reason": {reason.value: count for reason, count in refused.items()},
-            "cluster_keys": cluster_keys,
-            "users": users,
-            **_charter(replica.snapshot.charter, addresses),
-            "fault_layer": "off" if faults is None else faults.plain(),
-            "alarms": alarms,
-        }
-    )
+    return {
+        "uid": replica.uid,
+        "cluster": replica.membership.cluster,
+        "chain": replica.chain_id,
+        "phase": phase(replica),
+        "link": replica.instance - 1,
+        "state": replica.machine.kind,
+        "release": release(),
+        "machine_version": replica.newest_machine.version,
+        "holds_version": replica.holds_version,
+        "value": replica.machine.summary(replica.snapshot.value),
+        "has_keys": isinstance(replica.snapshot.value, Map),
+        "master": replica.master,
+        "lease": _lease(replica, seconds_left),
+        "promised": _proposal(acceptor.promised_id),
+        "accepted": _proposal(acceptor.accepted_id),
+        "queue_length": len(replica.queue),
+    }
 
 
 def members(
@@ -118,9 +103,9 @@ def members(
     """
     Return the members and their last known status, as JSON.
 
-    This is the cheap part of :func:`status`, whose docstring describes the arguments.
+    *silence_seconds* has the time since each peer was last heard from, or None if it never was.
     """
-    told = _charter(replica.snapshot.charter, addresses)
+    told = of_charter(replica.snapshot.charter, addresses)
     silence = {**silence_seconds, replica.uid: 0.0}
     for member in told["members"] or ():
         uid = member["uid"]
@@ -140,7 +125,7 @@ def members(
     return json.dumps({**about, **told})
 
 
-def _charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -> dict[str, Any]:
+def of_charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -> dict[str, Any]:
     """Return the members and rules, named as in the commands that change them."""
     if charter is None:
         return {"members": None, "rules": None, "charter_since": None}
@@ -171,6 +156,60 @@ def phase(replica: BaseReplicatedValue) -> str:
     if replica.instance < replica.votes_from:
         return f"sitting out until link {replica.votes_from}"
     return "serving"
+
+
+def why_not_ready(
+    replica: BaseReplicatedValue,
+    silent: Collection[PeerID],
+    first_heard_at: Mapping[PeerID, Position],
+) -> str | None:
+    """
+    Describe what the server is waiting for; return None if it is ready.
+
+    *silent* lists the unresponsive peers while a majority is missing, and is otherwise empty.
+    *first_heard_at* has each peer's position at first contact since this server started.
+    """
+    why_not = _why_not_voting(replica)
+    if why_not is not None:
+        return why_not
+    if silent:
+        quorums = replica.quorums
+        missing = quorums.size - len(quorums.acceptors.difference(silent))
+        return (
+            f"too few servers answer to decide anything: it needs {missing} more of "
+            f"{', '.join(silent)}"
+        )
+    others_at = _link_of_others(replica, first_heard_at)
+    if replica.instance < others_at:
+        return f"it is at link {replica.instance}, and the others were at {others_at} already"
+    return None
+
+
+def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
+    if replica.memoryless:
+        whom = ", ".join(replica.waits_for())
+        return f"it has no memory yet, and is waiting for {whom or 'the others'}"
+    if not replica.chain_id:
+        return "it does not know the chain yet, and is waiting for link 0"
+    if not replica.is_member:
+        return "it is not a member of the cluster (yet)"
+    if replica.instance < replica.votes_from:
+        return (
+            "it may have forgotten votes, so it does not vote on the links below "
+            f"{replica.votes_from}, and link {replica.instance} is in progress"
+        )
+    return None
+
+
+def _link_of_others(replica: BaseReplicatedValue, first_heard_at: Mapping[PeerID, Position]) -> int:
+    """
+    Return the link that this server must reach before another server can safely be stopped.
+
+    Any two majorities intersect. So everything decided before a majority reported its positions
+    lies below the highest of those positions.
+    """
+    links = (link for chain, link in first_heard_at.values() if chain == replica.chain_id)
+    return max(links, default=0)
 
 
 def position(replica: BaseReplicatedValue) -> str:

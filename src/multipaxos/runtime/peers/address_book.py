@@ -1,13 +1,16 @@
 """Where the other servers are: by the chain, by the configuration, or by their own messages."""
 
 from collections.abc import Callable, Mapping
+from typing import TypeAlias
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.machines.charter import Charter
-from multipaxos.runtime.peers.readiness import Position
 from multipaxos.runtime.peers.resolver import Resolver, SocketAddress
+
+Position: TypeAlias = tuple[str, int]
+"""A chain's id and its link in progress."""
 
 STRANGERS_MAX = 32
 """How many strangers' addresses are kept, so that stray traffic cannot fill the memory."""

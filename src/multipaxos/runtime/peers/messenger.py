@@ -22,12 +22,11 @@ from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.codec.envelopes import Encoder, UnknownMessageError, decode_envelope
 from multipaxos.runtime.loop.reactor import Reactor
-from multipaxos.runtime.peers.address_book import AddressBook
+from multipaxos.runtime.peers.address_book import AddressBook, Position
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.peers.long_messages import LongMessages, work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
-from multipaxos.runtime.peers.readiness import Position
 from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
 from multipaxos.runtime.peers.seals import MARK, Seals
 from multipaxos.runtime.peers.stream_port import StreamPort

@@ -24,7 +24,7 @@ from multipaxos.runtime.node import status
 from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import EVERY_KEY, Rights
-from multipaxos.runtime.node.role import Role
+from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
