@@ -6,6 +6,7 @@ The same driver runs on a real server and, with simulated ports, in the simulato
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from operator import call
 from typing import Protocol, TypeVar, TypeVarTuple
@@ -83,6 +84,7 @@ class Observer(Protocol):
         """Report that the server has halted, and why."""
 
 
+@dataclass(eq=False, repr=False)
 class Driver:
     """
     Runs one server's protocol object on its ports.
@@ -102,27 +104,18 @@ class Driver:
     Events also wait there before the protocol starts, while the *alarm* asks if the disk is old.
     """
 
-    def __init__(
-        self,
-        replica: BaseReplicatedValue,
-        *,
-        host: Host,
-        storage: Storage,
-        messenger: Messenger,
-        clock: Clock,
-        observer: Observer | None = None,
-        worker: Worker | None = None,
-        alarm: OldCopyAlarm | None = None,
-    ) -> None:
-        """Store the ports; nothing happens before :meth:`start`."""
-        self.replica = replica
-        self.host = host
-        self.storage = storage
-        self.messenger = messenger
-        self.clock = clock
-        self.observer = observer
-        self.worker = worker
-        self.alarm = alarm
+    replica: BaseReplicatedValue
+    _: KW_ONLY
+    host: Host
+    storage: Storage
+    messenger: Messenger
+    clock: Clock
+    observer: Observer | None = None
+    worker: Worker | None = None
+    alarm: OldCopyAlarm | None = None
+
+    def __post_init__(self) -> None:
+        """Nothing happens before :meth:`start`."""
         self.halted = False
         self.halted_for_good = False
         self.is_starting = False
@@ -200,6 +193,11 @@ class Driver:
             self.worker.close()
         if reason is not None and self.observer is not None:
             self.observer.halted(reason)
+
+    def halt(self, reason: str) -> None:
+        """Stop, and tell the host the *reason*."""
+        self.stop(reason)
+        self.host.on_halt(reason)
 
     def seconds_left(self, timer: Timer) -> float:
         """Return the seconds until *timer* expires; zero or less if it is not running."""
@@ -290,7 +288,7 @@ class Driver:
         except StorageError as error:
             # Memory may now be ahead of the disk, and must never be exposed.
             if not self.halted:
-                self._halt(str(error))
+                self.halt(str(error))
             return False
         self.is_saving = False
         if self.alarm is not None:
@@ -322,7 +320,7 @@ class Driver:
             self.host.on_warning(outbox.warning)
         if outbox.halt is not None:
             self.halted_for_good = True
-            self._halt(outbox.halt)
+            self.halt(outbox.halt)
 
     def _send(self, envelopes: Iterable[Envelope]) -> None:
         for envelope in envelopes if self.alarm is None else map(self.alarm.with_count, envelopes):
@@ -334,10 +332,6 @@ class Driver:
         if self.observer is not None:
             self.observer.answered(answer)
         self.host.on_answer(answer)
-
-    def _halt(self, reason: str) -> None:
-        self.stop(reason)
-        self.host.on_halt(reason)
 
     def _change_timers(self, timers: Mapping[Timer, float | None], started_at: float) -> None:
         for timer, seconds in timers.items():

@@ -252,7 +252,7 @@ class Node:
 
     def halt_for(self, error: BaseException | None) -> None:
         """Halt after an unexpected *error*: it may have left an event half done."""
-        self._halt(OUT_OF_MEMORY if is_out_of_memory(error) else FAULT)
+        self.driver.halt(OUT_OF_MEMORY if is_out_of_memory(error) else FAULT)
 
     def note_save(self, seconds: float) -> None:
         """Count a save that took so many *seconds*."""
@@ -443,10 +443,6 @@ class Node:
             uid: round(now - times[uid], 3) if uid in times else None for uid in self.replica.peers
         }
 
-    def _halt(self, reason: str) -> None:
-        self.driver.stop(reason)
-        self.driver.host.on_halt(reason)
-
     def _plan_look(self) -> None:
         busy_seconds = self.messenger.long_messages.seconds_left()
         seconds = max(self.config.settings.retransmit_seconds, busy_seconds)
@@ -459,7 +455,7 @@ class Node:
         try:
             self.storage.check()
         except StorageError as error:
-            self._halt(str(error))
+            self.driver.halt(str(error))
         has_work = isinstance(self.storage, LogStorage) and self.storage.is_writing_checkpoint
         if self._saves_seen != self.storage.saves:
             self._saves_seen, self._saved_at = self.storage.saves, self.clock.seconds()

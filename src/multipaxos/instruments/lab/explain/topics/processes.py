@@ -52,7 +52,7 @@ RULES = (
         text="A server that cannot save, or finds that it must not go on, stops for good and says "
         "why. Silence is safe: a quorum of the others can go on without it.",
         invariant=SAVED_BEFORE_SENT,
-        function=f"{_DRIVER}._halt",
+        function=f"{_DRIVER}.halt",
         mark="self.stop(reason)",
     ),
     Rule(
@@ -93,7 +93,7 @@ RULES = (
         "it sends any message that depends on it.",
         invariant=SAVED_BEFORE_SENT,
         function=f"{_DRIVER}._write",
-        mark="self._halt(str(error))",
+        mark="self.halt(str(error))",
     ),
     Rule(
         id="network",
