@@ -25,14 +25,13 @@ class Slices:
     """
     Runs jobs in turns, each for a few milliseconds per reactor iteration.
 
-    State: the running jobs, the waiting ones, and whether the next turn is scheduled.
+    State: the jobs, of which the first WORKS_MAX run; and whether the next turn is scheduled.
     """
 
     def __init__(self, clock: Scheduler) -> None:
         """Begin without jobs. *clock* measures and schedules the slices."""
         self._clock = clock
-        self._in_hand: deque[_Work[Any]] = deque()
-        self._waiting: deque[_Work[Any]] = deque()
+        self._works: deque[_Work[Any]] = deque()
         self._is_planned = False
 
     def begin(self, steps: Steps[T], on_done: Callable[[T], None]) -> Callable[[], None]:
@@ -42,28 +41,25 @@ class Slices:
         Return a function that cancels them.
         """
         work = _Work(steps, on_done)
-        self._waiting.append(work)
+        self._works.append(work)
         self._plan()
 
         def cancel() -> None:
-            for works in (self._in_hand, self._waiting):
-                if work in works:
-                    works.remove(work)
+            if work in self._works:
+                self._works.remove(work)
 
         return cancel
 
     def _plan(self) -> None:
-        while self._waiting and len(self._in_hand) < WORKS_MAX:
-            self._in_hand.append(self._waiting.popleft())
-        if self._in_hand and not self._is_planned:
+        if self._works and not self._is_planned:
             self._is_planned = True
             self._clock.callLater(0, self._take_turn)
 
     def _take_turn(self) -> None:
         self._is_planned = False
-        if not self._in_hand:
+        if not self._works:
             return
-        work = self._in_hand.popleft()
+        work = self._works.popleft()
         until = self._clock.seconds() + SLICE_SECONDS
         try:
             next(work.steps)
@@ -73,5 +69,5 @@ class Slices:
             self._plan()
             work.on_done(end.value)
         else:
-            self._in_hand.append(work)
+            self._works.insert(WORKS_MAX - 1, work)
             self._plan()

@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable
 from math import inf
 from typing import Any, TypeVar
 
-from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.system.clock import boot_seconds
 
 K = TypeVar("K", bound=Hashable)
@@ -23,7 +23,7 @@ class BootTimeClock:
         self.seconds = seconds
         self._reactor = reactor
         self._pending: dict[Hashable, tuple[float, Callable[[Any], None]]] = {}
-        self._alarm: DelayedCall | None = None
+        self._alarm = Timeout()
         self._alarm_at = inf
 
     def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
@@ -43,11 +43,10 @@ class BootTimeClock:
         self._set_alarm(inf)
 
     def _set_alarm(self, deadline: float) -> None:
-        if self._alarm is not None and self._alarm.active():
-            self._alarm.cancel()
+        self._alarm.cancel()
         self._alarm_at = deadline
         if deadline < inf:
-            self._alarm = self._reactor.callLater(max(0.0, deadline - self.seconds()), self._wake)
+            self._alarm.set(self._reactor, max(0.0, deadline - self.seconds()), self._wake)
 
     def _wake(self) -> None:
         now, pending = self.seconds(), self._pending

@@ -22,6 +22,7 @@ from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.loop.garbage_collection import free_gradually
+from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.loop.save_thread import SaveThread
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
@@ -39,9 +40,7 @@ from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.address_book import Position
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
-from multipaxos.runtime.peers.messenger import (
-    PeerMessenger,
-)
+from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import Host, Storage, StorageError
 from multipaxos.runtime.storage import LogStorage
@@ -195,7 +194,7 @@ class Node:
             ask=self._ask_where,
             log=self.log,
         )
-        self._look: Any = None
+        self._look = Timeout()
         self._looks = 0
         self._started_at: float | None = None
 
@@ -233,9 +232,7 @@ class Node:
         self.key_watch.stop()
         self.users_watch.stop()
         self.logins.close()
-        if self._look is not None:
-            self._look.cancel()
-            self._look = None
+        self._look.cancel()
         if self.certificate is not None:
             self.certificate.stop()
         self.close_ports()
@@ -446,7 +443,7 @@ class Node:
     def _plan_look(self) -> None:
         busy_seconds = self.messenger.long_messages.seconds_left()
         seconds = max(self.config.settings.retransmit_seconds, busy_seconds)
-        self._look = self.reactor.callLater(seconds, self._look_for_majority)
+        self._look.set(self.reactor, seconds, self._look_for_majority)
 
     def _check_disk(self) -> None:
         """Do what saves do on the side, for an idle server: notice lost files and a dead disk."""
