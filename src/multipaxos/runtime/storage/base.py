@@ -5,7 +5,7 @@ import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from operator import attrgetter
 from pathlib import Path
 from typing import ClassVar
@@ -100,6 +100,7 @@ def switches_version(save: Save, before: DurableState) -> bool:
     return (old is None) != (new is None) or version_of_machine(old) != version_of_machine(new)
 
 
+@dataclass(eq=False, repr=False)
 class FileStorage(ABC):
     """
     The :class:`~multipaxos.runtime.ports.Storage` of a real server, in one file of *directory*.
@@ -122,47 +123,36 @@ class FileStorage(ABC):
     converts: ClassVar[tuple[type["FileStorage"], ...]] = ()
     """The kinds of storage whose state it takes over. It refuses to start beside any other."""
 
-    def __init__(  # noqa: PLR0913 - all but one are keywords
-        self,
-        directory: Path,
-        *,
-        cluster: str,
-        uid: str,
-        machine: StateMachine,
-        sessions_max: int,
-        history_max: int,
-        files: FileSystem = REAL_FILES,
-        tell: Callable[[str], None] = lambda _: None,
-        is_only_copy: bool = False,
-        is_restored: bool = False,
-    ) -> None:
-        self.files = files
-        self.tell = tell
-        self.is_only_copy = is_only_copy
-        self.is_restored = is_restored
-        self.directory = Path(directory)
+    directory: Path
+    _: KW_ONLY
+    cluster: str
+    uid: str
+    machine: StateMachine
+    sessions_max: int
+    history_max: int
+    files: FileSystem = REAL_FILES
+    tell: Callable[[str], None] = lambda _: None
+    is_only_copy: bool = False
+    is_restored: bool = False
+
+    saves = 0
+    """How many saves have led to the state, once it is loaded."""
+
+    def __post_init__(self) -> None:
+        self.directory = Path(self.directory)
         with suppress(OSError):  # Opening will explain why there is no current directory.
             self.directory = self.directory.absolute()  # The program may change it later.
-        self.path = self.named_path = self.directory / f"{uid}{SUFFIXES[self.kind]}"
-        self.machine = machine
-        self.sessions_max = sessions_max
-        self.history_max = history_max
+        self.path = self.named_path = self.directory / f"{self.uid}{SUFFIXES[self.kind]}"
         self.identity = Identity(
             format=FORMAT_WITHOUT_QUOTA,
-            cluster=cluster,
-            uid=uid,
-            machine=machine.kind,
+            cluster=self.cluster,
+            uid=self.uid,
+            machine=self.machine.kind,
             file=os.urandom(8).hex(),
         )
         self._place: Place | None = None
         self._state: DurableState | None = None
-        self._saves = 0
         self._has_failed = False
-
-    @property
-    def saves(self) -> int:
-        """How many saves have led to the state, once it is loaded."""
-        return self._saves
 
     def load(self) -> DurableState | None:
         """Return the last saved state, or None if there is none; raise StorageError if in doubt."""
@@ -178,13 +168,13 @@ class FileStorage(ABC):
         self.check()
         if self.identity.format < FORMAT:
             self._need_format(_format_for(save.state))
-        self._has_failed, saves = True, self._saves + 1
+        self._has_failed, saves = True, self.saves + 1
         try:
             self._write(save, self._state, saves)
         except (OSError, sqlite3.Error, MalformedDatagramError) as error:
             raise self._cannot_save(error) from error
         self._has_failed = False
-        self._state, self._saves = save.state, saves
+        self._state, self.saves = save.state, saves
         place.note(self.identity.file, saves)
 
     def check(self) -> None:
@@ -271,7 +261,7 @@ class FileStorage(ABC):
             self.identity = msgspec.structs.replace(self.identity, format=version)
 
     def _open(self) -> Place:
-        self._place = place = Place(self.directory, self.identity.uid, self.files)
+        self._place = place = Place(self.directory, self.uid, self.files)
         try:
             old = self._other_kind()
             if old is None:
@@ -286,7 +276,6 @@ class FileStorage(ABC):
 
     def _other_kind(self) -> "FileStorage | None":
         """Return the storage whose state is to be converted, if any; refuse any other state."""
-        uid = self.identity.uid
         for kind, suffix in SUFFIXES.items():
             other = self.named_path.with_suffix(suffix)
             if kind == self.kind or not self.files.exists(other):
@@ -295,16 +284,16 @@ class FileStorage(ABC):
                 if storage.kind == kind:
                     return self._like_this(storage, self.directory)
             raise StorageError(
-                f"the state of {uid} is in {other}: start it with --storage-format {kind}. "
-                f"A new state would forget what {uid} promised"
+                f"the state of {self.uid} is in {other}: start it with --storage-format {kind}. "
+                f"A new state would forget what {self.uid} promised"
             )
         return None
 
     def _like_this(self, storage: type["FileStorage"], directory: Path) -> "FileStorage":
         return storage(
             directory,
-            cluster=self.identity.cluster,
-            uid=self.identity.uid,
+            cluster=self.cluster,
+            uid=self.uid,
             machine=self.machine,
             sessions_max=self.sessions_max,
             history_max=self.history_max,
@@ -314,12 +303,12 @@ class FileStorage(ABC):
     # ruff: disable[SLF001] - this storage directs the other one
     def _rescue(self, state: DurableState) -> str:
         """Write *state* to a new directory; return what the operator should do."""
-        directory = rescue_directory(self.directory, self.identity.uid)
+        directory = rescue_directory(self.directory, self.uid)
         try:
             if self.files.exists(directory):
                 self.files.rename(directory, Path(f"{directory}-{os.urandom(4).hex()}"))
             with closing(self._like_this(type(self), directory)) as copy:
-                copy.identity, copy._saves = self.identity, self._saves - 1
+                copy.identity, copy.saves = self.identity, self.saves - 1
                 copy.save(Save(state=state))
         except (OSError, StorageError) as error:
             return f"Its state could not be rescued: {reason(error)}"
@@ -339,7 +328,7 @@ class FileStorage(ABC):
         self.identity = old.identity
         self._need_format(FORMAT_WITHOUT_QUOTA)
         assert old._state is not None
-        self._go_on_from(old._state, old._saves, history)
+        self._go_on_from(old._state, old.saves, history)
         try:
             self.files.rename(old.named_path, Path(f"{old.named_path}.old"))
             self.files.sync_directory(self.directory)
@@ -353,7 +342,7 @@ class FileStorage(ABC):
         ours = self._read_or_refuse()
         if ours and (ours.identity.file != contents.identity.file or ours.saves > contents.saves):
             raise StorageError(
-                f"{self.identity.uid} has two states, {self.path} and {path}. Move away the one "
+                f"{self.uid} has two states, {self.path} and {path}. Move away the one "
                 "that it did not use last"
             )
 
@@ -367,7 +356,7 @@ class FileStorage(ABC):
                 f"cannot write {self.path} anew: {reason(error)}. A start needs room for a second "
                 "copy of the state and its history. Nothing is lost: fix the cause and start again"
             ) from error
-        self._state, self._saves = state, saves
+        self._state, self.saves = state, saves
 
     def _loss(self, place: Place, state: DurableState) -> StorageError:
         """Find out which file was taken away, and rescue the *state* if it is lost."""
@@ -393,10 +382,9 @@ class FileStorage(ABC):
             self.path = self.files.locate(self.named_path)
             return self._read()
         except (DamagedError, MalformedDatagramError) as error:
-            uid = self.identity.uid
             raise StorageError(
-                f"{self.path} is damaged: {error}. What {uid} promised is lost. "
-                f"{_move_away(uid)}. Do not put an older copy in its place"
+                f"{self.path} is damaged: {error}. What {self.uid} promised is lost. "
+                f"{_move_away(self.uid)}. Do not put an older copy in its place"
             ) from error
         except (OSError, sqlite3.Error) as error:
             raise StorageError(
@@ -416,7 +404,7 @@ class FileStorage(ABC):
             return
         self._refuse_foreign(contents.identity)
         if is_old:
-            uid = self.identity.uid
+            uid = self.uid
             raise StorageError(
                 f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
                 f"state of {uid} {noted} times ({self.why_old}). {self._bring_back()}. "
@@ -424,14 +412,14 @@ class FileStorage(ABC):
             )
         if place.noted and not noted and not self.is_restored:
             self.tell(
-                f"{self.path} is not the state that {self.identity.uid} used last, according to "
+                f"{self.path} is not the state that {self.uid} used last, according to "
                 f"{place.lock_path.name}: if it is an old copy, stop the server and move it away"
             )
         self.identity = contents.identity
         self._go_on_from(contents.state, contents.saves, None)
 
     def _report_missing(self, place: Place) -> None:
-        uid = self.identity.uid
+        uid = self.uid
         missing = f"{self.path} is missing, although {uid} has saved its state there before"
         if self.is_only_copy:
             raise StorageError(
@@ -441,7 +429,7 @@ class FileStorage(ABC):
         self.tell(f"{missing}: {uid} starts without state, and learns it from the others")
 
     def _bring_back(self) -> str:
-        rescued = rescue_directory(self.directory, self.identity.uid)
+        rescued = rescue_directory(self.directory, self.uid)
         if self.files.exists(rescued):
             return f"Replace this server's files in {self.directory} with those in {rescued}"
         return "Put the newest state back"

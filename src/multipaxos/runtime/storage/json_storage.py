@@ -2,8 +2,6 @@
 
 from contextlib import closing
 from hashlib import sha256
-from pathlib import Path
-from typing import Any
 
 import msgspec
 from typing_extensions import override
@@ -51,8 +49,9 @@ class JsonStorage(FileStorage):
 
     kind = "json"
 
-    def __init__(self, directory: Path, **arguments: Any) -> None:
-        super().__init__(directory, **arguments)
+    @override
+    def __post_init__(self) -> None:
+        super().__post_init__()
         self._history = KeptLinks(self.history_max)
         self._stamp: Stamp | None = None
 

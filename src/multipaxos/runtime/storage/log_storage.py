@@ -5,8 +5,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from typing_extensions import override
 
@@ -100,10 +99,11 @@ class LogStorage(FileStorage):
     unsynced_bytes: ClassVar = 2**20
     """The next file is synced in steps of this size, so that no save waits for all of it."""
 
-    def __init__(self, directory: Path, **arguments: Any) -> None:
-        super().__init__(directory, **arguments)
+    @override
+    def __post_init__(self) -> None:
+        super().__post_init__()
         # All servers apply the same links. They should not write their checkpoints together.
-        self._spread = 1 + crc32(self.identity.uid.encode()) % 1000 / 2000
+        self._spread = 1 + crc32(self.uid.encode()) % 1000 / 2000
         self._name = str(self.named_path)
         self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
         self._unlisted: list[DecidedLink] = []

@@ -94,14 +94,15 @@ class SqliteStorage(FileStorage):
     kind = "sqlite"
     why_old = "with SQLite, the file ending in -wal is part of it"
 
-    def __init__(self, directory: Path, **arguments: Any) -> None:
-        super().__init__(directory, **arguments)
+    @override
+    def __post_init__(self) -> None:
+        super().__post_init__()
         self._database: sqlite3.Connection | None = None
         self._stamps: list[Stamp | None] = []
         self._begin()
 
     def _begin(self) -> None:
-        self._checkpoint = Checkpoint(uid=self.identity.uid, is_keyed=self.machine.is_keyed)
+        self._checkpoint = Checkpoint(uid=self.uid, is_keyed=self.machine.is_keyed)
         self._links = LinkRows(history_max=self.history_max)
         self._blocks = Blocks()
         self._steps: Iterator[None] | None = None
@@ -361,7 +362,7 @@ class SqliteStorage(FileStorage):
         # This connection checkpoints the log itself. A second one could do so in the background,
         # but SQLite 3.7.0 to 3.51.2 can then corrupt the database: sqlite.org/wal.html#walresetbug.
         # The threshold differs between servers: see Checkpoint.
-        pages = LOG_PAGES + crc32(self.identity.uid.encode()) % (LOG_PAGES // 4)
+        pages = LOG_PAGES + crc32(self.uid.encode()) % (LOG_PAGES // 4)
         database.execute(f"PRAGMA wal_autocheckpoint = {pages}")
         # Some builds, such as Debian's, would write each deleted link twice more, as zeros.
         database.execute("PRAGMA secure_delete = FAST")
