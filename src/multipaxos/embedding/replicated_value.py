@@ -40,7 +40,6 @@ from multipaxos.runtime.redis.commands.own_commands import machine_command
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import default_directory
-from multipaxos.runtime.storage.file_system import HeldError
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import Children, tell_after_fork
 from multipaxos.text_file import user_path
@@ -463,7 +462,7 @@ class ReplicatedValue(AsyncMethods):
 
 
 def _is_held_by_another_process(error: Exception) -> bool:
-    is_held = isinstance(error.__context__, HeldError)
+    is_held = isinstance(error.__context__, BlockingIOError)
     return is_held and f" process {os.getpid()}:" not in str(error)
 
 

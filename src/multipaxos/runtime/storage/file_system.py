@@ -18,7 +18,6 @@ from typing_extensions import override
 from multipaxos.runtime.ports import StorageError
 from multipaxos.system.forking import let_go, tell_after_fork
 
-LOCK_BYTES_MAX = 200
 BLOCK_BYTES = 2**20
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
@@ -72,7 +71,7 @@ class FileSystem(Protocol):
         """Create *directory* if necessary; raise StorageError if other users can write to it."""
 
     def lock(self, path: Path) -> OpenFile:
-        """Lock the file at *path*, creating it if necessary. Raises HeldError."""
+        """Lock the file at *path*, creating it if necessary. BlockingIOError if it is held."""
 
     def exists(self, path: Path) -> bool:
         """Return whether anything is at *path*, even a symbolic link that leads nowhere."""
@@ -108,14 +107,6 @@ class FileSystem(Protocol):
         """Make the names in *directory* durable: a file's own sync does not cover its name."""
 
 
-class HeldError(Exception):
-    """Another process holds a file; the *note* in it may say which."""
-
-    def __init__(self, note: bytes) -> None:
-        super().__init__("another process holds the file")
-        self.note = note
-
-
 class RealFileSystem:
     """The real file system."""
 
@@ -133,10 +124,6 @@ class RealFileSystem:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            note = os.pread(descriptor, LOCK_BYTES_MAX, 0)
-            os.close(descriptor)
-            raise HeldError(note) from None
         except OSError:
             os.close(descriptor)
             raise

@@ -6,7 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage.file_system import LOCK_BYTES_MAX, FileSystem, HeldError, OpenFile
+from multipaxos.runtime.storage.file_system import FileSystem, OpenFile
+
+LOCK_BYTES_MAX = 200
 
 _NOTE = re.compile(rb"\s*(?P<pid>\d+) (?P<file>[0-9a-f]+) +(?P<saves>\d+)\n")
 
@@ -72,8 +74,8 @@ def _read_note(text: bytes) -> tuple[str, int]:
 def _take_lock(path: Path, files: FileSystem) -> OpenFile:
     try:
         return files.lock(path)
-    except HeldError as held:
-        holder = _NOTE.fullmatch(held.note)
+    except BlockingIOError:
+        holder = _NOTE.fullmatch(files.read(path))
         by = "another process" if holder is None else f"process {int(holder['pid'])}"
         raise StorageError(
             f"{path} is held by {by}: the same server is already running. Stop it first"
