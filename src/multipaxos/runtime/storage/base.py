@@ -8,15 +8,16 @@ from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass
 from operator import attrgetter
 from pathlib import Path
-from typing import ClassVar
+from typing import ClassVar, TypeVar
 
 import msgspec
 
+from composable_paxos import AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState, Snapshot, Updates
+from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot, Updates
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of, version_of_machine
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.codec import MalformedDatagramError, decode
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, OpenFile
 from multipaxos.runtime.storage.place import Place, rescue_directory
@@ -46,7 +47,7 @@ class DamagedError(Exception):
     """A state file exists but is corrupt; the message says how."""
 
 
-class Version(msgspec.Struct):
+class _Version(msgspec.Struct):
     """The one field that a file has in every format."""
 
     format: int
@@ -66,6 +67,15 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     file: str
 
 
+H = TypeVar("H", bound=Identity)
+
+
+def decode_header(text: bytes, kind: type[H], path: Path) -> H:
+    """Return the header in *text*. Raises StorageError if *path* has an unsupported format."""
+    refuse_other_format(decode(text, msgspec.json.Decoder(_Version)).format, path)
+    return decode(text, msgspec.json.Decoder(kind))
+
+
 def identity_in(header: Identity) -> Identity:
     """Return *header* without the fields that its format adds."""
     return Identity(**{name: getattr(header, name) for name in Identity.__struct_fields__})
@@ -78,6 +88,13 @@ class Contents:
     identity: Identity
     saves: int
     state: DurableState
+
+
+def acceptor_of(promised: ProposalID, accepted: ProposalID, value: Link | None) -> AcceptorState:
+    """Return the votes that were read from a file. Raises DamagedError."""
+    if accepted > promised:
+        raise DamagedError("it accepted a higher proposal than it promised")
+    return AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=value)
 
 
 def kind_in(directory: Path, uid: str) -> str:

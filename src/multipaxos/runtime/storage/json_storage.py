@@ -8,7 +8,7 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
-from multipaxos.runtime.codec import decode_state, encode_state
+from multipaxos.runtime.codec import decode, decode_state, encode_state
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.base import (
     NEW,
@@ -16,9 +16,8 @@ from multipaxos.runtime.storage.base import (
     DamagedError,
     FileStorage,
     Identity,
-    Version,
+    decode_header,
     identity_in,
-    refuse_other_format,
 )
 from multipaxos.runtime.storage.file_system import Stamp
 from multipaxos.runtime.storage.kept_links import KeptLinks
@@ -76,15 +75,13 @@ class JsonStorage(FileStorage):
         )
 
     def _parse(self, text: bytes) -> _Content:
-        try:
-            file = msgspec.json.decode(text, type=_File)
-            content = bytes(file.content)
-            if sha256(content).hexdigest() != file.checksum:
-                raise DamagedError("its checksum is wrong")
-            refuse_other_format(msgspec.json.decode(content, type=Version).format, self.path)
-            return msgspec.json.decode(content, type=_Content)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise DamagedError(str(error) if text else "it is empty") from error
+        if not text:
+            raise DamagedError("it is empty")
+        file = decode(text, msgspec.json.Decoder(_File))
+        content = bytes(file.content)
+        if sha256(content).hexdigest() != file.checksum:
+            raise DamagedError("its checksum is wrong")
+        return decode_header(content, _Content, self.path)
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:

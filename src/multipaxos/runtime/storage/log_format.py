@@ -40,10 +40,10 @@ from multipaxos.runtime.storage.base import (
     Contents,
     DamagedError,
     Identity,
-    Version,
+    acceptor_of,
+    decode_header,
     identity_in,
     life_of,
-    refuse_other_format,
 )
 from multipaxos.runtime.storage.blocks import (
     BLOCK_BYTES,
@@ -89,8 +89,6 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     early: tuple[wire.EarlyVote, ...] = ()
 
 
-_versions = msgspec.json.Decoder(Version)
-_headers = msgspec.json.Decoder(Header)
 _histories = msgspec.json.Decoder(list[tuple[int, Raw]])
 _saves = msgspec.json.Decoder(_Save)
 
@@ -168,8 +166,7 @@ def read_header(records: Iterator[Record], path: Path) -> Header:
     kind, text = next(records, (b"", b""))
     if kind != HEADER:
         raise DamagedError("it does not say which server's state it is")
-    refuse_other_format(decode(text, _versions).format, path)
-    return decode(text, _headers)
+    return decode_header(text, Header, path)
 
 
 def read_log(
@@ -236,11 +233,5 @@ def _read_checkpoint(records: Iterator[Record], header: Header, history: KeptLin
 
 
 def _votes_in(save: _Save, value: bytes) -> AcceptorState:
-    promised_id, accepted_id = ProposalID(*save.promised), ProposalID(*save.accepted)
-    if accepted_id > promised_id:
-        raise DamagedError("it accepted a higher proposal than it promised")
-    return AcceptorState(
-        promised_id=promised_id,
-        accepted_id=accepted_id,
-        accepted_value=None if accepted_id == LOWEST else decode_link(value),
-    )
+    promised, accepted = ProposalID(*save.promised), ProposalID(*save.accepted)
+    return acceptor_of(promised, accepted, None if accepted == LOWEST else decode_link(value))

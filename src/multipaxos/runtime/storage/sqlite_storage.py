@@ -25,6 +25,7 @@ from multipaxos.runtime.storage.base import (
     DamagedError,
     FileStorage,
     Identity,
+    acceptor_of,
     life_of,
     only_links_lead_to,
     refuse_other_format,
@@ -175,16 +176,10 @@ class SqliteStorage(FileStorage):
         if accepted_id != LOWEST:
             value = self._links.load_accepted(database, instance).link
         unseal(tuple(votes), self._checksums_with_votes(), checksum)
-        if accepted_id > promised_id:
-            raise DamagedError("it accepted a higher proposal than it promised")
+        acceptor = acceptor_of(promised_id, accepted_id, value)
         self._links.load(database, instance)
-        state = replace(
-            decode_votes(life, self._read_snapshot(database, instance)),
-            instance=instance,
-            acceptor=AcceptorState(
-                promised_id=promised_id, accepted_id=accepted_id, accepted_value=value
-            ),
-        )
+        state = decode_votes(life, self._read_snapshot(database, instance))
+        state = replace(state, instance=instance, acceptor=acceptor)
         self._life = _life_row_of(state)
         return Contents(identity=identity, saves=saves, state=state)
 
