@@ -24,8 +24,7 @@ from multipaxos.machines.values import freeze, is_same, thaw
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.codec import decode
 from multipaxos.runtime.codec.parts import as_json
-from multipaxos.runtime.storage.base import DamagedError
-from multipaxos.runtime.storage.link_rows import seal, unseal
+from multipaxos.runtime.storage.link_rows import seal, texts_in
 
 BLOCK_BYTES = 64 * 1024
 """A block is closed once it reaches this size."""
@@ -85,8 +84,9 @@ class Blocks:
         self._oldest = since if oldest is None else oldest
         entries: Any = Map[str, State]().mutate()
         count = 0
+        missing = "entries of the state are missing"
         with no_garbage_collection():
-            for text in _read(database, since, until):
+            for text in texts_in(database, "block", range(since, until), missing):
                 self._bytes += len(text)
                 count += read_block(text, entries)
             self.entries = entries.finish()
@@ -263,19 +263,6 @@ def _all_differing(then: Map[str, State], now: Map[str, State]) -> Iterator[_Ite
             yield key, after
     if len(then) + added > len(now):
         yield from ((key, ABSENT) for key in then if key not in now)
-
-
-def _read(database: sqlite3.Connection, since: int, until: int) -> Iterator[bytes]:
-    expected = since
-    for number, found, checksum in database.execute(
-        "SELECT number, CAST(text AS BLOB), checksum FROM blocks "
-        "WHERE number >= ? AND number < ? ORDER BY number",
-        (since, until),
-    ):
-        yield unseal(("block", expected), found, checksum)
-        expected = number + 1
-    if expected != until:
-        raise DamagedError("entries of the state are missing")
 
 
 def _frozen(entries: dict[str, Any]) -> dict[str, State]:

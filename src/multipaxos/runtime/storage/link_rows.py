@@ -7,7 +7,7 @@ since the last checkpoint.
 
 import sqlite3
 from binascii import crc32
-from collections.abc import Generator
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
@@ -149,37 +149,20 @@ class LinkRows:
 
     def load_accepted(self, database: sqlite3.Connection, number: int) -> AcceptedRow:
         """Return the row of the value accepted in instance *number*. Raises DamagedError."""
-        rows = list(_read_each(database, "WHERE number = ?", (number,)))
-        if not rows:
-            raise DamagedError("the value that it accepted is missing")
-        ((_, text),) = rows
+        missing = "the value that it accepted is missing"
+        (text,) = texts_in(database, "link", range(number, number + 1), missing)
         self.accepted = AcceptedRow(number, decode_link(text), text, seal(("link", number), text))
         return self.accepted
-
-    def between(
-        self, database: sqlite3.Connection, since: int, until: int
-    ) -> list[tuple[DecidedLink, int]]:
-        """
-        Return the links in ``range(since, until)``, each with its size in bytes.
-
-        Raises DamagedError if any is missing.
-        """
-        which = "WHERE number >= ? AND number < ? ORDER BY number"
-        rows = list(_read_each(database, which, (since, until)))
-        if len(rows) != until - since:
-            raise DamagedError(f"it needs the links {since} to {until - 1}, and some are missing")
-        return [
-            (DecidedLink(number=number, link=decode_link(text)), len(text)) for number, text in rows
-        ]
 
     def history(self, database: sqlite3.Connection, count: int) -> list[DecidedLink]:
         """Return the newest *count* decided links, oldest first."""
         listed_from = self._newest - self._listed_max + 1
         newest_first: list[DecidedLink] = []
         which = "WHERE number <= ? ORDER BY number DESC"
-        with closing(_read_each(database, which, (self._newest,))) as rows:
-            for number, text in rows:
-                link = DecidedLink(number=number, link=decode_link(text))
+        with closing(_select(database, "link", which, (self._newest,))) as rows:
+            for number, text, checksum in rows:
+                intact = unseal(("link", number), text, checksum)
+                link = DecidedLink(number=number, link=decode_link(intact))
                 after = newest_first[-1] if newest_first else None
                 both = None
                 if after is not None and after.number < listed_from:
@@ -280,13 +263,17 @@ def _accepted_row(state: DurableState, row: AcceptedRow | None) -> AcceptedRow |
     return AcceptedRow(number, link, text, seal(("link", number), text))
 
 
-def _read_each(
-    database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
-) -> Generator[tuple[int, bytes], None, None]:
-    """Yield the number and text of the rows that match the clause *which*. Raises DamagedError."""
-    with closing(_select(database, which, parameters)) as rows:
+def texts_in(
+    database: sqlite3.Connection, kind: str, numbers: range, missing: str
+) -> Iterator[bytes]:
+    """Yield the texts of the links or blocks with these *numbers*; DamagedError if *missing*."""
+    which, count = "WHERE number >= ? AND number < ? ORDER BY number", 0
+    with closing(_select(database, kind, which, (numbers.start, numbers.stop))) as rows:
         for number, text, checksum in rows:
-            yield number, unseal(("link", number), text, checksum)
+            count += 1
+            yield unseal((kind, number), text, checksum)
+    if count != numbers.stop - numbers.start:
+        raise DamagedError(missing)
 
 
 def _intact(
@@ -295,13 +282,13 @@ def _intact(
     """Return the links that match *which*, skipping damaged ones: those fail when needed."""
     return [
         DecidedLink(number=number, link=decode_link(text))
-        for number, text, checksum in _select(database, which, parameters)
+        for number, text, checksum in _select(database, "link", which, parameters)
         if seal(("link", number), text) == checksum
     ]
 
 
 def _select(
-    database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
+    database: sqlite3.Connection, kind: str, which: str, parameters: tuple[int, ...]
 ) -> sqlite3.Cursor:
-    query = f"SELECT number, CAST(text AS BLOB), checksum FROM links {which}"  # noqa: S608 - ours
+    query = f"SELECT number, CAST(text AS BLOB), checksum FROM {kind}s {which}"  # noqa: S608 - ours
     return database.execute(query, parameters)

@@ -18,7 +18,13 @@ from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
 from multipaxos.machines.pages import ROLL, changed_pages
-from multipaxos.runtime.codec import decode_snapshot, decode_votes, encode_snapshot, encode_votes
+from multipaxos.runtime.codec import (
+    decode_link,
+    decode_snapshot,
+    decode_votes,
+    encode_snapshot,
+    encode_votes,
+)
 from multipaxos.runtime.storage.base import (
     NEW,
     Contents,
@@ -35,7 +41,7 @@ from multipaxos.runtime.storage.blocks import Blocks, entries_of, is_mostly_gone
 from multipaxos.runtime.storage.downgrade import remove_notice
 from multipaxos.runtime.storage.file_system import Stamp
 from multipaxos.runtime.storage.history import replay
-from multipaxos.runtime.storage.link_rows import Checkpoint, LinkRows, seal, unseal
+from multipaxos.runtime.storage.link_rows import Checkpoint, LinkRows, seal, texts_in, unseal
 
 SCHEMA = """
     CREATE TABLE identity (
@@ -196,18 +202,16 @@ class SqliteStorage(FileStorage):
         self._blocks.load(database, blocks_from if is_keyed else blocks_until, blocks_until)
         if is_keyed:
             snapshot = replace(snapshot, value=self._blocks.entries)
-        links = self._links.between(database, since, until)
         self._checkpoint.renew(since, len(text))
-        for decided, size in links:
-            self._checkpoint.follow(decided.link, size)
         self._checkpoint.is_outdated = sessions_max != self.sessions_max
-        return replay(
-            snapshot,
-            [decided for decided, _ in links],
-            machine=self.machine,
-            # Use the limit that was in force when these links were first applied.
-            sessions_max=sessions_max,
-        )
+        missing = f"it needs the links {since} to {until - 1}, and some are missing"
+        texts = list(texts_in(database, "link", range(since, until), missing))
+        for number, written in enumerate(texts, since):
+            decided = DecidedLink(number=number, link=decode_link(written))
+            self._checkpoint.follow(decided.link, len(written))
+            # Use the limit that was in force when the link was first applied.
+            snapshot = replay(snapshot, [decided], machine=self.machine, sessions_max=sessions_max)
+        return snapshot
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:
