@@ -20,7 +20,7 @@ from multipaxos.runtime.storage.base import (
     identity_in,
 )
 from multipaxos.runtime.storage.file_system import Stamp
-from multipaxos.runtime.storage.kept_links import KeptLinks
+from multipaxos.runtime.storage.history import KeptLinks
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):

@@ -52,8 +52,7 @@ from multipaxos.runtime.storage.blocks import (
     no_garbage_collection,
     read_block,
 )
-from multipaxos.runtime.storage.history import replay
-from multipaxos.runtime.storage.kept_links import KeptLink, KeptLinks
+from multipaxos.runtime.storage.history import KeptLink, KeptLinks, replay
 from multipaxos.runtime.storage.records import Record
 
 HEADER, HISTORY, ENTRIES, SNAPSHOT, SAVE = b"header", b"history", b"entries", b"snapshot", b"save"

@@ -21,8 +21,8 @@ from multipaxos.runtime.storage.base import (
 )
 from multipaxos.runtime.storage.blocks import is_mostly_gone
 from multipaxos.runtime.storage.downgrade import block_older_versions
+from multipaxos.runtime.storage.history import KeptLinks
 from multipaxos.runtime.storage.json_storage import JsonStorage
-from multipaxos.runtime.storage.kept_links import KeptLinks
 from multipaxos.runtime.storage.log_format import SAVE, checkpoint_records, read_log, save_text
 from multipaxos.runtime.storage.place import Place
 from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
