@@ -6,7 +6,7 @@ sessions, an acceptance without a value, an acceptance above the promise. The da
 some of these, and external input must never reach an assertion.
 """
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from functools import partial
 from types import UnionType
@@ -199,16 +199,8 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
         (client, session.sequence, session.link, result_to_plain(session.result))
         for client, session in snapshot.sessions.items()
     )
-    return wire.Snapshot(
-        value=_state_to_wire(snapshot.value),
-        sessions=sessions,
-        forgotten_before=snapshot.forgotten_before,
-        master=convert(snapshot.master, wire.NewMaster | None),
-        charter=convert(snapshot.charter, wire.Charter | None),
-        digest=snapshot.digest,
-        time=snapshot.time,
-        tag=snapshot.tag,
-    )
+    plain = snapshot.replaced(value=_state_to_wire(snapshot.value), sessions=sessions)
+    return convert(plain, wire.Snapshot)
 
 
 def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
@@ -343,8 +335,6 @@ def founders_from_wire(founders: links.Founders) -> links.Founders:
 
 
 def _check_unique(what: str, names: Iterable[str]) -> None:
-    seen: set[str] = set()
-    for name in names:
-        if name in seen:
+    for name, count in Counter(names).items():
+        if count > 1:
             raise MalformedDatagramError(f"{what} {name} is there twice")
-        seen.add(name)
