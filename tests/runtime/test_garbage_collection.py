@@ -32,8 +32,9 @@ class Process:
         monkeypatch.setattr(gc, "freeze", lambda: None)
         monkeypatch.setattr(gc, "collect", self.collected.append)
         monkeypatch.setattr(gc, "set_threshold", lambda *each: self.thresholds.append(each))
+        monkeypatch.setattr(sys, "getallocatedblocks", lambda: self.blocks)
         self._clock = Clock()
-        Collector(self._clock, lambda: self.keys, blocks=lambda: self.blocks).start()
+        Collector(self._clock, lambda: self.keys).start()
 
     def run(self) -> list[int]:
         """Run for two reviews; return the generations that were collected."""

@@ -53,17 +53,10 @@ class Collector:
     again.
     """
 
-    def __init__(
-        self,
-        clock: Scheduler,
-        keys: Callable[[], int],
-        *,
-        blocks: Callable[[], int] = sys.getallocatedblocks,
-    ) -> None:
-        """Watch a state with this many *keys*, in a process that uses this many *blocks*."""
+    def __init__(self, clock: Scheduler, keys: Callable[[], int]) -> None:
+        """Watch a state with this many *keys*."""
         self._clock = clock
         self._keys = keys
-        self._blocks = blocks
         self._fewest = inf
         self._review_at = -inf
 
@@ -84,7 +77,7 @@ class Collector:
         gc.collect(1)
         if self._clock.seconds() >= self._review_at:
             self._review_at = self._clock.seconds() + REVIEW_SECONDS
-            self._review(self._blocks() / keys)
+            self._review(sys.getallocatedblocks() / keys)
 
     def _review(self, blocks_per_key: float) -> None:
         self._fewest = min(self._fewest, blocks_per_key)
