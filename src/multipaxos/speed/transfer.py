@@ -85,7 +85,7 @@ class OutgoingSnapshot:
         self._part_characters = part_characters
         self._parts: list[_Flat] = [[]]
         self._uncut = len(snapshot.value)
-        self._sorter = _Sorter(snapshot.value)
+        self._sorting = _sort_in_steps(snapshot.value)
 
     def fits_one_message(self) -> bool:
         """Estimate from a sample of its entries whether the state could be sent at once."""
@@ -104,7 +104,7 @@ class OutgoingSnapshot:
         """Do one step of the work that part *number* needs; return whether it is finished."""
         stop_at = self._uncut - STEP_ENTRIES
         while len(self._parts) <= number and self._uncut:
-            entries = self._sorter.step()
+            entries = next(self._sorting)
             if entries is None or self._uncut <= stop_at:
                 return False
             self._cut(entries)
@@ -135,40 +135,31 @@ class OutgoingSnapshot:
         self.characters += characters
 
 
-class _Sorter:
+def _sort_in_steps(state: Map[str, State]) -> Iterator[Iterator[_Entry] | None]:
     """
-    Sorts the entries of a state by suffix and key, in steps.
+    Yield None after each step but the last; then, for ever, the entries not taken yet, in order.
 
-    It groups them by suffix first, and sorts a group when that is needed. A group that grows too
-    large for one step (all keys may end alike) is sorted in runs, which are merged.
+    They are grouped by suffix first, and a group is sorted by key when that is needed. A group that
+    grows too large for one step (all keys may end alike) is sorted in runs, which are merged.
     """
-
-    def __init__(self, state: Map[str, State]) -> None:
-        self._ungrouped = iter(state.items())
-        self._left = len(state)
-        self._groups: defaultdict[str, _Flat] = defaultdict(list)
-        self._runs: defaultdict[str, list[_Flat]] = defaultdict(list)
-        self._sorted: Iterator[_Entry] | None = None
-
-    def step(self) -> Iterator[_Entry] | None:
-        """Group some more entries. Once all are grouped, return those not taken yet, in order."""
-        if self._sorted is not None:
-            return self._sorted
-        groups, runs, full = self._groups, self._runs, 2 * STEP_ENTRIES
-        for entry in islice(self._ungrouped, STEP_ENTRIES):
+    groups: defaultdict[str, _Flat] = defaultdict(list)
+    runs: defaultdict[str, list[_Flat]] = defaultdict(list)
+    ungrouped, full = iter(state.items()), 2 * STEP_ENTRIES
+    for left in range(len(state), 0, -STEP_ENTRIES):
+        for entry in islice(ungrouped, STEP_ENTRIES):
             suffix = entry[0][-SUFFIX_LENGTH:]
             group = groups[suffix]
             group += entry
             if len(group) >= full:
                 runs[suffix].append(list(chain.from_iterable(_by_key(group))))
                 group.clear()
-        self._left -= STEP_ENTRIES
-        if self._left <= 0:
-            self._sorted = chain.from_iterable(
-                merge(_by_key(groups.pop(suffix)), *map(_pairs, runs.pop(suffix, ())))
-                for suffix in sorted(groups)
-            )
-        return self._sorted
+        if left > STEP_ENTRIES:
+            yield None
+    in_order = chain.from_iterable(
+        merge(_by_key(groups.pop(suffix)), *map(_pairs, runs.pop(suffix, ())))
+        for suffix in sorted(groups)
+    )
+    yield from repeat(in_order)
 
 
 def _pairs(flat: _Flat) -> Iterator[_Entry]:
