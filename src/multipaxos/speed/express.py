@@ -12,6 +12,7 @@ this file.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from types import FunctionType
 from typing import Any, TypeVar
@@ -105,18 +106,7 @@ class Express(
     - *_is_uncounted*: true if a follower has not counted its own vote. Only the master gets others.
     """
 
-    strategy = Strategy(
-        "express",
-        needs=(
-            *("expiry", "recovery", "upgrade", "strangers", "rejoin", "reads"),
-            *("hand-over", "master", "detours", "forwarding", "lease", "replay", "parts"),
-            *("comparison", "sync", "resolution", "batching", "courtesy", "brevity"),
-            "group-commit",
-        ),
-        is_plain=False,
-        for_masters=True,
-        is_explored=False,
-    )
+    strategy = Strategy("express", is_plain=False, for_masters=True, is_explored=False)
 
     is_only_counted = False
     """Set by a server whose events reach only its metrics, which need no details, and no votes."""
@@ -452,6 +442,10 @@ class Express(
             outbox.send = outbox.answers = ()
         elif outbox.answers:
             outbox.early, outbox.answers = Outbox(answers=outbox.answers), ()
+
+
+_REPLACED = tuple(vars(base)["strategy"].name for base in Express.__bases__)
+Express.strategy = replace(Express.strategy, needs=_REPLACED)
 
 
 def _is_routine(link: Link | None) -> bool:
