@@ -1,6 +1,7 @@
 """The commands that concern all keys."""
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 from zlib import crc32
 
 from multipaxos.machines.declarations import Table
@@ -9,7 +10,7 @@ from multipaxos.machines.pages import STRING
 from multipaxos.machines.patterns import literal
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, SYNTAX, FailedError, whole
+from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, SYNTAX, FailedError, whole_from
 from multipaxos.machines.walks import KEYS_TOGETHER, Steps, in_order
 
 SCAN_COUNT = 10
@@ -75,13 +76,7 @@ def _cursor(word: str) -> int:
     return int(word)
 
 
-def _count(word: str) -> int:
-    if whole(word) < 1:
-        raise FailedError(SYNTAX)
-    return int(word)
-
-
-SCAN_KINDS = {"cursor": _cursor, "count": _count}
+SCAN_KINDS = {"cursor": _cursor, "count": partial(whole_from, 1, SYNTAX)}
 
 
 @reads("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", kinds=SCAN_KINDS)

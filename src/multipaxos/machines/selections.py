@@ -11,7 +11,7 @@ from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.listing import SCAN_COUNT
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import SYNTAX, FailedError, at_least, whole
+from multipaxos.machines.syntax import SYNTAX, FailedError, at_least, whole_from
 
 T = TypeVar("T")
 
@@ -58,10 +58,8 @@ def each_of(collection: Positioned[T]) -> Iterator[T]:
 
 def signed(word: str) -> int:
     """Parse an integer whose sign says in which way to count, so that it must have an opposite."""
-    if whole(word) < -INTEGER_MAX:
-        limits = f"{-INTEGER_MAX} and {INTEGER_MAX}"
-        raise FailedError(f"ERR value is out of range, value must between {limits}")
-    return int(word)
+    error = f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}"
+    return whole_from(-INTEGER_MAX, error, word)
 
 
 def check_pairs(count: int | None) -> None:

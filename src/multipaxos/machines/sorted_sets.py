@@ -24,7 +24,7 @@ from multipaxos.machines.selections import (
 )
 from multipaxos.machines.shapes import DOUBLE, PLAIN, SCORED, SCORED_PAIRS, array
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import NUMKEYS, FailedError, whole
+from multipaxos.machines.syntax import NUMKEYS, FailedError, whole_from
 
 Scored: TypeAlias = tuple[str, float]
 """A member and its score."""
@@ -306,15 +306,10 @@ def _store(combine: _Combine, keys: Keyspace, destination: str, *arguments: Any)
     return replace(keys, destination, [*_combined(combine, keys, *arguments)])
 
 
-def _count_operands(name: str, word: str) -> int:
-    if whole(word) < 1:
-        raise FailedError(f"ERR at least 1 input key is needed for '{name.lower()}' command")
-    return int(word)
-
-
 def _kinds_of(name: str) -> dict[str, Callable[[str], Any]]:
     weight = partial(double, error="ERR weight value is not a float")
-    return {NUMKEYS: partial(_count_operands, name), "weight": weight, "limit": LIMIT}
+    no_key = f"ERR at least 1 input key is needed for '{name.lower()}' command"
+    return {NUMKEYS: partial(whole_from, 1, no_key), "weight": weight, "limit": LIMIT}
 
 
 _WEIGHTED = f"{NUMKEYS} [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]"

@@ -10,7 +10,7 @@ from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.shapes import STATUS
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.syntax import FailedError, integer, whole
+from multipaxos.machines.syntax import FailedError, integer, whole, whole_from
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
 """The maximum size of a Redis string."""
@@ -139,10 +139,7 @@ def _add(keys: Keyspace, key: str, increment: int = 1) -> Result:
     return total
 
 
-def _decrement(word: str) -> int:
-    if whole(word) < -INTEGER_MAX:
-        raise FailedError("ERR decrement would overflow")
-    return int(word)
+_decrement = partial(whole_from, -INTEGER_MAX, "ERR decrement would overflow")
 
 
 @writes("DECR key", "DECRBY key decrement", kinds={"decrement": _decrement}, is_light=True)
@@ -173,10 +170,7 @@ def _append(keys: Keyspace, key: str, value: str, bytes_max: str | None = None) 
     return len(data)
 
 
-def _offset(word: str) -> int:
-    if whole(word) < 0:
-        raise FailedError("ERR offset is out of range")
-    return int(word)
+_offset = partial(whole_from, 0, "ERR offset is out of range")
 
 
 @writes("SETRANGE key offset value [bytes_max]", kinds={"offset": _offset})

@@ -91,6 +91,13 @@ def at_least(least: int, error: str) -> Callable[[str], int]:
     return checked
 
 
+def whole_from(least: int, error: str, word: str) -> int:
+    """Parse *word* as :func:`whole` does; only a number below *least* gets this *error*."""
+    if whole(word) < least:
+        raise FailedError(error)
+    return int(word)
+
+
 def without_limit(command: Command) -> tuple[Command, int | None]:
     """Return *command* without the limit on values at its end, and that limit if it has one."""
     limit = integer(command[-1][len(LIMIT) :]) if command[-1].startswith(LIMIT) else None
