@@ -51,7 +51,7 @@ _SIGN = 1 << 63
 _ALL_BITS = (1 << 64) - 1
 
 
-class _Collection(ABC, Generic[T]):
+class Collection(ABC, Generic[T]):
     """The collection at a key, whose lines stand for items of the type T."""
 
     kind: ClassVar[str]
@@ -101,7 +101,7 @@ class _Collection(ABC, Generic[T]):
         return texts.value_of(spelled.encode("latin-1"))
 
 
-class List(_Collection[str]):
+class List(Collection[str]):
     """Elements by position."""
 
     kind = "list"
@@ -132,7 +132,7 @@ class List(_Collection[str]):
         return self._value(line)
 
 
-class _Named(_Collection[T]):
+class _Named(Collection[T]):
     """A collection whose items are found by a field or a member, and lie in no useful order."""
 
     def remove(self, members: Iterable[str]) -> int:
@@ -154,7 +154,8 @@ class _Named(_Collection[T]):
             cursor = int(last[:_CHECKSUM], 16) + 1 if end < total else 0
         return cursor, [*map(self._item, self._lines(begin, end))]
 
-    def _all(self) -> list[T]:
+    def all(self) -> list[T]:
+        """Return the items of a set or a hash, in the order of their bytes."""
         self._keys.charge(ELEMENT_WORK * len(self))
         lines = sorted(self._lines(0, len(self)), key=lambda line: line[_CHECKSUM:])
         return [*map(self._item, lines)]
@@ -178,10 +179,6 @@ class Set(_Named[str]):
         lines = {name: name for name in map(self._name, members)}
         return len(lines) - len(self._tree.merge(lines))
 
-    def all(self) -> list[str]:
-        """Return the members in the order of their bytes."""
-        return self._all()
-
     @override
     def _item(self, line: str) -> str:
         return self._value(line[_CHECKSUM:])
@@ -202,10 +199,6 @@ class Hash(_Named[tuple[str, str]]):
         values = {self._name(field): self._spelled(value) for field, value in pairs}
         lines = {name: name + TAB + value for name, value in values.items()}
         return len(lines) - len(self._tree.merge(lines))
-
-    def all(self) -> list[tuple[str, str]]:
-        """Return the fields in the order of their bytes, each with its value."""
-        return self._all()
 
     @override
     def _item(self, line: str) -> tuple[str, str]:

@@ -10,7 +10,7 @@ from multipaxos.machines.collections import Hash
 from multipaxos.machines.declarations import Table
 from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.listing import SCAN_KINDS
-from multipaxos.machines.selections import SCAN, check_pairs, drawn, scanned, signed
+from multipaxos.machines.selections import SCAN, any_pairs, scanned, signed
 from multipaxos.machines.shapes import MAP, PAIRS
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Result
@@ -119,19 +119,8 @@ def _values(keys: Keyspace, key: str) -> Result:
     kinds={"count": signed},
     shape_with={"WITHVALUES": PAIRS},
 )
-def _any_fields(
-    keys: Keyspace,
-    key: str,
-    count: int | None = None,
-    with_values: str | None = None,
-    draw: int | None = None,
-) -> Result:
-    if with_values:
-        check_pairs(count)
-    pairs = drawn(keys, Hash(keys, key), 1 if count is None else count, draw)
-    if count is None:
-        return pairs[0][0] if pairs else None
-    return tuple(chain.from_iterable(pairs) if with_values else (field for field, _ in pairs))
+def _any_fields(keys: Keyspace, *arguments: Any) -> Result:
+    return any_pairs(Hash, str, keys, *arguments)
 
 
 @reads(f"HSCAN {SCAN}", kinds=SCAN_KINDS)

@@ -111,17 +111,9 @@ def _range(
     return listed(_select(keys, key, start, stop, by, backwards, limit), with_scores)
 
 
-def _range_by(
-    by: str | None,
-    backwards: str | None,
-    keys: Keyspace,
-    key: str,
-    start: str,
-    stop: str,
-    limit: Limit = None,
-    with_scores: str | None = None,
-) -> Result:
-    return _range(keys, key, start, stop, by, backwards, limit, with_scores)
+def _range_by(by: str | None, backwards: str | None, keys: Keyspace, *arguments: Any) -> Result:
+    key, start, stop, *options = arguments
+    return _range(keys, key, start, stop, by, backwards, *options)
 
 
 for _usage, _by, _backwards in (

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import compress
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
-from multipaxos.machines.collections import ELEMENT_WORK
+from multipaxos.machines.collections import ELEMENT_WORK, Collection
 from multipaxos.machines.expiry import INTEGER_MAX
 from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.listing import SCAN_COUNT
@@ -30,15 +30,6 @@ SCAN = "key cursor [MATCH pattern] [COUNT count]"
 """The arguments of a scan."""
 
 
-class Positioned(Protocol[T]):
-    """A collection of any kind."""
-
-    def __len__(self) -> int: ...
-
-    def range(self, begin: int, end: int) -> list[T]:
-        """Return the elements from *begin* up to *end*."""
-
-
 def between(start: int, stop: int, length: int) -> tuple[int, int]:
     """
     Return Python's slice for Redis' indices: *stop* is included, and -1 is the last.
@@ -50,7 +41,7 @@ def between(start: int, stop: int, length: int) -> tuple[int, int]:
     return begin, max(begin, min(length, (stop + length if stop < 0 else stop) + 1))
 
 
-def each_of(collection: Positioned[T]) -> Iterator[T]:
+def each_of(collection: Collection[T]) -> Iterator[T]:
     """Yield the elements of *collection*; those that nobody takes cost no work."""
     for begin in range(0, len(collection), READ_TOGETHER):
         yield from collection.range(begin, begin + READ_TOGETHER)
@@ -62,15 +53,7 @@ def signed(word: str) -> int:
     return whole_from(-INTEGER_MAX, error, word)
 
 
-def check_pairs(count: int | None) -> None:
-    """Fail unless *count* elements can be drawn with their values or scores."""
-    if count is None:
-        raise FailedError(SYNTAX)
-    if abs(count) > INTEGER_MAX // 2:
-        raise FailedError("ERR value is out of range")
-
-
-def drawn(keys: Keyspace, collection: Positioned[T], count: int, draw: int | None) -> list[T]:
+def drawn(keys: Keyspace, collection: Collection[T], count: int, draw: int | None) -> list[T]:
     """
     Return up to *count* different elements, or exactly *-count* that may repeat.
 
@@ -92,6 +75,28 @@ def drawn(keys: Keyspace, collection: Positioned[T], count: int, draw: int | Non
             place, swapped[other] = swapped.get(other, other), swapped.get(turn, turn)
         found += collection.range(place, place + 1)
     return found
+
+
+def any_pairs(
+    kind: type[Collection[tuple[str, T]]],
+    text_of: Callable[[T], str],
+    keys: Keyspace,
+    key: str,
+    count: int | None = None,
+    with_values: str | None = None,
+    draw: int | None = None,
+) -> Result:
+    """Return random fields or members of this *kind* of collection, perhaps *with_values*."""
+    if with_values and count is None:
+        raise FailedError(SYNTAX)
+    if with_values and abs(count or 0) > INTEGER_MAX // 2:
+        raise FailedError("ERR value is out of range")
+    pairs = drawn(keys, kind(keys, key), 1 if count is None else count, draw)
+    if count is None:
+        return pairs[0][0] if pairs else None
+    if with_values:
+        return tuple([word for name, value in pairs for word in (name, text_of(value))])
+    return tuple([name for name, _ in pairs])
 
 
 def scanned(

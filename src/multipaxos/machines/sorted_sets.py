@@ -16,8 +16,7 @@ from multipaxos.machines.selections import (
     POSITIVE,
     SCAN,
     SOME,
-    check_pairs,
-    drawn,
+    any_pairs,
     each_of,
     scanned,
     signed,
@@ -199,17 +198,8 @@ def pop_first(keys: Keyspace, names: tuple[str, ...], side: str, count: int | No
     kinds={"count": signed},
     shape_with=WITH_SCORES,
 )
-def _any(
-    keys: Keyspace,
-    key: str,
-    count: int | None = None,
-    with_scores: str | None = None,
-    draw: int | None = None,
-) -> Result:
-    if with_scores:
-        check_pairs(count)
-    pairs = drawn(keys, SortedSet(keys, key), 1 if count is None else count, draw)
-    return next(iter(listed(pairs)), None) if count is None else listed(pairs, with_scores)
+def _any(keys: Keyspace, *arguments: Any) -> Result:
+    return any_pairs(SortedSet, text_of_double, keys, *arguments)
 
 
 @reads(f"ZSCAN {SCAN}", kinds=SCAN_KINDS)
