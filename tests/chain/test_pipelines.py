@@ -8,7 +8,6 @@ from typing_extensions import override
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.earlier import with_durations, without_bounds
-from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.lifetimes import TOO_MUCH_TO_WATCH
 from multipaxos.machines.messages import messages_in
@@ -35,7 +34,7 @@ from multipaxos.machines.state_machine import (
     changes_of,
 )
 from multipaxos.machines.units import NO_READS, Pipelined, apply_within, inner
-from multipaxos.machines.values import result_from_plain, result_to_plain
+from multipaxos.machines.values import fingerprint, result_from_plain, result_to_plain
 
 DICTIONARY = Pipelined(Dictionary())
 

@@ -16,7 +16,6 @@ from operator import itemgetter
 from typing_extensions import override
 
 from multipaxos.machines import earlier
-from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
 from multipaxos.machines.keyspace import KEY_WORK, Keyspace, TooCostlyError
 from multipaxos.machines.messages import has_published
@@ -55,6 +54,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
 )
 from multipaxos.machines.texts import as_text, is_packed, text_of, value_of
+from multipaxos.machines.values import fingerprint
 from multipaxos.machines.walks import ScanOrder, Steps
 
 WORK_MAX = 150_000_000

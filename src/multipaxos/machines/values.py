@@ -1,10 +1,14 @@
-"""Converts results and states to and from JSON values, and compares states."""
+"""Results and states as values: their JSON form, and whether two of them are the same."""
 
+from hashlib import sha256
 from typing import Any
 
 from immutables import Map
 
 from multipaxos.machines.state_machine import RESULT_DEPTH_MAX, Failure, Result, State
+
+FINGERPRINT_DIGITS = 32
+"""The hexadecimal digits of SHA-256 that are kept: 128 bits."""
 
 
 def result_to_plain(result: Result) -> Any:
@@ -75,3 +79,24 @@ def is_same(before: State, after: State) -> bool:
             return before.hex() == float(after).hex()  # Zero has two signs.
         case _:
             return True
+
+
+def fingerprint(result: Result) -> str:
+    """
+    Return a digest of *result* that is the same on all servers and in all versions of Python.
+
+    >>> fingerprint("1")
+    'c1b43b36df09f0bf0e0612b54e90e47d'
+    >>> fingerprint("1") == fingerprint(1)
+    False
+    """
+    match result:
+        case str():
+            data = b"$" + result.encode(errors="surrogatepass")
+        case tuple():
+            data = b"*" + "".join(map(fingerprint, result)).encode()
+        case Failure(text=text):
+            data = b"-" + fingerprint(text).encode()
+        case _:
+            data = f":{result}".encode()
+    return sha256(data).hexdigest()[:FINGERPRINT_DIGITS]
