@@ -155,7 +155,7 @@ def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
                         ask(server, caller, number + 1)
 
                 request_id = RequestID(f"caller-{server.uid}-{caller}", number)
-                server.submit(request_id, ("SET", str(number)), again)
+                server.requests.submit(request_id, ("SET", str(number)), again)
 
             for value in values:
                 assert value.server is not None

@@ -148,6 +148,7 @@ class Service:
         self.clock = self.reactor = Clock()
         self.slices = Slices(self.clock)
         server: Any = self
+        self.requests = self
         self.log = KeptLog()
         self.logins = Logins(
             replace(self.config, client_password=password), server.clock, server.log

@@ -15,7 +15,8 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.long_reads import LOOK, LOOK_SECONDS, ORDER_SECONDS, LongReads
+from multipaxos.runtime.node.long_reads import LOOK, ORDER_SECONDS, LongReads
+from multipaxos.runtime.node.requests import LOOK_SECONDS, Submitter
 
 READ = request()
 
@@ -30,8 +31,10 @@ class Reader:
         self.clock = Clock()
         self.hand = Hand(machine=find_machine("dictionary"), state=state)
         self.log = ChangeLog(1)
-        self.driver: Any = SimpleNamespace(halted=False)
-        self.reads = LongReads(self.hand.value, self, Slices(self.clock), self.clock, self.log)
+        self.driver: Any = SimpleNamespace(halted=False, replica=self.hand.value)
+        requests: Any = self
+        submit = Submitter("look", requests, self.clock).submit
+        self.reads = LongReads(self.hand.value, submit, Slices(self.clock), self.clock, self.log)
         self.asked: dict[RequestID, Callable[[Outcome], None]] = {}
         self.withdrawn: list[RequestID] = []
         self.told: list[Outcome] = []

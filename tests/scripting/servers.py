@@ -129,16 +129,14 @@ class Server:
         self.machine = self.replica.newest_machine
         self.uid, self.config, self.log = uid, replace(config, **cluster.settings), KeptLog()
         self.logins = Logins(self.config, reactor, itself.log)
-        self.scripts = Scripts(itself, LocalWorker)
-        self.transaction_learned = self.scripts.learn
         self.change_log = ChangeLog(self.replica.instance)
         self.slices = Slices(reactor)
-        self.port = ClientPort(itself, scripts=self.scripts, on_served=None)
         self.requests = Requests(
             self.replica, reactor, self.slices, self.change_log, is_plain=False
         )
-        self.submit, self.forget = self.requests.submit, self.requests.forget
-        self.withdraw, self.affordable = self.requests.withdraw, self.requests.affordable
+        self.scripts = Scripts(itself, LocalWorker)
+        self.transaction_learned = self.scripts.learn
+        self.port = ClientPort(itself, scripts=self.scripts, on_served=None)
         self.driver = self.requests.driver = Driver(
             self.replica,
             host=Host(

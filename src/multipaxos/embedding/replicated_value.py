@@ -397,7 +397,7 @@ class ReplicatedValue(AsyncMethods):
     ) -> Outcome:
         server, event_loop = self._running()
         promise = event_loop.promise()
-        server.submit(request_id, command, promise.keep)
+        server.requests.submit(request_id, command, promise.keep)
         self._open[request_id] = promise.keep
         late = Unknown(reason=f"no answer within {seconds:g} seconds")
         seconds_left = max(0.0, deadline - server.clock.seconds())
@@ -407,7 +407,7 @@ class ReplicatedValue(AsyncMethods):
         finally:
             # This also runs if the caller is cancelled.
             self._open.pop(request_id, None)
-            server.forget(request_id, promise.keep)
+            server.requests.forget(request_id, promise.keep)
             if timer.active():
                 timer.cancel()
         return outcome

@@ -1,10 +1,8 @@
 """Reads that look at all keys, answered by the server that is asked."""
 
-import secrets
 from collections.abc import Callable, Collection
 from functools import partial
-from itertools import count
-from typing import Any, Protocol
+from typing import Any
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -15,7 +13,6 @@ from multipaxos.machines.keyed import WALKING, KeyedMachine
 from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.units import inner, walk
 from multipaxos.machines.walks import ScanOrder, Steps
-from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
@@ -24,71 +21,8 @@ MAY_WALK = WALKING | {pipelines.READS}
 """The names that a long read can have."""
 LOOK: Command = pipelines.pack((), reads=True)
 """An empty read. Its answer names a link that covers every write acknowledged before it."""
-LOOK_SECONDS = 0.005
-"""How often a server checks whether it has reached the link that a read must see."""
 ORDER_SECONDS = 60.0
 """How long the order of the keys is kept after the last step of a scan."""
-
-
-class Asking(Protocol):
-    """Submits requests to the protocol, which the *driver* runs, and withdraws them."""
-
-    driver: Driver
-
-    def submit(
-        self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None], /
-    ) -> None:
-        """Submit *command*, and call *on_outcome* with its outcome."""
-
-    def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None], /) -> None:
-        """Remove the callback."""
-
-    def withdraw(self, request_id: RequestID, /) -> None:
-        """Stop proposing the request."""
-
-
-class Submitter:
-    """A *client* of the chain inside a server, which hears of a link once its state includes it."""
-
-    def __init__(
-        self, name: str, asking: Asking, replica: BaseReplicatedValue, clock: Scheduler
-    ) -> None:
-        """Draw an id that begins with *name*."""
-        self.client = f"{name}-{secrets.token_hex(8)}"
-        self._asking = asking
-        self._replica = replica
-        self._clock = clock
-        self._numbers = count(1)
-        self._unanswered: set[RequestID] = set()
-
-    def submit(self, command: Command, on_outcome: Callable[[Outcome], None]) -> Callable[[], None]:
-        """Submit *command*, and call *on_outcome* later. Return a function that cancels that."""
-        request_id, later = RequestID(self.client, next(self._numbers)), Timeout()
-        self._unanswered.add(request_id)
-
-        def answered(outcome: Outcome) -> None:
-            self._unanswered.discard(request_id)
-            # Deferred: the driver is still inside the event that gives the answer.
-            later.set(self._clock, 0, partial(look, outcome))
-
-        def look(outcome: Outcome) -> None:
-            if self._asking.driver.halted:
-                return
-            if isinstance(outcome, Chosen) and self._replica.instance <= outcome.link:
-                # A peer answered with a link that has not arrived here yet.
-                later.set(self._clock, LOOK_SECONDS, partial(look, outcome))
-            else:
-                on_outcome(outcome)
-
-        def cancel() -> None:
-            later.cancel()
-            if request_id in self._unanswered:
-                self._unanswered.remove(request_id)
-                self._asking.forget(request_id, answered)
-                self._asking.withdraw(request_id)
-
-        self._asking.submit(request_id, command, answered)
-        return cancel
 
 
 class LongReads:
@@ -106,14 +40,14 @@ class LongReads:
     def __init__(
         self,
         replica: BaseReplicatedValue,
-        asking: Asking,
+        submit: Callable[[Command, Callable[[Outcome], None]], Callable[[], None]],
         slices: Slices,
         clock: Scheduler,
         change_log: ChangeLog,
     ) -> None:
-        """Read from the state of *replica*; during a scan, *change_log* tells of new keys."""
+        """Read from *replica*, and *submit* the short reads; *change_log* tells of new keys."""
         self._replica = replica
-        self.submitter = Submitter("look", asking, replica, clock)
+        self._submit = submit
         self._slices = slices
         self._clock = clock
         self._change_log = change_log
@@ -146,7 +80,7 @@ class LongReads:
             del self._ends[request_id]
             on_outcome(outcome)
 
-        self._ends[request_id] = self.submitter.submit(LOOK, confirmed)
+        self._ends[request_id] = self._submit(LOOK, confirmed)
 
     def end(self, request_id: RequestID) -> None:
         """Cancel a read that no client waits for."""

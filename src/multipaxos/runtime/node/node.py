@@ -151,10 +151,6 @@ class Node:
             is_plain=self.is_plain,
             trace=observer if observer.sinks else None,
         )
-        self.submit = self.requests.submit
-        self.affordable = self.requests.affordable
-        self.forget = self.requests.forget
-        self.withdraw = self.requests.withdraw
         self.driver = self.requests.driver = Driver(
             self.replica,
             host=Host(

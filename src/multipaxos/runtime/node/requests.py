@@ -3,6 +3,7 @@
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import count
 from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar
 
@@ -22,7 +23,7 @@ from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
@@ -42,6 +43,8 @@ The other servers then work on them while this one reads the rest.
 """
 ROOM_SECONDS = 0.002
 """How often requests that wait for room in the protocol's queue are offered again."""
+LOOK_SECONDS = 0.005
+"""How often a server checks whether it has reached the link that a read must see."""
 LONG_CHARACTERS = 64 * 1024
 ABANDONED_CHARACTERS_MAX = 64 * 2**20
 """The limit on long requests that stay queued after their clients gave up, as in an outage."""
@@ -105,7 +108,8 @@ class Requests:
         self._coalescer = Coalescer(inner(replica.newest_machine), self._tell_each)
         self._sources: list[Coalescer[Any]] = [] if is_plain else [self._coalescer]
         self._is_planned = False
-        self.long_reads = LongReads(replica, self, slices, clock, change_log)
+        self.looks = Submitter("look", self, clock)
+        self.long_reads = LongReads(replica, self.looks.submit, slices, clock, change_log)
 
     def add_source(self, tell: Callable[[dict[K, Command], Outcome], None]) -> Coalescer[K]:
         """Return a new place where commands wait for :meth:`hand_over`; *tell* gets outcomes."""
@@ -397,3 +401,45 @@ class Requests:
         # Nobody waits if the client went away.
         for on_outcome in self._waiting.pop(request_id, ()):
             on_outcome(outcome)
+
+
+class Submitter:
+    """A *client* of the chain inside a server, which hears of a link once its state includes it."""
+
+    def __init__(self, name: str, requests: Requests, clock: Scheduler) -> None:
+        """Draw an id that begins with *name*."""
+        self.client = f"{name}-{secrets.token_hex(8)}"
+        self._requests = requests
+        self._clock = clock
+        self._numbers = count(1)
+        self._unanswered: set[RequestID] = set()
+
+    def submit(self, command: Command, on_outcome: Callable[[Outcome], None]) -> Callable[[], None]:
+        """Submit *command*, and call *on_outcome* later. Return a function that cancels that."""
+        request_id, later = RequestID(self.client, next(self._numbers)), Timeout()
+        self._unanswered.add(request_id)
+
+        def answered(outcome: Outcome) -> None:
+            self._unanswered.discard(request_id)
+            # Deferred: the driver is still inside the event that gives the answer.
+            later.set(self._clock, 0, partial(look, outcome))
+
+        def look(outcome: Outcome) -> None:
+            driver = self._requests.driver
+            if driver.halted:
+                return
+            if isinstance(outcome, Chosen) and driver.replica.instance <= outcome.link:
+                # A peer answered with a link that has not arrived here yet.
+                later.set(self._clock, LOOK_SECONDS, partial(look, outcome))
+            else:
+                on_outcome(outcome)
+
+        def cancel() -> None:
+            later.cancel()
+            if request_id in self._unanswered:
+                self._unanswered.remove(request_id)
+                self._requests.forget(request_id, answered)
+                self._requests.withdraw(request_id)
+
+        self._requests.submit(request_id, command, answered)
+        return cancel

@@ -183,7 +183,7 @@ class IoWorker:
             server.requests.hand_over()
 
     def _withdraw(self, client: _Client) -> Command:
-        command = self._coalescer.leave(client, self._server.withdraw)
+        command = self._coalescer.leave(client, self._server.requests.withdraw)
         assert command is not None, "a client that waits has a command"
         return command
 

@@ -83,7 +83,7 @@ class SimulatedRequests(Requests):
         self.change_log = ChangeLog(replica.instance)
         slices = Slices(self.reactor)
         super().__init__(replica, self.reactor, slices, self.change_log, is_plain=True, trace=trace)
-        self.long_reads.submitter.client = f"look-{name}"  # A random name would spoil the seed.
+        self.looks.client = f"look-{name}"  # A random name would spoil the seed.
 
     def enter(self, call: ClientCall) -> None:
         """Take *call* as a client's connection does, or every other time as the I/O worker does."""

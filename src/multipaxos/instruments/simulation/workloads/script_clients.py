@@ -65,8 +65,9 @@ class SimulatedLane(Lane):
         self._requests = requests
         self._request: RequestID | None = None
         driver, reactor = requests.driver, requests.reactor
+        noting = SimpleNamespace(driver=driver, submit=self._note_and_submit)
         server: Any = SimpleNamespace(
-            replica=driver.replica, driver=driver, reactor=reactor, submit=self._note_and_submit
+            replica=driver.replica, driver=driver, reactor=reactor, requests=noting
         )
         start_worker: Any = partial(PythonWorker, requests)
         super().__init__(server, SourceCache(), start_worker)

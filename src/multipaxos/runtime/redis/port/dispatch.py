@@ -184,7 +184,7 @@ class Dispatcher:
             propose_beside_watch(self._proposals, first)
         elif len(self._intake):
             self._proposals.submit_together(
-                self._intake.gather(first, self._port.service.affordable)
+                self._intake.gather(first, self._port.service.requests.affordable)
             )
         else:
             self._proposals.submit_together([first])

@@ -61,14 +61,14 @@ class Pops:
             # The rest of the reactor's turn may show that the caller has left.
             self._clock.callLater(0, partial(self._end, pop, outcome))
 
-        self._server.submit(pop.request_id, command, answered, since=pop.since)
+        self._server.requests.submit(pop.request_id, command, answered, since=pop.since)
         return pop
 
     def withdraw(self, pop: Pop) -> None:
         """Keep *pop* from being applied, or else undo it."""
         pop.on_outcome = None
         if not pop.is_answered:
-            self._server.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
+            self._server.requests.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
 
     def _next_id(self) -> RequestID:
         if not self._free_ids:
@@ -81,7 +81,9 @@ class Pops:
         if pop.on_outcome is not None:
             pop.on_outcome(outcome)
         elif not isinstance(outcome, Chosen):
-            self._server.withdraw(pop.request_id)  # The pop may still wait for its turn here.
+            self._server.requests.withdraw(
+                pop.request_id
+            )  # The pop may still wait for its turn here.
         elif undo := undoing(pop.command, outcome.result):
             self._put_back(undo)
 
@@ -100,4 +102,4 @@ class Pops:
                 self._server.log.alert("pop", text)
 
         if not self._server.driver.halted:
-            self._server.submit(request_id, undo, answered)
+            self._server.requests.submit(request_id, undo, answered)

@@ -136,7 +136,9 @@ class Proposals:
             port.scripts.run(job, self._answer)
         else:
             may_join = not is_named and reply_to is None and len(proposes) == 1
-            port.service.submit(request_id, command, self._answer, since=since, may_join=may_join)
+            port.service.requests.submit(
+                request_id, command, self._answer, since=since, may_join=may_join
+            )
 
     def _answer(self, outcome: Outcome) -> None:
         asked, self.pending = self.pending, None
@@ -168,10 +170,10 @@ class Proposals:
         if asked.job is not None:
             self.port.scripts.withdraw(asked.job)
             return
-        self.port.service.forget(asked.request_id, self._answer)
+        self.port.service.requests.forget(asked.request_id, self._answer)
         if asked.proposes[0].request_id is None:
             # Only a request with a client-supplied id can be retried.
-            self.port.service.withdraw(asked.request_id)
+            self.port.service.requests.withdraw(asked.request_id)
 
 
 def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply | resp.Pieces:

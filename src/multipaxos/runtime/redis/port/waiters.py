@@ -21,8 +21,9 @@ from multipaxos.machines.expiry import by_key
 from multipaxos.machines.pages import elements_at
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
-from multipaxos.runtime.node.long_reads import LOOK, Submitter
+from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.requests import Submitter
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
 from multipaxos.runtime.redis.port.pops import OnOutcome, Pop, Pops
 
@@ -62,7 +63,7 @@ class Waiters:
         """Serve the waiters of *server*."""
         self._pops = Pops(server, clock)
         self._server, self._clock = server, clock
-        self._reader = Submitter("waiters", server, server.replica, clock)
+        self._reader = Submitter("waiters", server.requests, clock)
         self._all: dict[Waiter, None] = {}
         self._lines: dict[str, dict[str, OrderedDict[Waiter, None]]] = {}
         self._stirred: dict[str, None] = {}

@@ -16,8 +16,9 @@ from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.workspace import is_unchanged, keys_in
 from multipaxos.runtime.loop.reactor import Timeout
-from multipaxos.runtime.node.long_reads import LOOK, Submitter
+from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.requests import Submitter
 from multipaxos.runtime.redis.commands.script_messages import (
     DATA_BYTES_MAX,
     LISTED_CHARACTERS_MAX,
@@ -174,7 +175,7 @@ class Lane:
         self._server = server
         self._cache = cache
         self._start_worker = start_worker
-        self._submitter = Submitter("script", server, server.replica, server.reactor)
+        self._submitter = Submitter("script", server.requests, server.reactor)
         self._waiting: deque[Job] = deque()
         self._attempt: Attempt | None = None
         self._worker: WorkerProcess | None = None

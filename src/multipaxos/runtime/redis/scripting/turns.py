@@ -19,8 +19,8 @@ from zlib import crc32
 from multipaxos.chain.links import Chosen, Outcome, RequestID, Update
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import Timeout
-from multipaxos.runtime.node.long_reads import Submitter
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.requests import Submitter
 from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX
 from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 
@@ -65,7 +65,7 @@ class Turns:
         """Call *on_change* when :meth:`may_go` may differ."""
         self._server = server
         self._is_long = is_long
-        self._submitter = Submitter("script", server, server.replica, server.reactor)
+        self._submitter = Submitter("script", server.requests, server.reactor)
         self._own = self._submitter.client
         self.exempt = {self._own}
         self._on_change = on_change
