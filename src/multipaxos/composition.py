@@ -16,7 +16,6 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.chain.strategy import Strategy, StrategyError
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.charter import Rules
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.named_class import ClassNotFoundError, import_class, is_class_name
@@ -319,7 +318,7 @@ def compose(strategies: Sequence[str]) -> type[BaseReplicatedValue]:
 def try_out(strategies: Sequence[str]) -> None:
     """Build and start a trial server; raise UnknownStrategyError if that fails."""
     try:
-        value = _server_of(compose(strategies), ("A",), Settings())
+        value = trial_server(compose(strategies), ("A",))
         own_messages(value)
         value.start()
         value.take_outbox()
@@ -394,38 +393,16 @@ def choosing(quorums_of: Callable[[Sequence[PeerID]], Quorums]) -> Callable[...,
     return lambda _self, voters, _rules: quorums_of(voters)
 
 
-def choice_in(
-    replica_class: type[BaseReplicatedValue], servers: Sequence[PeerID]
-) -> Callable[[Sequence[PeerID], Rules | None], Quorums]:
-    """Return the ``choose_quorums`` method of a throwaway *replica_class* server."""
-    return _server_of(replica_class, servers, Settings()).choose_quorums
-
-
-def quorums_in(replica_class: type[BaseReplicatedValue], servers: Sequence[PeerID]) -> Quorums:
-    """Return the quorums that *replica_class* uses among *servers*."""
-    return choice_in(replica_class, servers)(servers, None)
-
-
-def rules_in(
-    replica_class: type[BaseReplicatedValue],
-    founders: Sequence[PeerID],
-    settings: Settings,
-    machine: StateMachine,
-) -> Rules:
-    """Return the initial rules of a chain that *founders* of *replica_class* would start."""
-    return _server_of(replica_class, founders, settings, machine).first_rules()
-
-
-def _server_of(
+def trial_server(
     replica_class: type[BaseReplicatedValue],
     servers: Sequence[PeerID],
-    settings: Settings,
+    settings: Settings | None = None,
     machine: StateMachine | None = None,
 ) -> BaseReplicatedValue:
-    """Return a throwaway instance of the first of *servers*."""
+    """Return a throwaway instance of the first of *servers*, to ask for its quorums or rules."""
     return replica_class(
         membership=Membership(cluster="", uid=servers[0], servers=tuple(servers)),
-        settings=settings,
+        settings=settings or Settings(),
         machine=machine or Register(),
         state=None,
         rng=Random(0),

@@ -13,7 +13,7 @@ from multipaxos.chain.links import DecidedLink, DurableState, Founding, RequestI
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import choice_in, compose, names_in, rules_in, strategy_names
+from multipaxos.composition import compose, names_in, strategy_names, trial_server
 from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.violation import InvariantViolation, raise_it
@@ -110,7 +110,7 @@ class ClusterAssembly(ABC):
         self.observers: list[object] = []
         self.watch(*observers)
         self.transmissions = Transmissions()
-        choice = choice_in(self.replica_class, self.founders)
+        choice = trial_server(self.replica_class, self.founders).choose_quorums
         quorums = choice(self.founders, None)
         self.observer = self._observe("")
         self.observer.header(
@@ -274,7 +274,9 @@ def found(stage: ClusterAssembly, *, knows_members: bool = True) -> None:
         chain_id=FOUNDED_CHAIN,
         machine_kind=stage.machine.kind,
         founders=founders,
-        rules=rules_in(stage.replica_class, stage.founders, stage.settings, stage.machine)
+        rules=trial_server(
+            stage.replica_class, stage.founders, stage.settings, stage.machine
+        ).first_rules()
         if knows_members
         else None,
     )
