@@ -2,8 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.loop.reactor import Scheduler
@@ -13,12 +12,6 @@ T = TypeVar("T")
 SLICE_SECONDS = 0.003
 WORKS_MAX = 4
 """How many jobs run interleaved. The others have not started, and hold no memory."""
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class _Work(Generic[T]):
-    steps: Steps[T]
-    on_done: Callable[[T], None]
 
 
 class Slices:
@@ -31,7 +24,7 @@ class Slices:
     def __init__(self, clock: Scheduler) -> None:
         """Begin without jobs. *clock* measures and schedules the slices."""
         self._clock = clock
-        self._works: deque[_Work[Any]] = deque()
+        self._works: deque[tuple[Steps[Any], Callable[[Any], None]]] = deque()
         self._is_planned = False
 
     def begin(self, steps: Steps[T], on_done: Callable[[T], None]) -> Callable[[], None]:
@@ -40,7 +33,7 @@ class Slices:
 
         Return a function that cancels them.
         """
-        work = _Work(steps, on_done)
+        work = steps, on_done
         self._works.append(work)
         self._plan()
 
@@ -59,15 +52,15 @@ class Slices:
         self._is_planned = False
         if not self._works:
             return
-        work = self._works.popleft()
+        work = steps, on_done = self._works.popleft()
         until = self._clock.seconds() + SLICE_SECONDS
         try:
-            next(work.steps)
+            next(steps)
             while self._clock.seconds() < until:
-                next(work.steps)
+                next(steps)
         except StopIteration as end:
             self._plan()
-            work.on_done(end.value)
+            on_done(end.value)
         else:
             self._works.insert(WORKS_MAX - 1, work)
             self._plan()

@@ -40,9 +40,6 @@ class Addresses:
         }
 
 
-NOWHERE = Addresses(peer=None, client=None)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Role:
     """
@@ -135,7 +132,7 @@ def of_charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -
                 "uid": member.uid,
                 "votes": bool(member.birth),
                 "replaces": member.replaces or None,
-                **addresses.get(member.uid, NOWHERE).plain(),
+                **addresses[member.uid].plain(),
             }
             for member in charter.members
         ],

@@ -232,7 +232,7 @@ class FileStorage(ABC):
         place, self._place = self._place, None
         if place is not None:
             self._close_file()
-            place.close()
+            place.lock.close()
 
     @abstractmethod
     def _read(self) -> Contents | None:

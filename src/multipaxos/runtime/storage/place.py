@@ -15,7 +15,7 @@ _NOTE = re.compile(rb"\s*(?P<pid>\d+) (?P<file>[0-9a-f]+) +(?P<saves>\d+)\n")
 
 class Place:
     """
-    A state directory, locked for one server from construction until :meth:`close`.
+    A state directory, locked for one server from construction until *lock* is closed.
 
     *lock* is the open lock file. It notes the holder's process id and, after each save, the state
     file's id and save count. The note is not synced, but it is never ahead of the state, and it
@@ -55,10 +55,6 @@ class Place:
             self.lock.write(0, b"%10d %s %20d\n" % (self._process, file.encode(), saves))
         except OSError:
             return  # A stale note only weakens the check.
-
-    def close(self) -> None:
-        """Release the lock."""
-        self.lock.close()
 
 
 def rescue_directory(directory: Path, uid: str) -> Path:
