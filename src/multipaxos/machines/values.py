@@ -1,5 +1,6 @@
 """Results and states as values: their JSON form, and whether two of them are the same."""
 
+from collections.abc import Callable
 from hashlib import sha256
 from typing import Any
 
@@ -47,7 +48,7 @@ def freeze(value: Any) -> State:
     if isinstance(value, list | tuple):
         return tuple(freeze(item) for item in value)
     if isinstance(value, dict):
-        return Map({key: freeze(item) for key, item in value.items()})
+        return Map(each_value(freeze, value))
     return value
 
 
@@ -56,8 +57,15 @@ def thaw(state: State) -> Any:
     if isinstance(state, tuple):
         return [thaw(item) for item in state]
     if isinstance(state, Map):
-        return {key: thaw(item) for key, item in state.items()}
+        return each_value(thaw, dict(state.items()))
     return state
+
+
+def each_value(convert: Callable[[Any], Any], entries: dict[str, Any]) -> dict[str, Any]:
+    """Return *entries* with each value converted; at once if all are texts, which stay the same."""
+    if {*map(type, entries.values())} == {str}:
+        return entries
+    return {key: convert(value) for key, value in entries.items()}
 
 
 def is_same(before: State, after: State) -> bool:

@@ -13,7 +13,6 @@ from types import UnionType
 from typing import Any, TypeVar
 
 import msgspec
-from immutables import Map
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain import links
@@ -199,7 +198,7 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
         (client, session.sequence, session.link, result_to_plain(session.result))
         for client, session in snapshot.sessions.items()
     )
-    plain = snapshot.replaced(value=_state_to_wire(snapshot.value), sessions=sessions)
+    plain = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
     return convert(plain, wire.Snapshot)
 
 
@@ -207,7 +206,7 @@ def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
     """Convert *snapshot* from its wire form."""
     _check_unique("session", (client for client, *_ in snapshot.sessions))
     return links.Snapshot(
-        value=state_machine_state_from_wire(snapshot.value),
+        value=_state_from_wire(snapshot.value),
         sessions={
             client: links.Session(sequence=sequence, link=link, result=result_from_wire(result))
             for client, sequence, link, result in snapshot.sessions
@@ -289,21 +288,8 @@ def result_from_wire(result: wire.Result) -> Result:
         raise MalformedDatagramError(str(error)) from None
 
 
-def _state_to_wire(state: State) -> Any:
-    if isinstance(state, Map) and _are_texts(entries := dict(state.items())):
-        return entries
-    return thaw(state)
-
-
-def _are_texts(entries: dict[str, Any]) -> bool:
-    """Tell whether all values are strings, which need no conversion one by one."""
-    return {*map(type, entries.values())} == {str}
-
-
-def state_machine_state_from_wire(value: Any) -> State:
+def _state_from_wire(value: Any) -> State:
     """Convert *value* to a state; raise MalformedDatagramError if it is nested too deeply."""
-    if isinstance(value, dict) and _are_texts(value):
-        return Map(value)
     try:
         return freeze(value)
     except RecursionError as error:

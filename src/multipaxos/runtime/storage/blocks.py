@@ -20,7 +20,7 @@ from immutables import Map
 
 from multipaxos.chain.links import Link, Updates
 from multipaxos.machines.state_machine import State, StateMachine
-from multipaxos.machines.values import freeze, is_same, thaw
+from multipaxos.machines.values import each_value, freeze, is_same, thaw
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.codec import decode
 from multipaxos.runtime.codec.parts import as_json
@@ -195,7 +195,7 @@ def blocks_of(entries: Map[str, State]) -> Iterator[bytes]:
 def read_block(text: bytes, entries: Any) -> int:
     """Apply the block in *text* to the mutable *entries*; return how many keys it names."""
     block = decode(text, _decoder)
-    entries.update(_frozen(block.set))
+    entries.update(each_value(freeze, block.set))
     for key in block.gone:
         entries.pop(key, None)
     return len(block.set) + len(block.gone)
@@ -263,12 +263,6 @@ def _all_differing(then: Map[str, State], now: Map[str, State]) -> Iterator[_Ite
             yield key, after
     if len(then) + added > len(now):
         yield from ((key, ABSENT) for key in then if key not in now)
-
-
-def _frozen(entries: dict[str, Any]) -> dict[str, State]:
-    if {*map(type, entries.values())} == {str}:
-        return entries
-    return {key: freeze(value) for key, value in entries.items()}
 
 
 @contextmanager
