@@ -41,8 +41,7 @@ if TYPE_CHECKING:
     from multipaxos.embedding import BlockingReplicatedValue, NotRunningError, ReplicatedValue
     from multipaxos.errors import MultipaxosError
     from multipaxos.machines.state_machine import CommandForm, Failure, StateMachine
-    from multipaxos.runtime.options import NotStartedError
-    from multipaxos.runtime.ports import StorageError
+    from multipaxos.runtime.ports import NotStartedError, StorageError
 
 __all__ = [
     "AsyncValue",
@@ -90,7 +89,7 @@ _HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
     "Failure": "multipaxos.machines.state_machine",
     "ConfigError": "multipaxos.configuration.config",
     "StorageError": "multipaxos.runtime.ports",
-    "NotStartedError": "multipaxos.runtime.options",
+    "NotStartedError": "multipaxos.runtime.ports",
     "NotRunningError": "multipaxos.embedding",
     "MultipaxosError": "multipaxos.errors",
     "ReplicatedValue": "multipaxos.embedding",

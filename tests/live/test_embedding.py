@@ -33,8 +33,7 @@ from multipaxos.recipes import AsyncLock
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.requests import GATHERED_MAX
-from multipaxos.runtime.options import NotStartedError
-from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.ports import NotStartedError, StorageError
 from multipaxos.runtime.server import Server
 
 pytestmark = pytest.mark.live

@@ -18,8 +18,9 @@ from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
-from multipaxos.runtime.peers.messenger import ListenError, PeerMessenger
+from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.stream_sender import WAITING_BYTES_MAX
+from multipaxos.runtime.ports import NotStartedError
 
 pytestmark = pytest.mark.live
 
@@ -311,7 +312,9 @@ def test_an_address_in_use_gets_a_clear_error(pair: Pair) -> None:
     """The same server runs already."""
     second = PeerMessenger(pair.config, "A", print, print)
 
-    with pytest.raises(ListenError, match=r"server A cannot listen on UDP .*: Address already in"):
+    with pytest.raises(
+        NotStartedError, match=r"server A cannot listen on UDP .*: Address already in"
+    ):
         second.listen(pair.reactor)
     gc.collect()
 

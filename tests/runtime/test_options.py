@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from multipaxos.configuration.config import Address, built_in_config
-from multipaxos.runtime.options import NotStartedError, ServerOptions
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.ports import NotStartedError
 
 
 def strategies(*without: str) -> tuple[str, ...]:

@@ -22,10 +22,11 @@ from multipaxos.runtime.peers.frames import (
     FrameReader,
     header,
 )
-from multipaxos.runtime.peers.messenger import ListenError, PeerMessenger
+from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.resolver import RESOLVE_SECONDS
 from multipaxos.runtime.peers.stream_port import STRANGERS_MAX
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
+from multipaxos.runtime.ports import NotStartedError
 
 FOUNDING = Founding(chain_id="c", machine_kind="register", founders=())
 MEBIBYTE = 2**20
@@ -494,7 +495,7 @@ def test_a_tcp_port_in_use_gets_a_clear_error() -> None:
     cause = OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     reactor.tcp_error = CannotListenError("127.0.0.1", 7101, cause)  # type: ignore[no-untyped-call]
 
-    with pytest.raises(ListenError) as caught:
+    with pytest.raises(NotStartedError) as caught:
         PeerMessenger(built_in_config(), "A", print, print).listen(reactor)
 
     assert str(caught.value) == (

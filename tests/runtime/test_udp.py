@@ -23,7 +23,7 @@ from multipaxos.runtime.codec import MalformedDatagramError, encode_envelope
 from multipaxos.runtime.codec.envelopes import Encoder
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
-from multipaxos.runtime.peers.messenger import AT_ONCE_MAX, ListenError, PeerMessenger
+from multipaxos.runtime.peers.messenger import AT_ONCE_MAX, PeerMessenger
 from multipaxos.runtime.peers.resolver import (
     DOUBT_SECONDS,
     RESOLVE_SECONDS,
@@ -31,6 +31,7 @@ from multipaxos.runtime.peers.resolver import (
     run_in_thread,
 )
 from multipaxos.runtime.peers.seals import MARK
+from multipaxos.runtime.ports import NotStartedError
 
 TWO_A, TWO_B = ProposalID(2, "A"), ProposalID(2, "B")
 
@@ -310,7 +311,7 @@ def test_an_address_in_use_gets_a_clear_error() -> None:
     cause = OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     reactor.error = CannotListenError("127.0.0.1", 7101, cause)  # type: ignore[no-untyped-call]
 
-    with pytest.raises(ListenError) as caught:
+    with pytest.raises(NotStartedError) as caught:
         PeerMessenger(built_in_config(), "A", print, print).listen(reactor)
 
     assert str(caught.value) == (
@@ -329,7 +330,7 @@ def test_an_unresolvable_own_name_gets_a_clear_error(monkeypatch: pytest.MonkeyP
     a = replace(config.servers["A"], peer=Address(host="no-such-host.invalid", port=7101))
     config = replace(config, servers={**config.servers, "A": a})
 
-    with pytest.raises(ListenError) as caught:
+    with pytest.raises(NotStartedError) as caught:
         PeerMessenger(config, "A", print, print).listen(FakeReactor())
 
     assert str(caught.value) == (

@@ -18,7 +18,7 @@ from multipaxos.client.value import BaseWatch
 from multipaxos.embedding.event_loop import NotRunningError, close_reactors
 from multipaxos.embedding.local_watch import LocalWatch
 from multipaxos.embedding.replicated_value import ReplicatedValue
-from multipaxos.runtime.options import NotStartedError
+from multipaxos.runtime.ports import NotStartedError
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 

@@ -33,8 +33,8 @@ from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.building import STORAGES, build_server
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.operations.cautions import why_unreachable
-from multipaxos.runtime.options import NotStartedError, ServerOptions
-from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.ports import NotStartedError, StorageError
 from multipaxos.runtime.redis.commands.actions import RefusedError
 from multipaxos.runtime.redis.commands.own_commands import machine_command
 from multipaxos.runtime.redis.commands.request_reader import limits_for

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from multipaxos.composition import strategy_names
 from multipaxos.configuration.config import Address, Config
-from multipaxos.errors import MultipaxosError
 from multipaxos.machines.register import Register
+from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.storage.base import SUFFIXES, kind_in
 
 KEEPS_UP = ("sync",)
@@ -139,7 +139,3 @@ def _ip_versions(host: str) -> frozenset[int]:
     except OSError:
         return frozenset()
     return frozenset(6 if family == socket.AF_INET6 else 4 for family, *_ in found)
-
-
-class NotStartedError(MultipaxosError):
-    """The server cannot start; the message tells the operator why."""

@@ -17,6 +17,10 @@ class StorageError(MultipaxosError):
     """The state cannot be read or made durable; the message says what to do about it."""
 
 
+class NotStartedError(MultipaxosError):
+    """The server cannot start; the message tells the operator why."""
+
+
 class Messenger(Protocol):
     """Carries envelopes to other servers."""
 

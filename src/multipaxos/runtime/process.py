@@ -34,8 +34,8 @@ from multipaxos.runtime.operations.log_output import free_output
 from multipaxos.runtime.operations.printed_log import print_log
 from multipaxos.runtime.operations.service_manager import ServiceManager
 from multipaxos.runtime.operations.standard_input import heed_input
-from multipaxos.runtime.options import NotStartedError, ServerOptions
-from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.ports import NotStartedError, StorageError
 from multipaxos.runtime.server import Server
 from multipaxos.system.memory import OUT_OF_MEMORY, is_out_of_memory, save_addresses
 from multipaxos.trace import ConsoleSink, Sink

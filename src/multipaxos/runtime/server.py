@@ -14,9 +14,10 @@ from multipaxos.configuration.config import Address
 from multipaxos.runtime.monitoring.observers import Observers, together
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.operations.cautions import differences, why_exposed, why_unreachable
-from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
-from multipaxos.runtime.peers.messenger import ListenError, why_not_listening
+from multipaxos.runtime.options import KEEPS_UP, ServerOptions
+from multipaxos.runtime.peers.messenger import why_not_listening
 from multipaxos.runtime.peers.resolver import look_up_own
+from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.io_worker import IoWorker
 from multipaxos.runtime.redis.port.context import CONNECTIONS_MAX
@@ -70,10 +71,7 @@ class Server(Node):
 
     def listen(self) -> None:
         """Open the sockets; NotStartedError if an address cannot be listened on."""
-        try:
-            self.messenger.listen(self.reactor, self.options.peer_address)
-        except ListenError as error:
-            raise NotStartedError(str(error)) from error
+        self.messenger.listen(self.reactor, self.options.peer_address)
         port = self.port
         if self.certificate is not None:
             port = self._encrypted(port, resp.error("ERR this server takes clients with TLS only"))

@@ -12,7 +12,7 @@ from multipaxos.chain.succession import first_link_after
 from multipaxos.machines.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.state_machine import THIRD_VERSION, State, StateMachine
 from multipaxos.machines.values import freeze
-from multipaxos.runtime.options import NotStartedError
+from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.storage.backup_file import (
     BackupError,
     BackupReader,

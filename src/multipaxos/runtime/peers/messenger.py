@@ -31,6 +31,7 @@ from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
 from multipaxos.runtime.peers.seals import MARK, Seals
 from multipaxos.runtime.peers.stream_port import StreamPort
 from multipaxos.runtime.peers.stream_sender import Message, StreamSender
+from multipaxos.runtime.ports import NotStartedError
 
 BUFFER_BYTES = 4 * 2**20
 """The requested socket buffer size; the system may grant less. Datagrams that overflow are lost."""
@@ -46,10 +47,6 @@ _SPEAKER_OF: dict[type, Callable[[Any], str]] = {
     **dict.fromkeys((Promise, Accepted, Nack), attrgetter("acceptor")),
 }
 """The messages of Paxos name a server, which must be their sender."""
-
-
-class ListenError(Exception):
-    """The configured address cannot be listened on; the message says why."""
 
 
 class PeerMessenger:
@@ -112,7 +109,7 @@ class PeerMessenger:
 
     def listen(self, reactor: Reactor, address: Address | None = None) -> None:
         """
-        Start listening on *address*, or raise ListenError.
+        Start listening on *address*, or raise NotStartedError.
 
         The default is the configured peer address.
         """
@@ -125,7 +122,7 @@ class PeerMessenger:
             self.stream_port.listen(reactor, own)
         except (OSError, CannotListenError) as error:
             self.udp.close()
-            raise ListenError(
+            raise NotStartedError(
                 f"server {self._uid} cannot listen on {transport} {address}: "
                 f"{why_not_listening(error)}"
             ) from error
