@@ -1,7 +1,6 @@
 """The commands that concern all keys."""
 
 from collections.abc import Iterable, Iterator
-from functools import partial
 from zlib import crc32
 
 from multipaxos.machines.declarations import Table
@@ -10,7 +9,7 @@ from multipaxos.machines.pages import STRING
 from multipaxos.machines.patterns import literal
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, SYNTAX, FailedError, whole_from
+from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, SYNTAX, FailedError, at_least, whole
 from multipaxos.machines.walks import KEYS_TOGETHER, Steps, in_order
 
 SCAN_COUNT = 10
@@ -76,7 +75,7 @@ def _cursor(word: str) -> int:
     return int(word)
 
 
-SCAN_KINDS = {"cursor": _cursor, "count": partial(whole_from, 1, SYNTAX)}
+SCAN_KINDS = {"cursor": _cursor, "count": at_least(1, SYNTAX, whole)}
 
 
 @reads("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", kinds=SCAN_KINDS)

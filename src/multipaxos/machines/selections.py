@@ -11,7 +11,7 @@ from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.listing import SCAN_COUNT
 from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import SYNTAX, FailedError, at_least, whole_from
+from multipaxos.machines.syntax import SYNTAX, FailedError, at_least, whole
 
 T = TypeVar("T")
 
@@ -23,6 +23,9 @@ SOME = at_least(1, "ERR count should be greater than 0")
 """... and from the first of several that has any."""
 LIMIT = at_least(0, "ERR LIMIT can't be negative")
 """The kind of the number at which counting stops; 0 is none."""
+_NO_OPPOSITE = f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}"
+signed = at_least(-INTEGER_MAX, _NO_OPPOSITE, whole)
+"""The kind of an integer whose sign says in which way to count."""
 READ_TOGETHER = 256
 FEW = 4
 """If less than one in so many elements stays, the key is deleted, which is free, and refilled."""
@@ -45,12 +48,6 @@ def each_of(collection: Collection[T]) -> Iterator[T]:
     """Yield the elements of *collection*; those that nobody takes cost no work."""
     for begin in range(0, len(collection), READ_TOGETHER):
         yield from collection.range(begin, begin + READ_TOGETHER)
-
-
-def signed(word: str) -> int:
-    """Parse an integer whose sign says in which way to count, so that it must have an opposite."""
-    error = f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}"
-    return whole_from(-INTEGER_MAX, error, word)
 
 
 def drawn(keys: Keyspace, collection: Collection[T], count: int, draw: int | None) -> list[T]:

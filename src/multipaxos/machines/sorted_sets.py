@@ -23,7 +23,7 @@ from multipaxos.machines.selections import (
 )
 from multipaxos.machines.shapes import DOUBLE, PLAIN, SCORED, SCORED_PAIRS, array
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import NUMKEYS, FailedError, whole_from
+from multipaxos.machines.syntax import NUMKEYS, FailedError, at_least, whole
 
 Scored: TypeAlias = tuple[str, float]
 """A member and its score."""
@@ -299,7 +299,7 @@ def _store(combine: _Combine, keys: Keyspace, destination: str, *arguments: Any)
 def _kinds_of(name: str) -> dict[str, Callable[[str], Any]]:
     weight = partial(double, error="ERR weight value is not a float")
     no_key = f"ERR at least 1 input key is needed for '{name.lower()}' command"
-    return {NUMKEYS: partial(whole_from, 1, no_key), "weight": weight, "limit": LIMIT}
+    return {NUMKEYS: at_least(1, no_key, whole), "weight": weight, "limit": LIMIT}
 
 
 _WEIGHTED = f"{NUMKEYS} [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]"

@@ -10,7 +10,7 @@ from multipaxos.machines.keyspace import Keyspace
 from multipaxos.machines.shapes import STATUS
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.syntax import FailedError, integer, whole, whole_from
+from multipaxos.machines.syntax import FailedError, at_least, integer, whole
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
 """The maximum size of a Redis string."""
@@ -139,7 +139,7 @@ def _add(keys: Keyspace, key: str, increment: int = 1) -> Result:
     return total
 
 
-_decrement = partial(whole_from, -INTEGER_MAX, "ERR decrement would overflow")
+_decrement = at_least(-INTEGER_MAX, "ERR decrement would overflow", whole)
 
 
 @writes("DECR key", "DECRBY key decrement", kinds={"decrement": _decrement}, is_light=True)
@@ -170,7 +170,7 @@ def _append(keys: Keyspace, key: str, value: str, bytes_max: str | None = None) 
     return len(data)
 
 
-_offset = partial(whole_from, 0, "ERR offset is out of range")
+_offset = at_least(0, "ERR offset is out of range", whole)
 
 
 @writes("SETRANGE key offset value [bytes_max]", kinds={"offset": _offset})

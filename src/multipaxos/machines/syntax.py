@@ -79,23 +79,18 @@ def whole(text: str) -> int:
     return number
 
 
-def at_least(least: int, error: str) -> Callable[[str], int]:
-    """Return the kind of an integer from *least* on; anything else gets this *error*."""
+def at_least(
+    least: int, error: str, parse: Callable[[str], int | None] = integer
+) -> Callable[[str], int]:
+    """Return the kind of a number; it fails with *error* unless *parse* gives *least* or more."""
 
     def checked(word: str) -> int:
-        number = integer(word)
+        number = parse(word)
         if number is None or number < least:
             raise FailedError(error)
         return number
 
     return checked
-
-
-def whole_from(least: int, error: str, word: str) -> int:
-    """Parse *word* as :func:`whole` does; only a number below *least* gets this *error*."""
-    if whole(word) < least:
-        raise FailedError(error)
-    return int(word)
 
 
 def without_limit(command: Command) -> tuple[Command, int | None]:
