@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.peers.frames import (
     FRAME_BYTES_MAX,
     FrameReader,
-    FrameTooLongError,
     header,
 )
 
@@ -48,7 +48,7 @@ def test_a_frame_that_is_too_long_is_refused_when_it_is_announced(length: int) -
     reader.feed(struct.pack("!I", length)[3:])
 
     with pytest.raises(
-        FrameTooLongError, match=f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}"
+        MalformedDatagramError, match=f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}"
     ):
         reader.next_message()
 

@@ -7,6 +7,7 @@ arrives: a 64 MiB frame would block the server for 15 seconds.
 
 import struct
 
+from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.peers.seals import SEAL_BYTES
 
 DATAGRAM_BYTES_MAX = 65_507
@@ -21,10 +22,6 @@ It fits a catch-up with the largest value, packed, and the longest result in eve
 FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + SEAL_BYTES
 
 _LENGTH = struct.Struct("!I")
-
-
-class FrameTooLongError(Exception):
-    """A frame's announced length exceeds the limit."""
 
 
 def header(message: bytes) -> bytes:
@@ -63,14 +60,14 @@ class FrameReader:
         """
         Return the next message, or None while it is not complete.
 
-        Raises FrameTooLongError as soon as a length above FRAME_BYTES_MAX is read; nothing after
-        it can be read.
+        Raises MalformedDatagramError as soon as a length above FRAME_BYTES_MAX is read; nothing
+        after it can be read.
         """
         if len(self._buffer) < _LENGTH.size:
             return None
         length = self.announced_bytes
         if length > FRAME_BYTES_MAX:
-            raise FrameTooLongError(f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}")
+            raise MalformedDatagramError(f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}")
         end = _LENGTH.size + length
         if len(self._buffer) < end:
             return None

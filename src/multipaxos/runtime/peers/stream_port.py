@@ -6,14 +6,10 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
+from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.loop.reactor import Reactor, TcpTransport, Timeout
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
-from multipaxos.runtime.peers.frames import (
-    DATAGRAM_BYTES_MAX,
-    FRAME_BYTES_MAX,
-    FrameReader,
-    FrameTooLongError,
-)
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, FRAME_BYTES_MAX, FrameReader
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 CONNECTIONS_MAX = 64
@@ -111,7 +107,7 @@ class StreamConnection(Protocol):
         try:
             while (message := self._reader.next_message()) is not None:
                 arrived.append((message, self._source))
-        except FrameTooLongError as error:
+        except MalformedDatagramError as error:
             arrivals.receive(arrived, by_stream=True)
             arrivals.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", self._source)
             self.abort()
