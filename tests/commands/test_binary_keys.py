@@ -30,6 +30,7 @@ THIRD, FOURTH = Dictionary().of_version(3), Dictionary().of_version(4)
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.uncounted
 def test_bytes_survive_a_switch(version: int, way: str) -> None:
     """Before it, the chain holds them as the servers of that version do."""
     store = Store(version=version)

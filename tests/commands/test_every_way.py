@@ -89,7 +89,7 @@ def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
 def pause(store: Store) -> None:
     """Let some time pass, and end that with a link, which puts back the ballast if it is gone."""
     store.cluster.run(PAUSE_SECONDS)
-    store.send([(b"DEL", b"~~") if b"~" in store.values else BALLAST])
+    store.send([(b"DEL", b"~~") if "~" in store.server.replica.snapshot.value else BALLAST])
 
 
 def play(store: Store, way: Way, commands: Sequence[Words]) -> Seen:
@@ -342,9 +342,9 @@ def test_a_command_does_what_is_declared(name: str) -> None:
     declared, drawing = SERVED[name], Drawing(Random(name), SERVED)
     machine, later = Dictionary().at(SECOND), Dictionary().at(3 * SECOND)
 
-    for state in STATES * 16:
+    for state, size in [(state, size_of(state)) for state in STATES] * 16:
         command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
-        size, keys = size_of(state), machine.keyspace_of(state, tally_of(state))
+        keys = machine.keyspace_of(state, tally_of(state))
 
         result = units.run(machine, keys, command)
 

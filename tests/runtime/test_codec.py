@@ -50,6 +50,7 @@ from multipaxos.chain.messages import (
 from multipaxos.composition import MESSAGES
 from multipaxos.runtime import codec
 from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.codec.envelopes import Encoder, decode_envelope
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 
@@ -209,6 +210,24 @@ def test_envelopes_survive_the_round_trip(type_: str) -> None:
         assert codec.decode_envelope(codec.encode_envelope(envelope)) == envelope
 
     check()
+
+
+def test_a_message_that_is_encoded_again_gets_its_new_envelope() -> None:
+    """The encoder keeps the last message, but not to whom it went."""
+    message, encoder = Sync(votes_from=0), Encoder()
+    sent = [
+        Envelope(
+            cluster="c",
+            chain_id="d",
+            sender="A",
+            receiver=receiver,
+            instance=instance,
+            message=message,
+        )
+        for receiver, instance in (("B", 1), ("C", 2))
+    ]
+
+    assert [decode_envelope(encoder.encode(envelope)) for envelope in sent] == sent
 
 
 @pytest.mark.uncounted
