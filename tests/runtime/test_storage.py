@@ -20,6 +20,7 @@ from typing import Any
 
 import pytest
 from hypothesis import given, settings
+from tests.client.forked import CAN_FORK, in_child
 from tests.runtime import generators
 from typing_extensions import override
 
@@ -44,6 +45,8 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, default_directory
 from multipaxos.runtime.storage.base import SUFFIXES, FileStorage
 from multipaxos.runtime.storage.file_system import RealFileSystem
+
+pytestmark = CAN_FORK
 
 KINDS: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 MASTER = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
@@ -984,13 +987,7 @@ def save_and_die(directory: Path, saves: int) -> None:
 
 def crash(disk: Disk, saves: int) -> None:
     """Let a process save and die."""
-    code = (
-        "import sys, pathlib, tests.runtime.test_storage as t\n"
-        "t.save_and_die(pathlib.Path(sys.argv[1]), int(sys.argv[2]))\n"
-    )
-    root = Path(__file__).parents[2]
-    arguments = [sys.executable, "-c", code, str(disk.directory), str(saves)]
-    subprocess.run(arguments, cwd=root, check=True, timeout=60)
+    in_child(lambda: save_and_die(disk.directory, saves))
 
 
 def test_commits_in_the_write_ahead_log_survive_a_crash(sqlite_disk: Disk) -> None:
