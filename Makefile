@@ -16,15 +16,16 @@ ALGORITHM := tests/chain tests/commands tests/composable_paxos tests/paper tests
 ATTACKS := tests/exploration tests/simulation/test_bugs_found.py
 # Whole clusters in one process, and the tools that show and check their runs.
 SIMULATED := tests/invariants tests/lab tests/scenarios tests/simulation tests/trace
-# What learners run: the example, the exercises, the course and the proof.
-TEACHING := tests/attack tests/example tests/practice tests/spec
+# What learners run: the course and the exercises; the example and the proof.
+TEACHING_1 := tests/attack tests/practice
+TEACHING_2 := tests/example tests/spec
 # About half the time of tests/live.
 LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 # Half a minute of tests: the algorithm and its strategies, following the paper clause by clause.
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated teaching attacks live live-1 live-2 failover celery wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -59,7 +60,8 @@ check: format-check lint layers  ## run all checks below; the first failures sho
 	@# Tests of real servers mostly wait, so their two halves run beside a job for each core.
 	@# The shortest come last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
-		$(MAKE) --no-print-directory --jobs=4 --output-sync=target live-1 live-2 coverage others simulated teaching attacks browser types
+		$(MAKE) --no-print-directory --jobs=4 --output-sync=target \
+		live-1 live-2 others simulated attacks browser coverage teaching-1 teaching-2 types
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
 format: test-venv  ## format the code and apply the linter's fixes
@@ -87,13 +89,18 @@ coverage: test-venv  ## run the tests of the algorithm; require full branch cove
 	$(BIN)/coverage report
 
 others: test-venv  ## run the tests that no other target runs
-	$(BIN)/pytest $(patsubst %,--ignore=%,$(ALGORITHM) $(ATTACKS) $(SIMULATED) $(TEACHING) tests/live tests/browser)
+	$(BIN)/pytest $(patsubst %,--ignore=%,$(ALGORITHM) $(ATTACKS) $(SIMULATED) $(TEACHING_1) $(TEACHING_2) tests/live tests/browser)
 
 simulated: test-venv  ## run the tests of the simulator, and of the tools that show its runs
 	$(BIN)/pytest $(SIMULATED) $(patsubst %,--ignore=%,$(ATTACKS))
 
-teaching: test-venv  ## run the tests of the example, the exercises, the course and the proof
-	$(BIN)/pytest $(TEACHING)
+teaching: teaching-1 teaching-2  ## run the tests of the example, the exercises, the course and the proof
+
+teaching-1: test-venv
+	$(BIN)/pytest $(TEACHING_1)
+
+teaching-2: test-venv
+	$(BIN)/pytest $(TEACHING_2)
 
 attacks: test-venv  ## explore exhaustively, and find every bug that can be switched on
 	$(BIN)/pytest $(ATTACKS)
