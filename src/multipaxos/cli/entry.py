@@ -5,6 +5,7 @@ import signal
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -47,17 +48,12 @@ class BadInputError(click.ClickException):
     exit_code = EXIT_USAGE
 
 
-class OutputLostError(FailedError):
-    """The output could not be written: an error message, and an exit code that tells the cause."""
+@dataclass(eq=False)
+class OutputLostError(Exception):
+    """*error* kept *what* from being printed. Commands let this pass: it ends the program."""
 
-    def __init__(self, what: str, error: OSError) -> None:
-        """Report that *error* kept *what* from being printed."""
-        is_closed = isinstance(error, BrokenPipeError)
-        cause = "the reader closed the pipe" if is_closed else error.strerror
-        super().__init__(
-            f"{what} could not be printed: {cause}.",
-            EXIT_BROKEN_PIPE if is_closed else EXIT_FAILED,
-        )
+    error: OSError
+    what: str = ""
 
 
 def sentence(said: object) -> str:
@@ -146,25 +142,19 @@ class Commands(click.Group):
         try:
             code = run(*arguments, standalone_mode=False, **extra)
             sys.stdout.flush()
-        except OutputLostError as error:
-            error.show()
-            code = error.exit_code
-            _discard_output()
+        except OutputLostError as lost:
+            code = _give_up_output(lost.error, lost.what)
         except click.ClickException as error:
             error.show()
             code = error.exit_code
         except (click.Abort, KeyboardInterrupt):
             code = EXIT_INTERRUPTED
-        except (_PipeClosedError, BrokenPipeError):
-            code = EXIT_BROKEN_PIPE
-            _discard_output()
+        except BrokenPipeError as error:
+            code = _give_up_output(error)
         except OSError as error:
             if not _is_output_lost():
                 raise
-            lost = OutputLostError("The output", error)
-            lost.show()
-            code = lost.exit_code
-            _discard_output()
+            code = _give_up_output(error, "The output")
         sys.exit(code)
 
     @override
@@ -198,17 +188,13 @@ def _refusal(name: str, why: str) -> click.Command:
     )
 
 
-class _PipeClosedError(Exception):
-    """The reader closed the pipe: exit without a message."""
-
-
 @contextmanager
 def _reporting_closed_pipe() -> Iterator[None]:
     # Click would exit with code 1.
     try:
         yield
     except BrokenPipeError as error:
-        raise _PipeClosedError from error
+        raise OutputLostError(error) from error
 
 
 def _refuse_closed_output() -> None:
@@ -243,7 +229,13 @@ def _is_output_lost() -> bool:
     return False
 
 
-def _discard_output() -> None:
+def _give_up_output(error: OSError, what: str = "") -> int:
+    """Say why *what* could not be printed, if it is named; return the exit code for *error*."""
+    is_closed = isinstance(error, BrokenPipeError)
+    if what:
+        cause = "the reader closed the pipe" if is_closed else error.strerror
+        click.echo(f"{what} could not be printed: {cause}.", err=True)
     # Otherwise the interpreter would flush the buffer on exit and raise again.
     with suppress(OSError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    return EXIT_BROKEN_PIPE if is_closed else EXIT_FAILED

@@ -13,7 +13,6 @@ from multipaxos.cli.entry import (
     EXIT_INTERRUPTED,
     EXIT_USAGE,
     FailedError,
-    OutputLostError,
     bad_config_refused,
     sentence,
 )
@@ -48,8 +47,6 @@ def errors_told(*, as_json: bool) -> Iterator[None]:
     try:
         with bad_config_refused():
             yield
-    except OutputLostError:
-        raise
     except click.ClickException as error:
         error.message = completed(error.message)  # type: ignore[misc]
         if not as_json:

@@ -119,7 +119,7 @@ def tell(targets: Targets, line: str | bytes, *, done: str, **fields: Any) -> No
     try:
         click.echo(json.dumps(fields) if targets.as_json else line, nl=isinstance(line, str))
     except OSError as error:
-        raise OutputLostError(f"{done}. This", error) from error
+        raise OutputLostError(error, f"{done}. This") from error
 
 
 def tell_done(targets: Targets, chosen: Chosen, key: str | None, *, why_not: str) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError, OutputLostError
+from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.failures import error_as_json
 from multipaxos.cli.shell_session import EndOfShellError, ShellSession
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
@@ -58,8 +58,6 @@ def _run(session: ShellSession, lines: Iterable[str]) -> int:
             code = session.do(line)
         except EndOfShellError:
             break
-        except OutputLostError:
-            raise
         except click.ClickException as error:
             code = error.exit_code
             _tell(error, number, as_json=session.targets.as_json)

@@ -17,7 +17,6 @@ from prompt_toolkit.styles import Style
 from rich.text import Text
 from typing_extensions import override
 
-from multipaxos.cli.entry import OutputLostError
 from multipaxos.cli.shell_session import EndOfShellError, ShellSession
 from multipaxos.cli.shell_words import QuotingError, words_of
 from multipaxos.cli.usages import still_to_type
@@ -69,8 +68,6 @@ def _introduce(session: ShellSession) -> str:
 def _do(session: ShellSession, line: str) -> None:
     try:
         session.do(line)
-    except OutputLostError:
-        raise
     except click.ClickException as error:
         session.console.print(Text(f"(error) {error.message}", ERROR_STYLE))
     except KeyboardInterrupt:
