@@ -14,9 +14,10 @@ from tests.cli.fake import LoopbackCluster
 from tests.client.cluster import HANG
 
 from multipaxos.cli import main, results, shell_words, usages
+from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.results import in_quotes, result_lines
 from multipaxos.cli.shell_prompt import NameCompleter
-from multipaxos.cli.shell_words import QuotingError, words_of
+from multipaxos.cli.shell_words import words_of
 from multipaxos.cli.usages import still_to_type, usage_hint
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure
@@ -71,7 +72,7 @@ def test_a_line_is_cut_into_words(line: str, words: list[str]) -> None:
 )
 def test_invalid_quoting_is_refused(line: str, sentence: str) -> None:
     """The sentence says what to write instead."""
-    with pytest.raises(QuotingError) as refused:
+    with pytest.raises(BadInputError) as refused:
         words_of(line)
 
     assert sentence in str(refused.value)

@@ -7,7 +7,7 @@ import click
 
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.failures import error_as_json
-from multipaxos.cli.shell_session import EndOfShellError, ShellSession
+from multipaxos.cli.shell_session import ShellSession
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.text_file import decoded, standard_input
 
@@ -56,7 +56,7 @@ def _run(session: ShellSession, lines: Iterable[str]) -> int:
     for number, line in enumerate(lines, start=1):
         try:
             code = session.do(line)
-        except EndOfShellError:
+        except EOFError:
             break
         except click.ClickException as error:
             code = error.exit_code

@@ -17,8 +17,9 @@ from prompt_toolkit.styles import Style
 from rich.text import Text
 from typing_extensions import override
 
-from multipaxos.cli.shell_session import EndOfShellError, ShellSession
-from multipaxos.cli.shell_words import QuotingError, words_of
+from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.shell_session import ShellSession
+from multipaxos.cli.shell_words import words_of
 from multipaxos.cli.usages import still_to_type
 from multipaxos.client import ClientError
 from multipaxos.configuration.state_directory import user_directory
@@ -42,7 +43,7 @@ def converse(session: ShellSession) -> None:
         ],
         style=_STYLE,
     )
-    with suppress(EOFError, EndOfShellError):
+    with suppress(EOFError):
         while True:
             try:
                 # Pasted lines arrive as one text.
@@ -112,7 +113,7 @@ def _rest(usages: Mapping[str, str]) -> StyleAndTextTuples:
     document = get_app().current_buffer.document
     try:
         words = words_of(document.text)
-    except QuotingError:
+    except BadInputError:
         return []
     names = [word.lower() for word in words[:1]]
     usage = next((usage for name, usage in usages.items() if name.lower() in names), None)

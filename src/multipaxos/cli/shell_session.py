@@ -11,7 +11,7 @@ from multipaxos.cli.failures import failure_of
 from multipaxos.cli.output import open_console
 from multipaxos.cli.requests import check_texts, execute_any, keys_explained, tell
 from multipaxos.cli.results import result_lines
-from multipaxos.cli.shell_words import QuotingError, words_of
+from multipaxos.cli.shell_words import words_of
 from multipaxos.cli.status import print_statuses
 from multipaxos.cli.statuses import answered, survey
 from multipaxos.cli.targets import Targets
@@ -26,10 +26,6 @@ OWN_USAGES: Mapping[str, str] = {
     "watch": "watch [key]",
 }
 """The shell's own commands. They hide commands of the state machine with the same names."""
-
-
-class EndOfShellError(Exception):
-    """The user wants to quit."""
 
 
 class ShellSession:
@@ -54,13 +50,9 @@ class ShellSession:
         """
         Execute *line*, print its result, and return the exit code that it would have as a command.
 
-        Raises a ClickException with an exit code if there is no result, and EndOfShellError on
-        ``quit``.
+        Raises a ClickException with an exit code if there is no result, and EOFError on ``quit``.
         """
-        try:
-            words = words_of(line)
-        except QuotingError as error:
-            raise BadInputError(str(error)) from error
+        words = words_of(line)
         if not words:
             return 0
         self.value.timeout_seconds = self.targets.timeout_seconds
@@ -68,7 +60,7 @@ class ShellSession:
             case ["help", *names]:
                 return self._help(names)
             case ["quit" | "exit", *_]:
-                raise EndOfShellError
+                raise EOFError
             case ["status"]:
                 return self._status()
             case ["watch"] | ["watch", _]:

@@ -1,6 +1,9 @@
 """Split a line of the shell into words, with quotes and escapes."""
 
 import re
+from itertools import groupby
+
+from multipaxos.cli.entry import BadInputError
 
 _PART = re.compile(
     r"""
@@ -8,6 +11,7 @@ _PART = re.compile(
     | '(?P<literal>[^']*)'
     | "(?P<escaped>(?:[^"\\]|\\.)*)"
     | (?P<bare>[^ \t\r\n\f\v'"]+)
+    | (?P<unclosed>['"])
     """,
     re.VERBOSE | re.DOTALL,
 )
@@ -17,10 +21,6 @@ _ESCAPE = re.compile(
 )
 _SIGNS = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\", '"': '"', "'": "'"}
 CODE_POINT_MAX = 0x10FFFF
-
-
-class QuotingError(ValueError):
-    """A line cannot be split into words; the message says why, and what to write."""
 
 
 def words_of(line: str) -> list[str]:
@@ -34,28 +34,20 @@ def words_of(line: str) -> list[str]:
     >>> words_of(r'SET motto "a \"b\"" and\more')
     ['SET', 'motto', 'a "b"', 'and\\more']
 
-    Raises QuotingError if a quote is not closed, or an escape is unknown.
+    Raises BadInputError if a quote is not closed, or an escape is unknown.
     """
-    words: list[str] = []
-    is_inside = False
-    place = 0
-    while place < len(line):
-        part = _PART.match(line, place)
-        if part is None:
-            raise _not_closed(line[place])
-        place = part.end()
-        if part["blank"] is not None:
-            is_inside = False
-            continue
-        if not is_inside:
-            words.append("")
-            is_inside = True
-        words[-1] += part["bare"] or part["literal"] or _unescaped(part["escaped"] or "")
-    return words
+    runs = groupby(_PART.finditer(line), lambda part: part["blank"] is None)
+    return ["".join(map(_text_of, parts)) for is_word, parts in runs if is_word]
 
 
-def _unescaped(text: str) -> str:
-    return _ESCAPE.sub(_meaning, text)
+def _text_of(part: re.Match[str]) -> str:
+    if quote := part["unclosed"]:
+        other = "double" if quote == "'" else "single"
+        raise BadInputError(
+            f"The quote {quote} is not closed. If it belongs to a word, put the word in {other} "
+            "quotes."
+        )
+    return part["bare"] or part["literal"] or _ESCAPE.sub(_meaning, part["escaped"] or "")
 
 
 def _meaning(escape: re.Match[str]) -> str:
@@ -64,11 +56,4 @@ def _meaning(escape: re.Match[str]) -> str:
         return chr(int(digits, 16))
     if escape["sign"] in _SIGNS:
         return _SIGNS[escape["sign"]]
-    raise QuotingError(f"Unknown escape {escape[0]} in double quotes: write \\\\ for a backslash.")
-
-
-def _not_closed(quote: str) -> QuotingError:
-    other = "double" if quote == "'" else "single"
-    return QuotingError(
-        f"The quote {quote} is not closed. If it belongs to a word, put the word in {other} quotes."
-    )
+    raise BadInputError(f"Unknown escape {escape[0]} in double quotes: write \\\\ for a backslash.")
