@@ -13,12 +13,12 @@ from prompt_toolkit.document import Document
 from tests.cli.fake import LoopbackCluster
 from tests.client.cluster import HANG
 
-from multipaxos.cli import main, results, shell_words, usages
+from multipaxos.cli import main, results, shell_prompt, shell_words
 from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.requests import usage_hint
 from multipaxos.cli.results import in_quotes, result_lines
-from multipaxos.cli.shell_prompt import NameCompleter
+from multipaxos.cli.shell_prompt import NameCompleter, still_to_type
 from multipaxos.cli.shell_words import words_of
-from multipaxos.cli.usages import still_to_type, usage_hint
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure
 
@@ -26,7 +26,7 @@ SET = "SET key value [NX | XX] [GET]"
 NOT_CLOSED = "The quote ' is not closed. If it belongs to a word, put the word in double quotes."
 
 
-@pytest.mark.parametrize("module", [results, shell_words, usages])
+@pytest.mark.parametrize("module", [results, shell_prompt, shell_words])
 def test_examples_in_docstrings_hold(module: ModuleType) -> None:
     """Every example is run as it stands."""
     assert doctest.testmod(module).failed == 0

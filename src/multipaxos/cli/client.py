@@ -8,9 +8,8 @@ from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told, interruption_told
 from multipaxos.cli.parameters import check_value, config_option, server_of, timeout_option
-from multipaxos.cli.requests import tell
+from multipaxos.cli.requests import tell, wait_explained
 from multipaxos.cli.targets import Targets
-from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
 from multipaxos.trace import printable
 

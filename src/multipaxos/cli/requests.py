@@ -1,8 +1,9 @@
 """Send one request through the client library, and print its result."""
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from threading import Event, Thread
 from typing import Any, NoReturn
 
 import click
@@ -18,10 +19,13 @@ from multipaxos.cli.entry import (
 from multipaxos.cli.failures import NoResultError, failure_of, interruption_told
 from multipaxos.cli.parameters import check_text
 from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
-from multipaxos.cli.usages import usage_hint
-from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.calls import chosen_in
+from multipaxos.trace import printable
+
+PATIENCE_SECONDS = 1.0
+NO_CHAIN = "no memory: waiting for "
+"""How the phase of a server without a chain begins; the servers that it waits for follow."""
 
 # ------------------------------------------------------------------------------------------- to ask
 
@@ -51,6 +55,38 @@ def asking(
         yield value
 
 
+@contextmanager
+def wait_explained(targets: Targets) -> Iterator[None]:
+    """If the block takes long, ask a server why, and tell the user on standard error."""
+    is_done = Event()
+
+    def explain() -> None:
+        if targets.as_json or is_done.wait(PATIENCE_SECONDS):
+            return
+        with suppress(ClientError, OSError), targets.client() as client:
+            status = client.status(timeout_seconds=EXPLANATION_SECONDS_MAX)
+            sentence = _why_waiting(str(status.get("uid")), str(status.get("phase")))
+            if sentence is not None and not is_done.is_set():
+                click.echo(printable(sentence), err=True)
+
+    Thread(target=explain, daemon=True).start()
+    try:
+        yield
+    finally:
+        is_done.set()
+
+
+def _why_waiting(uid: str, phase: str) -> str | None:
+    """Return the explanation if server *uid*, in this *phase*, waits for a founder."""
+    missing = phase.removeprefix(NO_CHAIN)
+    if missing in (phase, "nobody"):
+        return None
+    return (
+        f"waiting: server {uid} has no state yet, and has not heard from {missing}. "
+        f"A new cluster needs all its servers for its first start: start {missing}."
+    )
+
+
 def ask(targets: Targets, key: str | None, *command: str, is_read: bool = False) -> Chosen:
     """Execute a *command* about *key*; return its link and its result."""
     with asking(targets, *command, key=key, is_read=is_read) as value:
@@ -71,6 +107,16 @@ def execute_any(
             more = hint if is_unknown else usage_hint(name, failure.message, targets.usages())
             failure = NoResultError("command", failure.message + more, EXIT_USAGE)
         raise failure from error
+
+
+def usage_hint(name: str, error: str, usages: Mapping[str, str]) -> str:
+    """Return what to add to an *error* about the form of the command *name*; nothing if unknown."""
+    said = error.lower()
+    if name in usages and ("wrong number" in said or "syntax error" in said):
+        return f" Usage: {usages[name]}"
+    if "unknown command" in said and usages:
+        return f" Known commands: {', '.join(usages)}."
+    return ""
 
 
 @contextmanager

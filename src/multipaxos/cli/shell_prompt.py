@@ -1,7 +1,7 @@
 """The prompt of the shell: history, completion, and hints about arguments."""
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 import click
@@ -20,7 +20,6 @@ from typing_extensions import override
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.shell_session import ShellSession
 from multipaxos.cli.shell_words import words_of
-from multipaxos.cli.usages import still_to_type
 from multipaxos.client import ClientError
 from multipaxos.configuration.state_directory import user_directory
 from multipaxos.trace import printable
@@ -122,6 +121,20 @@ def _rest(usages: Mapping[str, str]) -> StyleAndTextTuples:
     rest = still_to_type(usage, words)
     gap = "" if document.text.endswith(" ") else " "
     return [("class:rest", f"{gap}{rest}")] if rest else []
+
+
+def still_to_type(usage: str, words: Sequence[str]) -> str:
+    """
+    Return the part of *usage* that is still to type after *words*, which include the command.
+
+    >>> still_to_type("SET key value [NX | XX] [GET]", ["SET", "colour"])
+    'value [NX | XX] [GET]'
+    """
+    parts = usage.split()
+    for place in range(len(parts)):
+        if place == len(words) or parts[place].startswith("["):
+            return " ".join(parts[place:])
+    return ""
 
 
 # ------------------------------------------------------------------------------------------ history
