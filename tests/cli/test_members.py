@@ -93,7 +93,7 @@ def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() ->
         {"A": status(8, "9.A"), "B": status(9, "2.C"), "C": status(9, "10.A", phase="joining")}
     )
 
-    assert (best.uid, best.chain, best.missing_from) == ("C", "old", 10)
+    assert best == "C"
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 import click
@@ -19,15 +18,6 @@ from multipaxos.trace.unplain import parse_proposal
 
 ASKING_SECONDS_MAX = 30.0
 PAUSE_SECONDS = 0.5
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Survivor:
-    """The server *uid* with the newest state: it knows all links below *missing_from*."""
-
-    uid: str
-    chain: str
-    missing_from: int
 
 
 @click.command()
@@ -51,30 +41,31 @@ def recover(targets: Targets, accept_loss: bool) -> None:
     """
     targets, answers = ask_everybody(targets)
     require_an_answer(answers)
-    best = survivor_of(answered(answers))
+    statuses = answered(answers)
+    best = survivor_of(statuses)
+    missing_from = statuses[best]["link"] + 1
     missing = (
-        f"{best.uid} has the newest state, and every link from {best.missing_from} on may be "
-        "missing there"
+        f"{best} has the newest state, and every link from {missing_from} on may be missing there"
     )
     if not accept_loss:
         raise FailedError(
-            f"Nothing was done. {missing}. With --accept-loss, {best.uid} continues alone from "
+            f"Nothing was done. {missing}. With --accept-loss, {best} continues alone from "
             "there, and any later acknowledged write is lost for good. If one of the missing "
             "members may come back, wait for it instead.",
             EXIT_NOT_DONE,
         )
-    chain = _go_on_alone(targets, best)
-    said = f"{best.uid} continues alone, as chain {chain}"
-    other = next((uid for uid in targets.servers if uid != best.uid), "SERVER")
+    chain = _go_on_alone(targets, best, statuses[best]["chain"])
+    said = f"{best} continues alone, as chain {chain}"
+    other = next((uid for uid in targets.servers if uid != best), "SERVER")
     advice = (
         "If there is a cluster key, change it with keygen's --next and --force. "
         f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
     )
     line = completed(f"done: {said}. {missing}. {advice}")
-    tell(targets, line, done=said, uid=best.uid, chain=chain, missing_from=best.missing_from)
+    tell(targets, line, done=said, uid=best, chain=chain, missing_from=missing_from)
 
 
-def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> Survivor:
+def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> str:
     """
     Return the server with the newest state, given the statuses *found* of all that answer.
 
@@ -92,9 +83,7 @@ def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> Survivor:
             "up."
         )
     _refuse_if_enough(keeping, found)
-    best = max(keeping, key=lambda uid: _progress(keeping[uid]))
-    status = keeping[best]
-    return Survivor(uid=best, chain=status["chain"], missing_from=status["link"] + 1)
+    return max(keeping, key=lambda uid: _progress(keeping[uid]))
 
 
 def _progress(status: Mapping[str, Any]) -> tuple[int, ProposalID]:
@@ -119,15 +108,15 @@ def _refuse_if_enough(
         )
 
 
-def _go_on_alone(targets: Targets, best: Survivor) -> str:
+def _go_on_alone(targets: Targets, best: str, chain: str) -> str:
     """Let the *best* survivor continue, once it has confirmed that the others are silent."""
-    server = targets.servers[best.uid]
+    server = targets.servers[best]
     deadline = time.monotonic() + ASKING_SECONDS_MAX
     try:
         with targets.client(server) as client:
             while True:
                 try:
-                    return client.go_on_alone(best.chain, timeout_seconds=targets.timeout_seconds)
+                    return client.go_on_alone(chain, timeout_seconds=targets.timeout_seconds)
                 except RefusedError as error:
                     if not str(error).startswith(STILL_ASKING) or time.monotonic() > deadline:
                         raise
