@@ -1,38 +1,26 @@
 """The benchmark's servers: real processes with metrics, one of which may be killed."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
-
-from typing_extensions import override
 
 from multipaxos.cli.entry import FailedError
 from multipaxos.configuration.config import Config, ConfigError, load_config
 from multipaxos.instruments.bench.access import NO_CREDENTIALS
 from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
-from multipaxos.instruments.bench.plan import Content, Endpoint
+from multipaxos.instruments.bench.plan import Content
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
-from multipaxos.instruments.cli.processes import (
-    PROGRAM,
-    ServerProcess,
-    end_all,
-    loopback_servers,
-    wait_until,
-    write_config,
-)
+from multipaxos.instruments.cli.processes import PROGRAM, LocalCluster, loopback_servers, wait_until
 
 UIDS = "ABCDEFGHI"
-START_SECONDS_MAX = 30.0
 
 
-class BenchCluster(AbstractContextManager["BenchCluster"]):
+class BenchCluster(LocalCluster):
     """
     A number of servers on free ports of this machine, with their state in *directory*.
 
-    State: the process of each server, the *master* when it was last looked up, and the *access*
-    with which clients log in.
+    State: the *master* when it was last looked up, and the *access* with which clients log in.
     """
 
     def __init__(
@@ -55,54 +43,32 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         listed = loopback_servers(UIDS[:servers], has_metrics=True)
         for uid, own in listed.items():
             listed[uid] = replace(own, peer=replace(own.peer, host=peer_host))
-        self.config = Config(cluster="bench", servers=listed, cluster_key_file=key_file)
-        self.processes: dict[str, ServerProcess] = {}
+        config = Config(cluster="bench", servers=listed, cluster_key_file=key_file)
+        super().__init__(directory, config, settings)
         self.master = ""
         self.access = NO_CREDENTIALS
         self._program = program
-        config_path = directory / "cluster.toml"
-        write_config(config_path, self.config, dict(settings or {}))
         # Report an invalid setting before a server fails on it.
         try:
-            load_config(config_path)
+            load_config(self.config_path)
         except ConfigError as error:
             # The user never sees this temporary file, so the message names the option instead.
-            raise ConfigError(str(error).replace(f"in {config_path}", "--setting", 1)) from error
-        self._options = ["--config", str(config_path), "--state-dir", str(directory / "state")]
-        self._options += ["--elect-master", "--quiet", "--brief", "--state-machine", state]
-        self._options += options
-
-    @override
-    def __exit__(self, *_: object) -> None:
-        end_all(self.processes.values())
+            said = str(error).replace(f"in {self.config_path}", "--setting", 1)
+            raise ConfigError(said) from error
+        self._options = ["--elect-master", "--quiet", "--brief", "--state-machine", state, *options]
 
     def start(self) -> None:
         """Start all servers, and wait until they serve and have a master."""
-        for uid in self.config.servers:
-            self.processes[uid] = ServerProcess(uid, self._options, program=self._program)
-        started = self.processes.values()
-        wait_until(
-            lambda: all(each.is_ready or each.exit_code is not None for each in started),
-            seconds=START_SECONDS_MAX,
-        )
-        for process in started:
-            if process.exit_code is not None or not process.is_ready:
-                said = " ".join(process.lines[-3:]) or "it printed nothing"
-                raise FailedError(f"Server {process.uid} did not start: {said}")
+        self.launch(self.config.servers, self._options, program=self._program)
         self.find_master()
 
     def find_master(self) -> None:
         """Look up the current master; FailedError if there is none in time."""
         uids = {endpoint: uid for uid, endpoint in self.endpoints.items()}
-        found = wait_until(lambda: find_holder(uids, self.access), seconds=START_SECONDS_MAX)
+        found = wait_until(lambda: find_holder(uids, self.access), seconds=self.wait_seconds_max)
         if found is None:
             raise FailedError("No server became the master.")
         self.master = uids[found]
-
-    @property
-    def endpoints(self) -> dict[str, Endpoint]:
-        """The client address of each server, by uid."""
-        return {uid: own.client.endpoint for uid, own in self.config.servers.items()}
 
     @property
     def target(self) -> Target:

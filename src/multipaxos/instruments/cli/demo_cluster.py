@@ -1,24 +1,16 @@
 """The demo's servers: real processes to ask, kill and restart."""
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, TypeVar
 
 from rich.text import Text
-from typing_extensions import override
 
 from multipaxos.chain.links import Chosen
 from multipaxos.cli.entry import FailedError
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
-from multipaxos.instruments.cli.processes import (
-    ServerProcess,
-    end_all,
-    loopback_servers,
-    wait_until,
-    write_config,
-)
+from multipaxos.instruments.cli.processes import LocalCluster, loopback_servers, wait_until
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 120.0
@@ -28,37 +20,21 @@ HISTORY_COUNT = 1000
 T = TypeVar("T")
 
 
-class DemoCluster(AbstractContextManager["DemoCluster"]):
-    """
-    Three servers on free ports of this machine, with their state in *directory*.
+class DemoCluster(LocalCluster):
+    """Three servers on free ports. Everything said about a server comes from the server."""
 
-    State: the newest process of each server. Everything said about a server comes from the server.
-    """
+    wait_seconds_max = WAIT_SECONDS_MAX
 
     def __init__(self, directory: Path, *, colour: bool) -> None:
         """Choose ports, but start nothing yet. *colour* is for excerpts of the output."""
-        self.directory = directory
-        self.config = Config(cluster="demo", servers=loopback_servers(UIDS))
-        self.processes: dict[str, ServerProcess] = {}
+        super().__init__(directory, Config(cluster="demo", servers=loopback_servers(UIDS)))
         self._colour = colour
-        self._config_path = directory / "cluster.toml"
-        write_config(self._config_path, self.config)
-
-    @override
-    def __exit__(self, *_: object) -> None:
-        end_all(self.processes.values())
 
     # -- processes ---------------------------------------------------------------------------------
 
     def start(self, *uids: str, master: bool = False) -> None:
         """Start servers and wait until they are ready."""
-        options = ["--config", str(self._config_path), "--state-dir", str(self.directory / "state")]
-        options += ["--elect-master"] * master
-        for uid in uids:
-            self.processes[uid] = ServerProcess(uid, options, colour=self._colour)
-        for uid in uids:
-            process = self.processes[uid]
-            self.wait(lambda process=process: process.is_ready, f"{uid} did not get ready")  # type: ignore[misc]
+        self.launch(uids, ["--elect-master"] * master, colour=self._colour)
 
     def stop_all(self) -> None:
         """End all servers, as Ctrl+C would."""
@@ -75,14 +51,14 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
     def status(self, uid: str) -> dict[str, Any] | None:
         """Return the status of *uid*; None if it cannot be reached."""
         try:
-            with self._client(uid) as client:
+            with Client([self.endpoints[uid]]) as client:
                 return client.status(timeout_seconds=WAIT_SECONDS_MAX)
         except ClientError:
             return None
 
     def execute(self, uid: str, *command: str) -> Chosen:
         """Return the link and the result of *command*, sent through *uid*."""
-        with self._client(uid) as client:
+        with Client([self.endpoints[uid]]) as client:
             outcome = client.execute(*command, timeout_seconds=WAIT_SECONDS_MAX)
         if not isinstance(outcome, Chosen):
             raise FailedError(f"server {uid} did not apply the update: {outcome}")
@@ -90,7 +66,7 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
 
     def history(self, uid: str) -> list[HistoryLink]:
         """Return the links that *uid* keeps."""
-        with self._client(uid) as client:
+        with Client([self.endpoints[uid]]) as client:
             return client.history(HISTORY_COUNT, timeout_seconds=WAIT_SECONDS_MAX)
 
     def wait(self, find: Callable[[], T | None], otherwise: str) -> T:
@@ -131,9 +107,6 @@ class DemoCluster(AbstractContextManager["DemoCluster"]):
         lines = [line for line in self.output(uid, f"link {link} ") if "Sync" not in line.plain]
         end = next(place for place, line in enumerate(lines) if decided in line.plain)
         return lines[: end + 1]
-
-    def _client(self, uid: str) -> Client:
-        return Client([self.config.servers[uid].client.endpoint])
 
 
 def check(holds: bool, otherwise: str) -> None:

@@ -10,18 +10,19 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
 from types import FrameType
-from typing import NoReturn, TypeVar
+from typing import Any, NoReturn, Self, TypeVar
 
 import click
 from rich.console import Console
 from rich.text import Text
 
+from multipaxos.cli.entry import FailedError
 from multipaxos.configuration.config import Address, Config, ServerConfig, tables_of
 
 PROGRAM = (sys.executable, "-m", "multipaxos")
@@ -179,6 +180,47 @@ class ServerProcess:
             self._kept_characters += len(line)
             while self._kept_characters > KEPT_CHARACTERS_MAX:
                 self._kept_characters -= len(self._kept.popleft())
+
+
+class LocalCluster:
+    """
+    The servers of *config* as child processes, which end with a ``with`` block.
+
+    State: the newest of each server's *processes*.
+    """
+
+    wait_seconds_max = 30.0
+
+    def __init__(
+        self, directory: Path, config: Config, settings: Mapping[str, str] | None = None
+    ) -> None:
+        """Keep the configuration and the states in *directory*; start nothing yet."""
+        self.config = config
+        self.config_path = directory / "cluster.toml"
+        self.endpoints = {uid: own.client.endpoint for uid, own in config.servers.items()}
+        self.processes: dict[str, ServerProcess] = {}
+        self._files = ["--config", str(self.config_path), "--state-dir", str(directory / "state")]
+        write_config(self.config_path, config, settings)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        end_all(self.processes.values())
+
+    def launch(self, uids: Collection[str], options: Sequence[str], **how: Any) -> None:
+        """Start servers with *options*, and wait until they are ready; or raise FailedError."""
+        for uid in uids:
+            self.processes[uid] = ServerProcess(uid, [*self._files, *options], **how)
+        started = [self.processes[uid] for uid in uids]
+        wait_until(
+            lambda: all(each.is_ready or each.exit_code is not None for each in started),
+            seconds=self.wait_seconds_max,
+        )
+        for process in started:
+            if process.exit_code is not None or not process.is_ready:
+                said = " ".join(process.lines[-3:]) or "it printed nothing"
+                raise FailedError(f"Server {process.uid} did not start: {said}")
 
 
 def interrupt_at_end() -> None:
