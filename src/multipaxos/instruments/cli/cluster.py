@@ -93,9 +93,13 @@ def cluster(
         refuse_options(PAGE_OPTIONS, "{option} needs --lab: add it, or leave out {option}.")
     stack = {name: for_servers[name] for name in ("master", "without", "extra")}
     strategies = check_strategies(**stack)
-    config, options = _prepare(servers, config_path, directory)
+    if servers is None or servers == BUILT_IN_SERVERS:
+        config = read_config(config_path)
+    else:
+        config, config_path = _of_size(servers, directory)
+    for_servers |= {"config_path": config_path, "directory": state_directory(config, directory)}
     # All servers have the same strategies, so they are printed once, here.
-    options += ["--brief", *_typed(for_servers)]
+    options = ["--brief", *_typed(for_servers)]
     # A reader that blocks this program's output must not block its servers.
     free_output()
     if with_lab:
@@ -117,19 +121,9 @@ def _typed(values: Mapping[str, Any]) -> Iterator[str]:
             yield from (f"{each.opts[0]}={one}" for one in (value if each.multiple else [value]))
 
 
-def _prepare(
-    servers: int | None, config_path: Path | None, directory: Path | None
-) -> tuple[Config, list[str]]:
-    """Return the configuration, and the options that pass it to each server."""
-    if config_path is not None:
-        config = read_config(config_path)
-        data = ["--state-dir", str(state_directory(config, directory))]
-        return config, ["--config", str(config_path), *data]
-    if servers in (None, BUILT_IN_SERVERS):
-        config = read_config(None)
-        return config, ["--state-dir", str(state_directory(config, directory))]
+def _of_size(servers: int, directory: Path | None) -> tuple[Config, Path]:
+    """Return the configuration of so many *servers*, and the file that it is written to."""
     # Another number of servers is another cluster, and must not load the state of three servers.
-    assert servers is not None
     config = built_in_config(
         servers,
         cluster=f"main-of-{servers}",
@@ -142,7 +136,7 @@ def _prepare(
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_config(path, config)
     click.echo(f"To use other commands with this cluster, add --config {path}")
-    return config, ["--config", str(path), "--state-dir", str(directory)]
+    return config, path
 
 
 def _run(config: Config, options: Sequence[str], strategies: Sequence[str]) -> int:
