@@ -31,7 +31,7 @@ from multipaxos.configuration.config import SERVERS_MAX
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
 from multipaxos.instruments.bench.plan import STATES, Content, Load
-from multipaxos.instruments.cli.bench_run import Bench, BenchOptions
+from multipaxos.instruments.cli.bench_run import Bench
 
 CLIENTS_MAX = 10_000
 PIPELINE_MAX = 10_000
@@ -193,7 +193,7 @@ def bench(via: Addresses | None, **given: Any) -> None:
     if given["failover"]:
         _check_failover(sizes, via, given["state"])
     combinations = product(given.pop("reads"), given.pop("pipeline"), given.pop("clients"))
-    options = BenchOptions(
+    benchmark = Bench(
         loads=tuple(Load(clients=n, pipeline=each, reads=reads) for reads, each, n in combinations),
         content=Content(**{name: given.pop(name) for name in ("state", "keys", "value_bytes")}),
         sizes=sizes,
@@ -203,7 +203,7 @@ def bench(via: Addresses | None, **given: Any) -> None:
         server_options=given.pop("server_options") or (),
         **given,
     )
-    sys.exit(Bench(options).run())
+    sys.exit(benchmark.run())
 
 
 def _access(via: Addresses | None) -> Access:

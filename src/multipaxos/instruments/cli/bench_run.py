@@ -36,9 +36,13 @@ FAILOVER_SECONDS = 10.0
 KILL_AFTER_SECONDS = 3.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BenchOptions:
-    """The command's options: *loads* on new clusters of these *sizes*, or on the servers *via*."""
+@dataclass(kw_only=True)
+class Bench:
+    """
+    The whole benchmark: *loads* on new clusters of these *sizes*, or on the servers *via*.
+
+    State: the *measurements* so far.
+    """
 
     loads: tuple[Load, ...]
     content: Content
@@ -54,79 +58,67 @@ class BenchOptions:
     processes: int
     output: Path | None
 
-    @property
-    def runs(self) -> int:
-        """The number of loads on all clusters together."""
-        clusters = 1 if self.via else len(self.sizes)
-        return clusters * (len(self.loads) + self.failover)
-
-
-class Bench:
-    """The whole benchmark. State: the *measurements* so far."""
-
-    def __init__(self, options: BenchOptions) -> None:
-        self.options = options
-        self.console = open_console()
+    def __post_init__(self) -> None:
         self.measurements: list[Measurement] = []
+        runs = (1 if self.via else len(self.sizes)) * (len(self.loads) + self.failover)
         self._bar = progress_bar(BarColumn(), MofNCompleteColumn())
-        self._task = self._bar.add_task("", total=options.runs, speed="")
+        self._task = self._bar.add_task("", total=runs, speed="")
 
     def run(self) -> int:
         """Measure everything, print and write the results; return the exit code."""
         interrupt_once()
-        if self.options.output is not None:
-            check_output(self.options.output)
+        if self.output is not None:
+            check_output(self.output)
         interrupted = False
         try:
             with self._bar:
-                if self.options.via:
-                    self._measure_others(self.options.via)
+                if self.via:
+                    self._measure_others(self.via)
                 else:
                     self._measure_own()
         except KeyboardInterrupt:
             interrupted = True
         except BenchError as error:
             raise FailedError(sentence(error)) from error
-        tell(self.console, self.measurements)
-        if self.options.output is not None and self.measurements:
-            write_output(self.options.output, self.measurements, *self._described())
+        tell(open_console(), self.measurements)
+        if self.output is not None and self.measurements:
+            write_output(self.output, self.measurements, *self._described())
         if interrupted:
             return EXIT_INTERRUPTED
         return EXIT_FAILED if any(one.faults for one in self.measurements) else 0
 
     def _described(self) -> tuple[Machine, Mapping[str, object]]:
         """Return the machine and the options behind the results."""
-        options = self.options
         told = {
-            "value_bytes": options.content.value_bytes,
-            "keys": options.content.keys,
-            "state": options.content.state,
-            "seconds": options.seconds,
-            "warm_up_seconds": options.warm_up_seconds,
-            "settings": options.settings,
-            "server_options": options.server_options,
-            "processes": options.processes,
-            "via": [f"{host}:{port}" for host, port in options.via],
+            "value_bytes": self.content.value_bytes,
+            "keys": self.content.keys,
+            "state": self.content.state,
+            "seconds": self.seconds,
+            "warm_up_seconds": self.warm_up_seconds,
+            "settings": self.settings,
+            "server_options": self.server_options,
+            "processes": self.processes,
+            "via": [f"{host}:{port}" for host, port in self.via],
         }
-        directory = options.directory or Path(tempfile.gettempdir())
+        directory = self.directory or Path(tempfile.gettempdir())
         return this_machine(directory), told
 
     # -- started servers ---------------------------------------------------------------------------
 
     def _measure_own(self) -> None:
-        for servers in self.options.sizes:
+        for servers in self.sizes:
             with self._directory() as directory, self._cluster(Path(directory), servers) as cluster:
                 self._show(f"starting {servers} servers")
                 cluster.start()
                 self._fill(cluster.endpoints[cluster.master])
-                for load in self.options.loads:
+                for load in self.loads:
                     master = cluster.endpoints[cluster.master]
                     self._measure(cluster.target, self._plan(load, (master,)))
-                if self.options.failover:
+                if self.failover:
                     self._fail_over(cluster)
 
     def _directory(self) -> tempfile.TemporaryDirectory[str]:
-        parent = self.options.directory
+        parent = self.directory
         with writing(parent or Path(tempfile.gettempdir()), BadInputError):
             if parent is not None:
                 parent.mkdir(parents=True, exist_ok=True)
@@ -145,13 +137,13 @@ class Bench:
         return BenchCluster(
             directory,
             servers,
-            state=self.options.content.state,
-            options=self.options.server_options,
-            settings=self.options.settings,
+            state=self.content.state,
+            options=self.server_options,
+            settings=self.settings,
         )
 
     def _fail_over(self, cluster: BenchCluster) -> None:
-        content = replace(self.options.content, counting=True)
+        content = replace(self.content, counting=True)
         cluster.find_master()
         plan = replace(
             self._plan(FAILOVER, tuple(cluster.endpoints.values())),
@@ -168,20 +160,20 @@ class Bench:
     # -- running servers ---------------------------------------------------------------------------
 
     def _measure_others(self, via: tuple[Endpoint, ...]) -> None:
-        master = find_master(via, self.options.access)
+        master = find_master(via, self.access)
         if master is None:
             for endpoint in via:
-                with AdminClient(endpoint, self.options.access) as admin:
+                with AdminClient(endpoint, self.access) as admin:
                     admin.ask(b"ROLE")  # Raises the reason if the server cannot be asked.
             raise FailedError("None of the servers in --via is the master.")
         self._fill(master)
         try:
-            for load in self.options.loads:
+            for load in self.loads:
                 self._measure(Target(), self._plan(load, (master,)))
         finally:
-            if self.options.content.state == "dictionary":
-                with suppress(BenchError), AdminClient(master, self.options.access) as admin:
-                    admin.clear(self.options.content)
+            if self.content.state == "dictionary":
+                with suppress(BenchError), AdminClient(master, self.access) as admin:
+                    admin.clear(self.content)
 
     # -- either ------------------------------------------------------------------------------------
 
@@ -189,15 +181,15 @@ class Bench:
         return LoadPlan(
             addresses=addresses,
             load=load,
-            content=self.options.content,
-            warm_up_seconds=self.options.warm_up_seconds,
-            seconds=self.options.seconds,
-            access=self.options.access,
+            content=self.content,
+            warm_up_seconds=self.warm_up_seconds,
+            seconds=self.seconds,
+            access=self.access,
         )
 
     def _fill(self, endpoint: Endpoint) -> None:
-        with AdminClient(endpoint, self.options.access) as admin:
-            admin.fill(self.options.content)
+        with AdminClient(endpoint, self.access) as admin:
+            admin.fill(self.content)
 
     def _measure(self, target: Target, plan: LoadPlan, kill: Kill | None = None) -> None:
         title = plan.load.title if kill is None else "the master is killed"
@@ -208,7 +200,7 @@ class Bench:
             measure(
                 target,
                 plan,
-                processes=1 if kill else self.options.processes,
+                processes=1 if kill else self.processes,
                 kill=kill,
                 on_progress=partial(self._show, title),
             )
