@@ -3,7 +3,6 @@
 import socket
 from dataclasses import dataclass
 from functools import cache
-from pathlib import Path
 from ssl import SSLContext, SSLSocket, SSLWantReadError, SSLWantWriteError
 from typing import Any
 
@@ -20,34 +19,20 @@ GREETING_SECONDS = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """
-    The *user* and *password*, if any, and for TLS the files of the CA, a certificate and its key.
+    """The *user* and *password*, if any, and the files for TLS if the servers use it."""
 
-    The files are strings, because they are passed to a load process as JSON.
-    """
-
-    tls_files: tuple[str | None, ...] = ()
+    tls: TlsFiles | None = None
     user: str | None = None
     password: str | None = None
 
-    @classmethod
-    def of(cls, tls: TlsFiles | None, user: str | None, password: str | None) -> "Access":
-        """Return the access with the files *tls*, if any."""
-        files = () if tls is None else (tls.ca_file, tls.certificate_file, tls.key_file)
-        return cls(
-            tls_files=tuple(None if file is None else str(file) for file in files),
-            user=user,
-            password=password,
-        )
-
     def enter(self, opened: socket.socket, host: str) -> socket.socket:
         """Start TLS and authenticate on *opened* as needed; return the socket. Raises OSError."""
-        if not self.tls_files and self.password is None:
+        if self.tls is None and self.password is None:
             return opened
         opened.settimeout(GREETING_SECONDS)
         try:
-            if self.tls_files:
-                opened = _context(self).wrap_socket(opened, server_hostname=host)
+            if self.tls is not None:
+                opened = _context(self.tls).wrap_socket(opened, server_hostname=host)
             if self.password is not None:
                 _authenticate(opened, *filter(None, [self.user]), self.password)
         except (OSError, ConfigError) as error:
@@ -68,9 +53,8 @@ def _authenticate(opened: socket.socket, *login: str) -> None:
 
 
 @cache
-def _context(access: Access) -> SSLContext:
-    ca, certificate, key = [None if file is None else Path(file) for file in access.tls_files]
-    context = context_of(TlsFiles(ca_file=ca, certificate_file=certificate, key_file=key))
+def _context(files: TlsFiles) -> SSLContext:
+    context = context_of(files)
     context.sslsocket_class = _NonBlockingSocket
     return context
 

@@ -1,6 +1,7 @@
 """Starts and controls load processes."""
 
 import json
+import os
 import subprocess
 import sys
 import threading
@@ -43,7 +44,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
-        self._say(msgspec.json.encode(plan))
+        self._say(msgspec.json.encode(plan, enc_hook=os.fspath))
 
     @override
     def __exit__(self, *_: object) -> None:

@@ -8,6 +8,7 @@ line starts the load. It then reports its progress and its result as JSON lines.
 import json
 import select
 import sys
+from pathlib import Path
 
 import msgspec
 
@@ -18,7 +19,8 @@ from multipaxos.runtime.redis.port.file_limit import make_room_for
 
 def main() -> None:
     """Run one plan."""
-    plan = msgspec.json.decode(sys.stdin.buffer.readline(), type=LoadPlan)
+    line = sys.stdin.buffer.readline()
+    plan = msgspec.json.decode(line, type=LoadPlan, dec_hook=lambda _, path: Path(path))
     try:
         _make_room(plan.load.clients)
         loader = LoadGenerator(plan, report=_report, is_orphan=_is_orphan)

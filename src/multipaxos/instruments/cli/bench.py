@@ -215,8 +215,10 @@ def _access(via: Addresses | None) -> Access:
             )
         return NO_CREDENTIALS
     own = client_config(None)
-    files = own.tls or (TlsFiles() if via.uses_tls else None)
-    return Access.of(files, own.client_user or via.user, own.client_password or via.password)
+    tls = own.tls or (TlsFiles() if via.uses_tls else None)
+    return Access(
+        tls=tls, user=own.client_user or via.user, password=own.client_password or via.password
+    )
 
 
 def _check_failover(sizes: tuple[int, ...], via: Addresses | None, state: str) -> None:
