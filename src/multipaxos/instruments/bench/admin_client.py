@@ -1,7 +1,7 @@
 """One-off commands to a Redis-compatible server, outside the measured load."""
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from typing import Any
 
@@ -62,34 +62,24 @@ class AdminClient(AbstractContextManager["AdminClient"]):
             last = min(first + DELETED_TOGETHER, content.keys)
             self.ask(b"DEL", *(content.key(number) for number in range(first, last)))
 
-    @property
-    def is_master(self) -> bool:
-        """Whether the server's ROLE is master."""
-        role = self.ask(b"ROLE")
-        return isinstance(role, list) and role[:1] == [b"master"]
-
-    @property
-    def holds_lease(self) -> bool:
-        """Whether this multipaxos server currently holds the master lease."""
-        status = json.loads(self.ask(b"MULTIPAXOS", b"STATUS"))
-        return bool(status["lease"]) and status["lease"]["kind"] == "held"
-
 
 def find_master(endpoints: Iterable[Endpoint], access: Access = NO_CREDENTIALS) -> Endpoint | None:
     """Return the first of *endpoints* whose ROLE is master, or None."""
-    return _first(endpoints, lambda admin: admin.is_master, access)
+    roles = _replies(endpoints, access, b"ROLE")
+    masters = (at for at, role in roles if isinstance(role, list) and role[:1] == [b"master"])
+    return next(masters, None)
 
 
 def find_holder(endpoints: Iterable[Endpoint], access: Access = NO_CREDENTIALS) -> Endpoint | None:
     """Return the first of *endpoints* that holds the master lease, or None."""
-    return _first(endpoints, lambda admin: admin.holds_lease, access)
+    statuses = _replies(endpoints, access, b"MULTIPAXOS", b"STATUS")
+    leases = ((at, json.loads(status)["lease"]) for at, status in statuses)
+    return next((at for at, lease in leases if lease and lease["kind"] == "held"), None)
 
 
-def _first(
-    endpoints: Iterable[Endpoint], is_it: Callable[[AdminClient], bool], access: Access
-) -> Endpoint | None:
+def _replies(
+    endpoints: Iterable[Endpoint], access: Access, *question: bytes
+) -> Iterator[tuple[Endpoint, Any]]:
     for endpoint in endpoints:
         with suppress(BenchError), AdminClient(endpoint, access) as admin:
-            if is_it(admin):
-                return endpoint
-    return None
+            yield endpoint, admin.ask(*question)
