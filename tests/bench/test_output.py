@@ -1,7 +1,6 @@
 """Tables, files and plots of the figures."""
 
 import csv
-import io
 import sys
 from pathlib import Path
 from typing import Any
@@ -12,7 +11,7 @@ from tests.bench.examples import histogram_of, measurement, observation, result_
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.instruments.bench.figures import over_time_figure, throughput_figure, write_plots
-from multipaxos.instruments.bench.files import loads_csv, over_time_csv, write_files
+from multipaxos.instruments.bench.files import write_files
 from multipaxos.instruments.bench.machine import this_machine
 from multipaxos.instruments.bench.measurement import measurement_of
 from multipaxos.instruments.bench.plan import Load
@@ -58,13 +57,16 @@ def test_costs_are_compared_with_the_smallest_cluster() -> None:
     assert [row[-1][1] for row in rows] == ["1.50", "1.00"]
 
 
-def test_csv_has_a_line_for_each_load() -> None:
+def test_csv_has_a_line_for_each_load(tmp_path: Path) -> None:
     """And one for each tenth of a second, with the same first columns."""
     measurements = [measurement(), measurement(Load(clients=2, pipeline=16))]
 
-    loads = list(csv.DictReader(io.StringIO(loads_csv(measurements))))
-    slices = list(csv.DictReader(io.StringIO(over_time_csv(measurements))))
+    write_files(tmp_path, measurements, machine=this_machine(tmp_path), options={})
 
+    loads, slices = (
+        list(csv.DictReader((tmp_path / name).read_text(encoding="utf-8").splitlines()))
+        for name in ("loads.csv", "over-time.csv")
+    )
     assert [line["pipeline"] for line in loads] == ["1", "16"]
     assert float(loads[0]["requests_per_second"]) == pytest.approx(20)
     assert float(loads[0]["cpu_of_all"]) == pytest.approx(1.0)

@@ -1,7 +1,6 @@
 """The results as files: complete in JSON, and as CSV for spreadsheets."""
 
 import csv
-import io
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, astuple
 from pathlib import Path
@@ -37,24 +36,13 @@ def write_files(
     }
     encoded = msgspec.json.format(msgspec.json.encode(document), indent=2)
     (directory / RESULTS).write_bytes(encoded + b"\n")
-    (directory / LOADS).write_text(loads_csv(measurements), encoding="utf-8")
-    (directory / OVER_TIME).write_text(over_time_csv(measurements), encoding="utf-8")
+    _write_csv(directory / LOADS, [_load_cells(one) for one in measurements])
+    slices = [_slice_cells(one, each) for one in measurements for each in one.slices]
+    _write_csv(directory / OVER_TIME, slices)
 
 
-def loads_csv(measurements: Sequence[Measurement]) -> str:
-    """Return one line per load, with empty cells for unknown values."""
-    return _csv([_load_cells(one) for one in measurements])
-
-
-def over_time_csv(measurements: Sequence[Measurement]) -> str:
-    """Return a line for each tenth of a second of each load."""
-    return _csv(
-        [
-            {**_what(one), "second": each.second, **_speed(each)}
-            for one in measurements
-            for each in one.slices
-        ]
-    )
+def _slice_cells(one: Measurement, part: Slice) -> dict[str, object]:
+    return {**_what(one), "second": part.second, **_speed(part)}
 
 
 def _load_cells(one: Measurement) -> dict[str, object]:
@@ -88,9 +76,9 @@ def _speed(one: Measurement | Slice) -> dict[str, object]:
     return {"requests_per_second": one.requests_per_second, **dict(latencies)}
 
 
-def _csv(lines: Sequence[Mapping[str, object]]) -> str:
-    text = io.StringIO()
-    writer = csv.DictWriter(text, lines[0], lineterminator="\n")
-    writer.writeheader()
-    writer.writerows(lines)
-    return text.getvalue()
+def _write_csv(path: Path, lines: Sequence[Mapping[str, object]]) -> None:
+    """Write *lines* under their keys, with empty cells for unknown values."""
+    with path.open("w", encoding="utf-8") as file:
+        writer = csv.DictWriter(file, lines[0], lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(lines)
