@@ -10,12 +10,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from multipaxos.client import BadArgumentError, Value, connect
-from multipaxos.client.blocking import BlockingShell
-from multipaxos.client.cluster import pool_for
+from multipaxos.client import BadArgumentError, Value, connect, connect_async
 from multipaxos.configuration.cluster_key import read_keys
 from multipaxos.configuration.config import Config, ConfigError, config_of
-from multipaxos.configuration.patroni import TLS_FILES, PatroniSection, parse_section
+from multipaxos.configuration.patroni import PatroniSection, parse_section
 from multipaxos.configuration.users import read_users
 
 
@@ -83,26 +81,10 @@ def _patronis_file() -> Path | None:
 
 def _connector(section: PatroniSection, config: Config) -> Callable[..., Value]:
     where = config if section.hosts is None else section.hosts
-    ca, certificate, key = map(section.tls_files.get, TLS_FILES.values())
+    options: dict[str, Any] = {f"tls_{name}": path for name, path in section.tls_files.items()}
+    options |= {"name": "patroni", "user": section.user, "password": section.password}
     try:
-        # This checks the arguments, and connects to nobody.
-        pool_for(
-            where,
-            lambda _: BlockingShell(),
-            name="patroni",
-            user=section.user,
-            password=section.password,
-            tls_files=(ca, certificate, key),
-        )
+        connect_async(where, **options)  # This checks the arguments, and connects only if awaited.
     except BadArgumentError as error:
         raise ConfigError(str(error)) from error
-    return partial(
-        connect,
-        where,
-        name="patroni",
-        user=section.user,
-        password=section.password,
-        tls_ca_file=ca,
-        tls_certificate_file=certificate,
-        tls_key_file=key,
-    )
+    return partial(connect, where, **options)
