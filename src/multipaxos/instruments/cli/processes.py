@@ -70,7 +70,6 @@ class ServerProcess:
         self.is_ready = False
         self._kept: deque[str] = deque()
         self._kept_characters = 0
-        self._lock = threading.Lock()
         self._on_line = on_line
         self._process = subprocess.Popen(
             [*program, "server", uid, *arguments, "--end-with-stdin"],
@@ -101,13 +100,13 @@ class ServerProcess:
     @property
     def lines(self) -> list[str]:
         """The newest lines that the server printed, without their colours."""
-        return [click.unstyle(line) for line in self._newest()]
+        return [click.unstyle(line) for line in self._kept.copy()]
 
     def lines_with(self, *words: str) -> list[Text]:
         """Return those of the newest lines that contain one of *words*, with their colours."""
         return [
             Text.from_ansi(line)
-            for line in self._newest()
+            for line in self._kept.copy()
             if any(word in click.unstyle(line) for word in words)
         ]
 
@@ -170,16 +169,12 @@ class ServerProcess:
         with suppress(OSError):
             self._process.stdin.close()
 
-    def _newest(self) -> list[str]:
-        with self._lock:
-            return list(self._kept)
-
     def _keep(self, line: str) -> None:
-        with self._lock:
-            self._kept.append(line)
-            self._kept_characters += len(line)
-            while self._kept_characters > KEPT_CHARACTERS_MAX:
-                self._kept_characters -= len(self._kept.popleft())
+        # Other threads only copy the deque, which is atomic.
+        self._kept_characters += len(line)
+        while self._kept_characters > KEPT_CHARACTERS_MAX:
+            self._kept_characters -= len(self._kept.popleft())
+        self._kept.append(line)
 
 
 class LocalCluster:
