@@ -10,8 +10,7 @@ import click
 
 from multipaxos.cli.entry import EXIT_FAILED, FailedError
 from multipaxos.instruments.cli.demo_cluster import DemoCluster
-from multipaxos.instruments.cli.demo_steps import STEPS
-from multipaxos.instruments.cli.narration import INDENT, Narrator
+from multipaxos.instruments.cli.demo_steps import INDENT, STEPS, Narrator
 from multipaxos.instruments.cli.processes import has_colour, interrupt_once
 from multipaxos.instruments.example import example_folder
 from multipaxos.trace.colours import GREEN, RED

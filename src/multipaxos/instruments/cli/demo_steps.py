@@ -1,21 +1,54 @@
 """The steps of the demo. Each explains what happens, does it, and verifies the result."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeAlias
 
 from rich.text import Text
 
 from multipaxos.instruments.cli.demo_cluster import UIDS, DemoCluster, check
-from multipaxos.instruments.cli.narration import Narrator
+from multipaxos.instruments.cli.page import Page
+from multipaxos.trace.colours import GREEN, SKY
 
-DemoStep: TypeAlias = Callable[[DemoCluster, Narrator], None]
+INDENT = "    "
+EXCERPT_INDENT = "      "
+EXCERPT_LINES_MAX = 12
 
 FIRST = "hello"
 SECOND = "two of three are enough"
 THIRD = "one round trip"
 FOURTH = "the chain goes on"
+
+
+class Narrator(Page):
+    """A page with the parts of a step."""
+
+    def step(self, number: int, title: str) -> None:
+        """Begin a step."""
+        self.say()
+        self.say(title, "bold", head=Text(f"{number:>2}  ", f"bold {SKY}"))
+
+    def explain(self, text: str) -> None:
+        """Explain what happens, and why."""
+        self.say(text, head=INDENT)
+
+    def excerpt(self, lines: Sequence[Text]) -> None:
+        """Show *lines* of a server's output, truncated if there are many."""
+        shown = lines[:EXCERPT_LINES_MAX]
+        for line in shown:
+            indented = Text.assemble(EXCERPT_INDENT, line)
+            indented.truncate(self.width, overflow="ellipsis")
+            self.console.print(indented)
+        if len(lines) > len(shown):
+            self.say(f"... and {len(lines) - len(shown)} more lines", "dim", head=EXCERPT_INDENT)
+
+    def found(self, text: str) -> None:
+        """Print what was verified."""
+        self.say(text, GREEN, head=Text(f"{INDENT}ok  ", f"bold {GREEN}"))
+
+    def suggest(self, what: str, command: str) -> None:
+        """Suggest the next *command*, which does *what*."""
+        self.console.print(Text.assemble(f"{what}: ", (command, "bold")))
 
 
 def found_a_chain(cluster: DemoCluster, narrator: Narrator) -> None:
@@ -185,7 +218,7 @@ def agree_on_everything(cluster: DemoCluster, narrator: Narrator) -> None:
     narrator.found(f"All servers agree on all {len(links)} links of the chain.")
 
 
-STEPS: tuple[tuple[str, DemoStep], ...] = (
+STEPS: tuple[tuple[str, Callable[[DemoCluster, Narrator], None]], ...] = (
     ("Three servers start and found a chain", found_a_chain),
     ("A value is chosen", choose_a_value),
     ("Two clients compare and set, and one succeeds", let_one_win),
