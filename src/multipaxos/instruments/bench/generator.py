@@ -34,19 +34,15 @@ class LoadGenerator:
     *tally*; whether to keep sending; and the last connection error.
     """
 
-    def __init__(
-        self, plan: LoadPlan, *, report: Callable[[int, int], None], is_orphan: Callable[[], bool]
-    ) -> None:
+    def __init__(self, plan: LoadPlan, report: Callable[[int, int], bool]) -> None:
         """
         Create the clients of *plan*, unconnected. Raises OSError if a host cannot be resolved.
 
-        *report* periodically receives the numbers of answers and errors. The load ends once
-        *is_orphan* returns True.
+        *report* periodically gets the numbers of answers and errors, and returns whether to go on.
         """
         self.plan = plan
         self.tally = Tally()
         self._report = report
-        self._is_orphan = is_orphan
         self._poller, self._turn_timeout = make_poller(
             RESTING_TURN_SECONDS if plan.rest_seconds else TURN_SECONDS_MAX
         )
@@ -112,8 +108,7 @@ class LoadGenerator:
                 return
             if now >= next_report:
                 next_report = now + report_ns
-                self._report(self.tally.answered, self.tally.errors.total())
-                if self._is_orphan():
+                if not self._report(self.tally.answered, self.tally.errors.total()):
                     return
             self._turn()
 

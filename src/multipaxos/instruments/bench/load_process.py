@@ -23,7 +23,7 @@ def main() -> None:
     plan = msgspec.json.decode(line, type=LoadPlan, dec_hook=lambda _, path: Path(path))
     try:
         _make_room(plan.load.clients)
-        loader = LoadGenerator(plan, report=_report, is_orphan=_is_orphan)
+        loader = LoadGenerator(plan, _report)
         loader.connect()
     except (OSError, BenchError) as error:
         _tell({"failed": str(error)})
@@ -43,13 +43,10 @@ def _make_room(clients: int) -> None:
         )
 
 
-def _report(answers: int, errors: int) -> None:
+def _report(answers: int, errors: int) -> bool:
+    """Tell the progress; return False once the parent has exited or closed our standard input."""
     _tell({"answers": answers, "errors": errors})
-
-
-def _is_orphan() -> bool:
-    """Return whether the parent has exited or closed our standard input."""
-    return bool(select.select([sys.stdin], [], [], 0)[0])
+    return not select.select([sys.stdin], [], [], 0)[0]
 
 
 def _tell(what: dict[str, object]) -> None:
