@@ -156,11 +156,6 @@ class _Run:
             self._told = now, answers
 
     def _results(self) -> list[LoadResult]:
-        deadline = time.monotonic() + RESULT_SECONDS_MAX
-        for load in self.loads:
-            while not load.wait(POLL_SECONDS) and time.monotonic() < deadline:
-                pass
-        results = [load.result for load in self.loads if load.result is not None]
-        if len(results) < len(self.loads):
+        if not all(load.wait(RESULT_SECONDS_MAX) for load in self.loads):
             raise BenchError("a load process did not finish in time")
-        return results
+        return [load.result for load in self.loads if load.result is not None]
