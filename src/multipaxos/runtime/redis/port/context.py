@@ -1,8 +1,7 @@
 """What all connections of the client port share."""
 
-import typing
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Sized
+from collections.abc import Callable, Collection, Iterable
 from operator import methodcaller
 from typing import Any, TypeAlias
 
@@ -30,29 +29,6 @@ CUT_OFF_SECONDS_MAX = 5
 
 OnServed: TypeAlias = Callable[[Collection[Command], type[Outcome], float], None]
 """Is told of commands that have ended together: how, and after how many seconds."""
-
-
-class BatchServer(typing.Protocol):
-    """Serves busy connections in batches: the I/O worker."""
-
-    @property
-    def waiting(self) -> Sized:
-        """The connections that wait for a reply."""
-
-    def take_over(self, connection: Any, /) -> bool:
-        """Serve *connection*, which has nothing under way; return False if that is impossible."""
-
-    def recall(self, connection: Any, /) -> None:
-        """Give *connection* back, as soon as it has its reply."""
-
-    def drop(self, connection: Any, /) -> None:
-        """Forget a *connection* that is being closed."""
-
-    def majority_lost(self) -> None:
-        """Answer all who wait, as their connections would."""
-
-    def close(self) -> None:
-        """Stop serving."""
 
 
 class PortContext:
@@ -96,7 +72,8 @@ class PortContext:
         )
         self.channels = Channels(service, self.clock, self.tell_soon)
         self.waiters = Waiters(service, self.clock)
-        self.io_worker: BatchServer | None = None
+        self.io_worker: Any = None
+        """The IoWorker, if there is one. Like the connections, it imports this module."""
         self.requests = self.opened = self.turned_away = 0
         self.has_lost_majority = False
         self._contact: Timeout | None = None
