@@ -7,8 +7,8 @@ import click
 from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told, interruption_told
-from multipaxos.cli.parameters import check_value, config_option, server_of, timeout_option
-from multipaxos.cli.requests import tell, wait_explained
+from multipaxos.cli.parameters import config_option, server_of, timeout_option
+from multipaxos.cli.requests import check_texts, tell, wait_explained
 from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
 from multipaxos.trace import printable
@@ -38,7 +38,9 @@ def client(
     config = client_config(config_path)
     server_of(config, uid)
     targets = Targets.of(config, timeout_seconds, uid)
-    check_value(value, config)
+    if "\0" in value:
+        raise BadInputError("The value contains a NUL character.")
+    check_texts(targets, value)
     try:
         with targets.client() as connection:
             if no_wait:

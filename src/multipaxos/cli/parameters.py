@@ -21,8 +21,6 @@ from multipaxos.configuration.config import Config, ServerConfig, built_in_confi
 from multipaxos.configuration.server_defaults import TRANSPORTS
 from multipaxos.configuration.state_directory import default_directory
 from multipaxos.machines import UnknownMachineError, find_machine
-from multipaxos.machines.texts import text_from
-from multipaxos.runtime.codec import value_bytes
 from multipaxos.text_file import TextFileError, read_text, user_path
 from multipaxos.trace import printable
 
@@ -307,23 +305,3 @@ def server_of(config: Config, uid: str) -> ServerConfig:
         known = ", ".join(config.servers)
         raise BadInputError(f"The cluster has no server {shortened(uid)}, only {known}")
     return config.server(uid)
-
-
-def check_value(value: str, config: Config) -> None:
-    """Refuse a *value* with a NUL character, or that the servers of *config* would refuse."""
-    if "\0" in value:
-        raise BadInputError("The value contains a NUL character.")
-    check_text(value, config)
-
-
-def check_text(value: str, config: Config) -> None:
-    """Refuse a *value* that the servers of *config* would refuse."""
-    try:
-        size = value_bytes(text_from(value))
-    except UnicodeEncodeError:
-        raise BadInputError("The value is not UTF-8 text.") from None
-    if size > config.value_bytes_max:
-        raise BadInputError(
-            f"The value is too large: it takes {size} bytes in a message, and at most "
-            f"{config.value_bytes_max} fit."
-        )

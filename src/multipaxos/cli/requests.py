@@ -17,10 +17,11 @@ from multipaxos.cli.entry import (
     OutputLostError,
 )
 from multipaxos.cli.failures import NoResultError, failure_of, interruption_told
-from multipaxos.cli.parameters import check_text
 from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.calls import chosen_in
+from multipaxos.machines.texts import text_from
+from multipaxos.runtime.codec import value_bytes
 from multipaxos.trace import printable
 
 PATIENCE_SECONDS = 1.0
@@ -33,7 +34,15 @@ NO_CHAIN = "no memory: waiting for "
 def check_texts(targets: Targets, *texts: str) -> None:
     """Refuse texts that the servers would refuse; exit code 2."""
     for text in texts:
-        check_text(text, targets.config)
+        try:
+            size = value_bytes(text_from(text))
+        except UnicodeEncodeError:
+            raise BadInputError("The value is not UTF-8 text.") from None
+        if size > targets.config.value_bytes_max:
+            raise BadInputError(
+                f"The value is too large: it takes {size} bytes in a message, and at most "
+                f"{targets.config.value_bytes_max} fit."
+            )
 
 
 @contextmanager
