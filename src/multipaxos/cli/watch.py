@@ -1,6 +1,7 @@
 """``multipaxos watch``: print each new value as it is chosen."""
 
 import json
+from dataclasses import asdict
 from itertools import count
 
 import click
@@ -77,16 +78,7 @@ def _print(change: Change, targets: Targets) -> None:
         )
         if not _has_value(change):
             return
-    tell(
-        targets,
-        _line_of(change),
-        done=f"Link {change.link} has a change",
-        link=change.link,
-        index=change.index,
-        key=change.key,
-        value=change.value,
-        missed=change.missed,
-    )
+    tell(targets, _line_of(change), done=f"Link {change.link} has a change", **asdict(change))
 
 
 def _has_value(change: Change) -> bool:

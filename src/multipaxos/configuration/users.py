@@ -205,13 +205,9 @@ def edited(text: str, users: Users, name: str) -> str:
 
 
 def _table(name: str, user: User) -> str:
-    values = {
-        "passwords": user.passwords,
-        "certificates": user.certificates,
-        "read": [f"{prefix}*" for prefix in user.read],
-        "write": [f"{prefix}*" for prefix in user.write],
-        "admin": user.admin,
-    }
+    values = asdict(user)
+    for key in ("read", "write"):
+        values[key] = [f"{prefix}*" for prefix in values[key]]
     # TOML reads these values as JSON writes them, except for the character DEL.
     lines = [f"{key} = {json.dumps(one, ensure_ascii=False)}" for key, one in values.items() if one]
     heading = f'[users."{name}"]' if {".", "@"} & {*name} else f"[users.{name}]"
