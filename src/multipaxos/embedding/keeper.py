@@ -1,6 +1,7 @@
 """Looks after an embedded server, which has neither a service manager nor a console of its own."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 
 from multipaxos.embedding.event_loop import EventLoop
@@ -13,6 +14,7 @@ FIRST_REMINDER_SECONDS = 10.0
 REMINDER_SECONDS = 30.0
 
 
+@dataclass(eq=False)
 class Keeper:
     """
     Warns for as long as a server has no vote, and starts it again after a halt that can pass.
@@ -21,28 +23,24 @@ class Keeper:
     server that halts stays down.
     """
 
-    def __init__(
-        self,
-        server: Server,
-        event_loop: EventLoop,
-        warn: Callable[[str], None],
-        restart: Callable[[], object] | None,
-    ) -> None:
-        self._server = server
-        self._later = event_loop.later
-        self._warn = warn
-        self._restart = restart
+    server: Server
+    event_loop: EventLoop
+    warn: Callable[[str], None]
+    restart: Callable[[], object] | None
+
+    def __post_init__(self) -> None:
+        self._later = self.event_loop.later
         self._call = self._later(FIRST_REMINDER_SECONDS, self._check_vote)
 
     def halted(self, reason: str) -> None:
         """Plan a new start, unless that would only end for the same *reason*."""
         self.cancel()
-        if self._restart is None:
+        if self.restart is None:
             return
-        if self._server.driver.halted_for_good:
+        if self.server.driver.halted_for_good:
             self._stay_down(reason)
         else:
-            self._call = self._later(RESTART_SECONDS, partial(self._try, self._restart))
+            self._call = self._later(RESTART_SECONDS, partial(self._try, self.restart))
 
     def cancel(self) -> None:
         """Cancel the pending call."""
@@ -50,23 +48,23 @@ class Keeper:
             self._call.cancel()
 
     def _check_vote(self) -> None:
-        server = self._server
+        server = self.server
         self._call = self._later(REMINDER_SECONDS, self._check_vote)
         if phase(server.replica) != "serving":
-            self._warn(f"it has no vote: {server.why_not_ready()}. {_how_to_get_a_vote(server)}")
+            self.warn(f"it has no vote: {server.why_not_ready()}. {_how_to_get_a_vote(server)}")
 
     def _try(self, restart: Callable[[], object]) -> None:
         try:
             restart()
         except Exception as error:  # noqa: BLE001 - a lack of memory or descriptors passes too
             self._call = self._later(RESTART_SECONDS, partial(self._try, restart))
-            self._warn(f"it cannot start yet, and tries again in {RESTART_SECONDS:g} s: {error}")
+            self.warn(f"it cannot start yet, and tries again in {RESTART_SECONDS:g} s: {error}")
         else:
-            self._warn("it has started again")
+            self.warn("it has started again")
 
     def _stay_down(self, reason: str) -> None:
         self._call = self._later(REMINDER_SECONDS, partial(self._stay_down, reason))
-        self._warn(f"it stays down until you restart this program: {reason}")
+        self.warn(f"it stays down until you restart this program: {reason}")
 
 
 def _how_to_get_a_vote(server: Server) -> str:

@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from math import inf
 
 from multipaxos.client import ClientError, NotReachableError, OtherServerError, Value
@@ -17,6 +18,7 @@ STOPPING_SHARE = 0.3
 """The share of a call while Patroni shuts down: enough for a new master to take over."""
 
 
+@dataclass(eq=False)
 class Connection:
     """
     A client that connects on first use, and that Patroni's threads use in turn.
@@ -29,19 +31,14 @@ class Connection:
     the last call *has failed*.
     """
 
-    def __init__(
-        self,
-        connect: Callable[..., Value],
-        retry_seconds: float,
-        seconds: Callable[[], float] = boot_seconds,
-    ) -> None:
-        self.retry_seconds = retry_seconds
-        self.leads_until = -inf
-        self.is_stopping = self.has_failed = False
-        self.seconds = seconds
-        self._connect = connect
-        self._store: Value | None = None
-        self._turn = threading.Lock()
+    connect: Callable[..., Value]
+    retry_seconds: float
+    seconds: Callable[[], float] = boot_seconds
+    leads_until: float = -inf
+    is_stopping: bool = False
+    has_failed: bool = False
+    _store: Value | None = None
+    _turn: threading.Lock = field(default_factory=threading.Lock)
 
     def timeout_seconds(self, *, is_vital: bool = True) -> float:
         """
@@ -69,7 +66,7 @@ class Connection:
         if not self._turn.acquire(timeout=seconds):
             raise NotReachableError("an earlier call is still waiting for the servers")
         try:
-            self._store = self._store or self._connect(timeout_seconds=left())
+            self._store = self._store or self.connect(timeout_seconds=left())
             yield self._store, left
             self.has_failed = False
         except ClientError as error:
