@@ -267,22 +267,17 @@ def _interrupt_until_it_is_noticed() -> None:
 
     A signal may arrive while an object is being deleted, and exceptions raised there are lost.
     """
-    if hasattr(signal, "SIGALRM") and not isinstance(sys.unraisablehook, _Again):
-        sys.unraisablehook = _Again(sys.unraisablehook)
+    others = sys.unraisablehook
 
-
-class _Again:
-    """Interrupts again shortly after an interruption was dropped; passes all else to *others*."""
-
-    def __init__(self, others: Callable[["sys.UnraisableHookArgs"], object]) -> None:
-        self._others = others
-
-    def __call__(self, dropped: "sys.UnraisableHookArgs") -> None:
+    def again(dropped: "sys.UnraisableHookArgs") -> None:
         if issubclass(dropped.exc_type, KeyboardInterrupt):
             signal.signal(signal.SIGALRM, _interrupt)
             signal.setitimer(signal.ITIMER_REAL, POLL_SECONDS)
         else:
-            self._others(dropped)
+            others(dropped)
+
+    if hasattr(signal, "SIGALRM"):
+        sys.unraisablehook = again
 
 
 def end_all(processes: Iterable[ServerProcess]) -> None:
