@@ -31,6 +31,7 @@ from multipaxos.embedding.keeper import Keeper
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.building import STORAGES, build_server
+from multipaxos.runtime.node.coalescing import next_request_id
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.operations.cautions import why_unreachable
 from multipaxos.runtime.options import ServerOptions
@@ -387,10 +388,7 @@ class ReplicatedValue(AsyncMethods):
         return NotRunningError(f"server {self.options.uid} is not running: {self._stop_reason}")
 
     def _take_name(self) -> RequestID:
-        if not self._free_names:
-            return RequestID(f"in-{self.options.uid}-{SystemRandom().getrandbits(64):016x}", 1)
-        client, sequence = self._free_names.pop()
-        return RequestID(client, sequence + 1)
+        return next_request_id(self._free_names, f"in-{self.options.uid}")
 
     async def _ask(
         self, request_id: RequestID, command: Command, deadline: float, seconds: float

@@ -81,10 +81,7 @@ class Coalescer(Generic[K]):
 
     def _begin(self, commands: dict[K, Command]) -> RequestID:
         """Return an id for the request of *commands*, which is now under way."""
-        client, number = (
-            self._free_ids.pop() if self._free_ids else (f"coalesced-{secrets.token_hex(8)}", 0)
-        )
-        request_id = RequestID(client, number + 1)
+        request_id = next_request_id(self._free_ids, "coalesced")
         self.under_way[request_id] = commands, set()
         return request_id
 
@@ -99,6 +96,12 @@ class Coalescer(Generic[K]):
         writes = {key: commands[key] for key in commands if key not in reads} if reads else commands
         yield from ((group, False) for group in _split(writes, PIPELINE_COMMANDS_MAX))
         yield from ((group, True) for group in _split(reads, READS_MAX))
+
+
+def next_request_id(free: list[RequestID], name: str) -> RequestID:
+    """Return the id after one of the *free* ones, or the first of a new client with this *name*."""
+    client, number = free.pop() if free else (f"{name}-{secrets.token_hex(8)}", 0)
+    return RequestID(client, number + 1)
 
 
 def _packed(commands: Sequence[Command], *, reads: bool) -> Command:

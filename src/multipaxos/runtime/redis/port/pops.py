@@ -7,7 +7,6 @@ chain applies whichever comes first, and answers with its result. If that is the
 put back.
 """
 
-import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -17,6 +16,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.machines.blocking import undoing
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.node.coalescing import next_request_id
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.scripting.notes import note
 
@@ -53,7 +53,9 @@ class Pops:
 
     def submit(self, command: Command, record: OnOutcome, on_outcome: OnOutcome) -> Pop:
         """Propose the pop *command*. *record* gets its outcome even if the caller has left."""
-        pop = Pop(self._next_id(), command, self._server.instance, on_outcome)
+        pop = Pop(
+            next_request_id(self._free_ids, "pop"), command, self._server.instance, on_outcome
+        )
 
         def answered(outcome: Outcome) -> None:
             pop.is_answered = True
@@ -70,12 +72,6 @@ class Pops:
         if not pop.is_answered:
             self._server.requests.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
 
-    def _next_id(self) -> RequestID:
-        if not self._free_ids:
-            return RequestID(f"pop-{secrets.token_hex(8)}", 1)
-        client, number = self._free_ids.pop()
-        return RequestID(client, number + 1)
-
     def _end(self, pop: Pop, outcome: Outcome) -> None:
         self._free_ids.append(pop.request_id)
         if pop.on_outcome is not None:
@@ -88,7 +84,7 @@ class Pops:
             self._put_back(undo)
 
     def _put_back(self, undo: Command) -> None:
-        request_id = self._next_id()
+        request_id = next_request_id(self._free_ids, "pop")
 
         def answered(outcome: Outcome) -> None:
             self._free_ids.append(request_id)
