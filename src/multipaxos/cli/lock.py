@@ -35,26 +35,20 @@ USAGE = "multipaxos lock KEY -- COMMAND"
 UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
-def _seconds(text: str) -> float | None:
-    """Parse a number of seconds, minutes, hours or days."""
-    found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]+)?)([smhd]?)", text)
-    return float(found[1]) * UNITS[found[2]] if found else None
+def _time_type(*, may_be_zero: bool) -> Parsed[float]:
+    """Return the type of a number of seconds, minutes, hours or days."""
+    wanted = "a time" if may_be_zero else "a time above 0"
+
+    def seconds(text: str, name: str) -> float:
+        found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]+)?)([smhd]?)", text)
+        if found is None or not (may_be_zero or float(found[1])):
+            raise must_be(name, f"{wanted}, such as 90s, 15m, 1h or 7d", text)
+        return float(found[1]) * UNITS[found[2]]
+
+    return Parsed(seconds)
 
 
-@Parsed
-def duration(text: str, name: str) -> float:
-    """Parse a time above 0."""
-    if not (seconds := _seconds(text)):
-        raise must_be(name, "a time above 0, such as 90s, 15m, 1h or 7d", text)
-    return seconds
-
-
-@Parsed
-def patience(text: str, name: str) -> float:
-    """Parse a time that may be 0."""
-    if (seconds := _seconds(text)) is None:
-        raise must_be(name, "a time, such as 90s, 15m, 1h or 7d", text)
-    return seconds
+duration, patience = _time_type(may_be_zero=False), _time_type(may_be_zero=True)
 
 
 class _LockCommand(click.Command):
