@@ -201,7 +201,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "TCP: <runtime.peers.stream_port.CONNECTIONS_MAX> incoming connections, "
             "<runtime.peers.stream_sender.CONNECT_SECONDS_MAX> s to connect, "
-            "<runtime.peers.sending_connection.STALL_SECONDS_MAX> s without progress, "
+            "<runtime.peers.stream_sender.STALL_SECONDS_MAX> s without progress, "
             "<runtime.peers.stream_sender.RETRY_SECONDS_MAX> s between attempts."
         ),
         "A link: <chain.links.LINK_BYTES_MAX> bytes.",
