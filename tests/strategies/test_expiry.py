@@ -79,6 +79,40 @@ def test_tied_keys_are_removed_after_their_anchor(end: str) -> None:
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{"b": "3"}] * 3
 
 
+@pytest.mark.parametrize("master", [False, True])
+def test_a_tied_key_follows_an_anchor_that_came_back_in_time(master: bool) -> None:
+    """The removal that finds it there changes nothing, and is not proposed again."""
+    cluster = running(master=master)
+    for command in ("SET a 1", "SET anchor x EX 60", "TIE a anchor 1"):
+        ask(cluster, "A", command)
+    uid = master_of(cluster) if master else "A"
+    cluster.submit(uid, ("DEL", "anchor"))
+    ask(cluster, uid, "SET anchor y")
+
+    cluster.run_for(3)
+    assert removals(cluster).count((EXPIRED, "a")) == 1
+    assert result_of(ask(cluster, "B", "GET a")) == "1"
+    ask(cluster, "A", "DEL anchor")
+    cluster.run_for(0.5)
+
+    assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
+
+
+def test_a_server_forgets_the_ties_of_its_last_anchor() -> None:
+    """Or each session that ends would leave the names of its keys in memory."""
+    cluster = running()
+    for command in ("MSET a 1 b 2", "SET anchor x EX 60", "TIE a anchor 1"):
+        ask(cluster, "A", command)
+    replica = cluster.servers["A"].replica
+    assert isinstance(replica, expiry.Expiring)
+    assert replica.expiring_keys == 2
+
+    ask(cluster, "A", "DEL anchor")
+    cluster.run_for(0.5)
+
+    assert replica.expiring_keys == 0
+
+
 def test_links_record_the_time_while_keys_can_expire() -> None:
     """Though nobody writes: what has passed since the last link ends with its server."""
     cluster = running()

@@ -328,6 +328,7 @@ class Keyspace:
 
     def remove_due(self, keys: Iterable[str]) -> int:
         """Remove those *keys* that have expired, or whose anchor is gone; return how many."""
+        self.new_era = object()  # If a key stays, the servers must find out when it is due.
         ends = {key: due(self.entry, self.entry(key)) for key in keys}
         gone = [key for key, end in ends.items() if isinstance(end, int) and end <= self.time]
         for key in gone:

@@ -8,6 +8,7 @@ quota, the keyspace is dropped, so nothing of it remains.
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import chain, filterfalse
 from math import inf
@@ -271,6 +272,8 @@ def apply_within(
     if command[0] not in NAMES or not _exceeds_by_guess(machine, command, room):
         after, result, keys = _applied(machine, before, command, time)
         if after is before:
+            if keys is not None and keys.new_era:
+                before = replace(before, era=keys.new_era)
             return before, result, (command,) if has_published(machine, command, result) else ()
         if keys is None or machine.version < FOURTH_VERSION:
             fits = after.bytes - before.bytes <= max(0, room)

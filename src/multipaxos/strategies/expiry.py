@@ -80,6 +80,11 @@ class Expiring(BaseReplicatedValue):
         self._find_ends()
         super().start()
 
+    @property
+    def expiring_keys(self) -> int:
+        """How many keys have an expiry, or are tied to another."""
+        return len(self._ends) + len(self._tied)
+
     # -- the chain's time --------------------------------------------------------------------------
 
     def _passed(self, since: float | None = None) -> int:
@@ -213,6 +218,8 @@ class Expiring(BaseReplicatedValue):
             if gone := {key for key in keys if key in self._anchors and self._is_gone(key)}:
                 self._anchors -= gone
                 orphans = [key for key, anchor in self._tied.items() if anchor in gone]
+                for key in orphans:
+                    del self._tied[key]
                 ends = (*ends, *self.machine.ends(self.snapshot.value, orphans))
         times = {}
         for end, key in ends:
