@@ -491,3 +491,11 @@ def test_waits_and_messages_are_refused_until_the_chain_has_switched() -> None:
     replies = Store(version=5).send([(b"BLPOP", b"q", b"0"), (b"PUBLISH", b"a", b"x")])
 
     assert all("until the chain has switched" in one for one in replies)
+
+
+def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:
+    """A collection is one key, however many pages it has."""
+    for command in ("SET a 1 EX 100", "SET b 1", "RPUSH q x", "EXPIRE q 100"):
+        cluster.ask(command)
+
+    assert "db0:keys=3,expires=2," in cluster.ask("INFO keyspace")

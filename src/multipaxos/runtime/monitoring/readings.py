@@ -78,7 +78,8 @@ class Readings(Collector):
         yield _gauge("members", "Servers that vote.", len(replica.voters))
         yield _gauge(
             "failures_tolerated",
-            "How many more members may fail before nothing can be decided, as this server hears.",
+            "How many more members may fail before nothing can be decided. A member counts as "
+            f"failed once this server has not heard it for {SILENCE_SECONDS_MAX:g} seconds.",
             failures_tolerated(replica, server.silence_seconds()),
         )
         yield _gauge(

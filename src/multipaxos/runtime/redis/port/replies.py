@@ -39,6 +39,7 @@ from multipaxos.runtime.redis.commands.command_table import integer
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.sentinel import sentinel_reply
+from multipaxos.strategies.expiry import Expiring
 
 HISTORY_COUNT_MAX = 100_000
 ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})
@@ -164,6 +165,7 @@ def info_of(port: PortContext) -> Info:
     server, cached_scripts = port.service, len(port.scripts.cache)
     replica, role = server.replica, server.role()
     keys = key_count(replica.snapshot.value)
+    expires = replica.expiring_keys if isinstance(replica, Expiring) else 0
     blocked = sum(each.proposals.pending is not None for each in port.connections)
     blocked += len(port.waiters) + (0 if port.io_worker is None else len(port.io_worker.waiting))
     return {
@@ -179,7 +181,7 @@ def info_of(port: PortContext) -> Info:
         "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
         "Replication": _replication(role),
         "Cluster": {"cluster_enabled": 0},
-        "Keyspace": {"db0": f"keys={keys},expires=0,avg_ttl=0"} if keys else {},
+        "Keyspace": {"db0": f"keys={keys},expires={expires},avg_ttl=0"} if keys else {},
         "Multipaxos": {
             "cluster": replica.membership.cluster,
             "uid": replica.uid,
