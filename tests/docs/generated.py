@@ -20,6 +20,7 @@ from tests.runtime.watched import Watched
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import SHARED
 from multipaxos.chain.settings import Settings
+from multipaxos.cli import main
 from multipaxos.cli.parameters import RenamedOption
 from multipaxos.composition import (
     INDISPENSABLE,
@@ -180,7 +181,9 @@ _TOOLS = (
 
 def _command(name: str) -> str:
     command = SUBCOMMANDS[name]
-    pieces = command.collect_usage_pieces(click.Context(command, info_name=name))
+    # Click keeps the first help option that a command makes, so this one must have -h too.
+    context = click.Context(command, info_name=name, **main.context_settings)
+    pieces = command.collect_usage_pieces(context)
     usage = " ".join([name, *(piece for piece in pieces if piece != "[OPTIONS]")])
     own = {u: says for u, says in _options_of(name).items() if _shared_options().get(u) != says}
     described = {} if name in _TOOLS else own
