@@ -1,6 +1,8 @@
 """Expiry: links tell how much time has passed, and keys whose time is over are removed."""
 
 from dataclasses import replace
+from random import Random
+from typing import Any
 
 import pytest
 from tests.chain.support import CHARTER, FOUNDING, MASTER_B, Hand, request, stored
@@ -111,6 +113,30 @@ def test_a_server_forgets_the_ties_of_its_last_anchor() -> None:
     cluster.run_for(0.5)
 
     assert replica.expiring_keys == 0
+
+
+WRITES = (
+    *("SET {0} 1", "SET {0} 1 PX 60", "SET {0} 1 EX 99", "SET {0} 1 KEEPTTL", "DEL {0}"),
+    *("PERSIST {0}", "PEXPIRE {0} 30", "RENAME {0} {1}", "COPY {0} {1} REPLACE", "APPEND {0} x"),
+    *("RPUSH {0} x", "LPOP {0}", "MSET {0} 1 {1} 1", "SETNX {0} 1"),
+    *("SET {0} 1; SET {1} 1 EX 99; TIE {0} {1} 1", "DEL {0}; SET {0} 1") * 4,
+)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_servers_know_all_expiries_although_they_skip_routine_links(seed: int) -> None:
+    """Once the due keys are removed, they know what a look at the whole state would find."""
+    cluster, rng = running(master=seed % 2 == 0, seed=seed), Random(seed)
+    uid = "A" if seed % 2 else master_of(cluster)
+    for _ in range(100):
+        for write in rng.choice(WRITES).format(*rng.sample("abc", 2)).split("; "):
+            cluster.submit(uid, tuple(write.split()))
+        cluster.run_for(0.15)
+
+        for server in cluster.live():
+            replica: Any = server.replica
+            found = {key: end for end, key in replica.machine.ends(replica.snapshot.value)}
+            assert replica._ends | replica._tied == found  # noqa: SLF001
 
 
 def test_links_record_the_time_while_keys_can_expire() -> None:
