@@ -17,7 +17,7 @@ from tests.docs.documents import ROOT, Block, files_at
 
 from multipaxos.cli import main
 
-_CONTEXT = click.Context(main)
+_CONTEXT = click.Context(main, **main.context_settings)
 SUBCOMMANDS = {
     name: command
     for name in main.list_commands(_CONTEXT)
@@ -90,7 +90,7 @@ def check_command(command: str) -> None:
     name, *rest = arguments
     assert name in SUBCOMMANDS, f"{name!r} is no command"
     try:
-        SUBCOMMANDS[name].make_context(name, list(rest))  # Click consumes the list.
+        SUBCOMMANDS[name].make_context(name, list(rest), _CONTEXT)  # Click consumes the list.
     except click.exceptions.Exit:
         assert {"--help", "-h"} & set(rest), command
     except click.ClickException as error:
