@@ -27,7 +27,7 @@ def plain(value: object) -> Any:
         return value
     if kind is ProposalID or kind is RequestID:
         return str(value)
-    names = _names_of_fields(kind)
+    names = names_of_fields(kind)
     if names is not None:
         named: dict[str, object] = {"type": kind.__name__}
         for name in names:
@@ -47,7 +47,7 @@ def plain(value: object) -> Any:
 
 
 @cache
-def _names_of_fields(kind: type) -> tuple[str, ...] | None:
+def names_of_fields(kind: type) -> tuple[str, ...] | None:
     """Return the field names of *kind*, or None if it is not a dataclass."""
     if not is_dataclass(kind):
         return None

@@ -254,14 +254,10 @@ def _is_count(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and value >= 0
 
 
-def _parses_as(hint: Any) -> _Check:
-    return _parses(lambda value: unplain(value, hint))
-
-
-def _parses(parse: Callable[[object], object]) -> _Check:
+def _parses(parse: Callable[..., object], *hint: Any) -> _Check:
     def check(value: object) -> bool:
         try:
-            parse(value)
+            parse(value, *hint)
         except ValueError:
             return False
         return True
@@ -271,26 +267,26 @@ def _parses(parse: Callable[[object], object]) -> _Check:
 
 _CHECKS: Mapping[str, tuple[_Check, str]] = {
     "boolean": (lambda value: isinstance(value, bool), "true or false"),
-    "charter": (_parses_as(Charter), "the members and rules of a chain"),
+    "charter": (_parses(unplain, Charter), "the members and rules of a chain"),
     "count": (_is_count, "a whole number, 0 or more"),
     "count or none": (lambda value: value is None or _is_count(value), "a whole number or null"),
-    "decided": (_parses_as(tuple[DecidedLink, ...]), "a list of decided links"),
+    "decided": (_parses(unplain, tuple[DecidedLink, ...]), "a list of decided links"),
     "disk fault": (lambda value: value in DISK_FAULTS, f"one of {', '.join(DISK_FAULTS)}"),
     "engine": (lambda value: value in ENGINES, f"one of {', '.join(ENGINES)}"),
     "list": (lambda value: isinstance(value, list | tuple), "a list"),
     "message": (_parses(parse_message), "a message of the protocol"),
     "object": (lambda value: isinstance(value, dict), "an object"),
-    "outcome": (_parses_as(Outcome), "an outcome"),
-    "pairs": (_parses_as(tuple[tuple[str, str], ...]), "a list of pairs of names"),
+    "outcome": (_parses(unplain, Outcome), "an outcome"),
+    "pairs": (_parses(unplain, tuple[tuple[str, str], ...]), "a list of pairs of names"),
     "plain": (lambda _: True, "anything"),
-    "proposal": (_parses_as(ProposalID), "a proposal, as in 2.A"),
-    "request": (_parses_as(RequestID), "a request, as in client/7"),
+    "proposal": (_parses(unplain, ProposalID), "a proposal, as in 2.A"),
+    "request": (_parses(unplain, RequestID), "a request, as in client/7"),
     "seconds": (_is_number, "a number"),
     "status": (lambda value: value in STATUSES, f"one of {', '.join(STATUSES)}"),
     "text": (lambda value: isinstance(value, str), "a text"),
     "uid": (lambda value: isinstance(value, str), "a server's name"),
     "uid or none": (lambda value: value is None or isinstance(value, str), "a name or null"),
-    "uids": (_parses_as(tuple[str, ...]), "a list of names"),
-    "value": (_parses_as(TRACED_VALUE), "a link"),
+    "uids": (_parses(unplain, tuple[str, ...]), "a list of names"),
+    "value": (_parses(unplain, TRACED_VALUE), "a link"),
 }
 """The field types: each one's check, and its description in error messages."""

@@ -1,17 +1,18 @@
 """Converts plain trace values back to the protocol's types, for checkers."""
 
-import types
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields, is_dataclass
-from functools import cache
-from typing import Any, TypeAlias, Union, get_args, get_origin, get_type_hints
+from contextlib import suppress
+from dataclasses import dataclass, is_dataclass
+from functools import cache, partial
+from types import NoneType, UnionType
+from typing import Any, ForwardRef, TypeAlias, Union, get_args, get_origin, get_type_hints
 
 from composable_paxos import Message, ProposalID
-from multipaxos.chain.fields import without_none
 from multipaxos.chain.links import DecidedLink, Link, Outcome, RequestID, Snapshot, Update
 from multipaxos.chain.messages import ChainMessage
-from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.machines.state_machine import Result
 from multipaxos.machines.values import freeze
+from multipaxos.trace.plain import names_of_fields
 
 _Reader: TypeAlias = Callable[[Any], Any]
 
@@ -98,37 +99,36 @@ def parse_request(text: object) -> RequestID:
 @cache
 def _reader(hint: Any) -> _Reader:
     """Return the parser for the type *hint*."""
-    special = _SPECIAL.get(hint)
-    if special is not None:
-        return special
+    if hint in _SPECIAL:
+        return _SPECIAL[hint]
     origin, arguments = get_origin(hint), get_args(hint)
-    if without_none(hint) in (ProposalID, RequestID):
-        read = _reader(without_none(hint))
-        return lambda value: None if value is None else read(value)
-    if origin in (Union, types.UnionType):
+    if origin in (Union, UnionType):
         return _read_union(arguments)
     if origin is tuple:
         return _read_tuple(arguments)
+    if isinstance(hint, str | ForwardRef):  # Only a result is recursive.
+        return partial(unplain, hint=Result)
     if origin is Mapping:
-        return _read_mapping(arguments[1])
+        read = _reader(arguments[1])
+        return lambda value: {name: read(item) for name, item in value.items()}
     assert is_dataclass(hint), f"no way back to {hint}"
     return _read_class(hint)
 
 
 def _read_union(hints: Sequence[Any]) -> _Reader:
-    records = [hint for hint in hints if is_dataclass(hint)]
-    classes = {hint.__name__: _reader(hint) for hint in hints if hint in records}
-    lists = [_reader(hint) for hint in hints if get_origin(hint) is tuple]
-    scalars = tuple(hint for hint in hints if isinstance(hint, type) and hint not in records)
+    records = {hint.__name__: _reader(hint) for hint in hints if names_of_fields(hint) is not None}
+    others = [hint for hint in hints if hint in _SPECIAL or get_origin(hint) is tuple]
+    readers = [_reader(hint) for hint in others]
 
     def read(value: Any) -> Any:
         if isinstance(value, dict):
-            return classes[value["type"]](value)
-        if lists and isinstance(value, list | tuple):
-            return lists[0](value)
-        if not isinstance(value, scalars):
-            raise TypeError
-        return value
+            return records[value["type"]](value)
+        if value is None and NoneType in hints:
+            return None
+        for read_one in readers:
+            with suppress(TypeError):
+                return read_one(value)
+        raise TypeError
 
     return read
 
@@ -147,19 +147,14 @@ def _read_tuple(hints: Sequence[Any]) -> _Reader:
     return read
 
 
-def _read_mapping(hint: Any) -> _Reader:
-    read = _reader(hint)
-    return lambda value: {name: read(item) for name, item in value.items()}
-
-
 def _read_class(named: Any) -> _Reader:
     hints = get_type_hints(named)
+    # Only its state machine knows the shape of a state.
     readers = {
-        field.name: _OPAQUE.get((named.__name__, field.name)) or _reader(hints[field.name])
-        for field in fields(named)
-        if "derived" not in field.metadata
+        name: freeze if (named, name) == (Snapshot, "value") else _reader(hints[name])
+        for name in names_of_fields(named) or ()
     }
-    later = {name for name in readers if (named.__name__, name) in _LATER}
+    later = _LATER.get(named.__name__, set())
 
     def read(value: Any) -> Any:
         told = readers if later <= value.keys() else readers.keys() - (later - value.keys())
@@ -168,18 +163,6 @@ def _read_class(named: Any) -> _Reader:
         return named(**{name: readers[name](value[name]) for name in told})
 
     return read
-
-
-def _read_result(value: Any) -> Result:
-    match value:
-        case {"type": "Failure", "text": str(text)}:
-            return Failure(text)
-        case list():
-            return tuple(map(_read_result, value))
-        case bool() | int() | str() | None:
-            return value
-        case _:
-            raise TypeError
 
 
 def _as_list(value: Any) -> Any:
@@ -209,36 +192,16 @@ def _named(hint: Any) -> str:
 
 _SHOWN_MAX = 80
 
-_OPAQUE: dict[tuple[str, str], _Reader] = {
-    ("Snapshot", "value"): freeze,
-    ("Session", "result"): _read_result,
-    ("Answered", "result"): _read_result,
-    ("Chosen", "result"): _read_result,
+_LATER = {
+    "Snapshot": {"charter", "digest", "time", "tag"},
+    "Updates": {"passed", "tag"},
+    "Founding": {"rules", "succeeds"},
+    "Rules": {"quota_mib"},
+    "WhereAreYou": {"release"},
+    "IAmAt": {"release", "heard", "has_backup", "clock", "voters", "stamps"},
+    "Sync": {"digest"},
 }
-"""The fields, by class and name, whose content is defined by the state machine."""
-
-_LATER = frozenset(
-    {
-        ("Snapshot", "charter"),
-        ("Snapshot", "digest"),
-        ("Snapshot", "time"),
-        ("Snapshot", "tag"),
-        ("Updates", "passed"),
-        ("Updates", "tag"),
-        ("Founding", "rules"),
-        ("Rules", "quota_mib"),
-        ("Founding", "succeeds"),
-        ("WhereAreYou", "release"),
-        ("IAmAt", "release"),
-        ("IAmAt", "heard"),
-        ("IAmAt", "has_backup"),
-        ("IAmAt", "clock"),
-        ("IAmAt", "voters"),
-        ("IAmAt", "stamps"),
-        ("Sync", "digest"),
-    }
-)
-"""The fields, by class and name, that are missing in traces of older versions."""
+"""The fields, by class, that are missing in traces of older versions."""
 
 _SPECIAL: dict[Any, _Reader] = {
     ProposalID: parse_proposal,
