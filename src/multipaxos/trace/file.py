@@ -2,7 +2,7 @@
 
 import errno
 import json
-import os
+import mmap
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -29,7 +29,7 @@ class FileSink:
         unreadable. A complete last line that only lacks its newline gets one.
         """
         self.path = path
-        if path.is_file():
+        if path.is_file() and path.stat().st_size:
             _end_last_line(path)
         # One write per line: a killed process rarely leaves a partial line, and processes that
         # share a file do not interleave within lines.
@@ -145,17 +145,10 @@ def _end_last_line(path: Path) -> None:
     with path.open("r+b") as file:
         if not _LINE_BEGINS.startswith(file.read(len(_LINE_BEGINS))):
             raise FileExistsError(errno.EEXIST, "the file exists and is not a trace", str(path))
-        end = whole = file.seek(0, os.SEEK_END)
-        while whole > 0:
-            start = max(0, whole - _BLOCK_BYTES)
-            file.seek(start)
-            line_end = file.read(whole - start).rfind(b"\n")
-            if line_end >= 0:
-                whole = start + line_end + 1
-                break
-            whole = start
-        if whole == end:
-            return
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as contents:
+            whole = contents.rfind(b"\n") + 1
+            if whole == len(contents):
+                return
         file.seek(whole)
         if _is_truncated(file.read()):
             file.truncate(whole)
@@ -163,5 +156,4 @@ def _end_last_line(path: Path) -> None:
             file.write(b"\n")
 
 
-_BLOCK_BYTES = 65_536
 _LINE_BEGINS = b'{"time": '
