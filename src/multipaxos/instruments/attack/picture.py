@@ -50,8 +50,6 @@ def scene_of(run: Run) -> Scene:
         servers=run.setup.names,
         clients=tuple(sorted(clients)),
         steps=tuple(rows),
-        origin=0.0,
-        untimed=False,
         stepwise=stepwise,
     )
 
@@ -73,8 +71,6 @@ def excerpt(scene: Scene, *, since: float, rows_max: int, keeps_end: bool) -> Sc
         gap = Banner(
             seconds=edge.seconds,
             place=edge.place,
-            instance=None,
-            routine="",
             lives=edge.lives,
             words=f"{len(rows) - rows_max:,} more rows, which --lab shows",
             kind=BannerKind.SKIPPED,
@@ -279,13 +275,8 @@ class _Painter:
         self.rows.append(Note(**self._placed(), server=node, words=words, kind=kind))
 
     def _placed(self) -> dict[str, Any]:
-        return {
-            "seconds": self._place if self._stepwise else self._at,
-            "place": self._place,
-            "instance": None,
-            "routine": "",
-            "lives": self._lives,
-        }
+        seconds = self._place if self._stepwise else self._at
+        return {"seconds": seconds, "place": self._place, "lives": self._lives}
 
 
 def _never_delivered(events: Sequence[Event]) -> set[Address]:

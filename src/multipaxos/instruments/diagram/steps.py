@@ -1,7 +1,7 @@
 """A diagram's content, independent of the renderer: arrows, notes and banners, in order."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TypeAlias
 
@@ -57,10 +57,10 @@ class _Placed:
     """
 
     seconds: float
-    place: int
-    instance: int | None
-    routine: str
-    lives: Mapping[str, Life]
+    place: int = 0
+    instance: int | None = None
+    routine: str = ""
+    lives: Mapping[str, Life] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,9 +120,9 @@ class Scene:
     servers: tuple[str, ...]
     clients: tuple[str, ...]
     steps: tuple[DiagramStep, ...]
-    origin: float
-    untimed: bool
-    stepwise: bool
+    origin: float = 0.0
+    untimed: bool = False
+    stepwise: bool = False
 
     def color(self, name: str | None) -> str:
         """Return the colour of the column *name*. Only servers have one."""

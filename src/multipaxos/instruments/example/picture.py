@@ -20,15 +20,13 @@ class Row(NamedTuple):
 def drawn(uids: Sequence[str], rows: Sequence[Row]) -> str:
     """Return the diagram of *rows*. It shows the time only if any passes."""
     parts, untimed = tuple(map(_part, rows)), not any(row.seconds for row in rows)
-    scene = steps.Scene(
-        servers=tuple(uids), clients=(), steps=parts, origin=0, untimed=untimed, stepwise=False
-    )
+    scene = steps.Scene(servers=tuple(uids), clients=(), steps=parts, untimed=untimed)
     return draw_text(scene, width=max(80, 24 * len(uids)), wraps=True).plain
 
 
 def _part(row: Row) -> steps.DiagramStep:
     uid, words, receiver = row.uid, printable(row.words), row.receiver
-    at: Any = {"seconds": row.seconds, "place": 0, "instance": None, "routine": "", "lives": {}}
+    at: Any = {"seconds": row.seconds}
     if not uid:
         return steps.Banner(**at, words=words, kind=steps.BannerKind.CHOSEN)
     if receiver in ("", uid):
