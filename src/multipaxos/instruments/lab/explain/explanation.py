@@ -8,7 +8,6 @@ from typing import TypedDict
 from multipaxos.instruments.diagram.index import Causes
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.instruments.invariants.names import HARMS
-from multipaxos.instruments.lab.explain.ballots import Ballot
 from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.folding import take
@@ -180,11 +179,9 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
     proposals: list[Proposal] = []
     for place, event in enumerate(events):
         reasons.append(why(EventContext(event, place, past, causes)))
-        ballot = _ballot_of(past, event)
-        is_new = ballot is not None and ballot.asked is None
         take(past, event, place)
-        if ballot is not None and is_new and ballot.asked == place:
-            proposals.append(proposal_of(past, ballot))
+        if past.last_asked is not None and past.last_asked.asked == place:
+            proposals.append(proposal_of(past, past.last_asked))
     for place, event in enumerate(events):
         if event.kind == "delivered" and (result := _result(causes, place)) is not None:
             reasons[place] = reasons[result]
@@ -222,18 +219,6 @@ def _rules(past: ClusterState, used: Iterable[str]) -> tuple[Rule, ...]:
         of_bug = rule_of_bug(past.bug)
         rules[of_bug.id] = of_bug
     return tuple(rules[rule] for rule in used)
-
-
-def _ballot_of(past: ClusterState, event: TraceEvent) -> Ballot | None:
-    """Return the proposal that *event* may be the first Accept of."""
-    fields = event.fields
-    if event.kind == "accepted":
-        return past.ballots.of(fields["instance"], fields["proposal_id"])
-    if event.kind in ("sent", "delivered", "dropped"):
-        message = fields["message"]
-        if isinstance(message, dict) and message["type"] == "Accept":
-            return past.ballots.of(fields["instance"], message["proposal_id"])
-    return None
 
 
 def _result(causes: Causes, place: int) -> int | None:

@@ -124,6 +124,7 @@ def _asked(past: ClusterState, link: int, message: Any, place: int) -> None:
     ballot = past.ballots.of(link, message["proposal_id"])
     if ballot.asked is None:
         ballot.asked, ballot.value = place, message["value"]
+        past.last_asked = past.ballots.in_link(link).get(ballot.proposal_id)
 
 
 def _delivered(past: ClusterState, server: ServerState, fields: Fields, place: int) -> None:

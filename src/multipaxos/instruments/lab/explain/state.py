@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from composable_paxos import Quorums
-from multipaxos.instruments.lab.explain.ballots import Ballots, rank
+from multipaxos.instruments.lab.explain.ballots import Ballot, Ballots, rank
 from multipaxos.instruments.lab.explain.bug_rules import bug_of
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.plain import master_in
@@ -132,6 +132,7 @@ class ClusterState:
     choices in order, and *chosen* by link. *masters* holds the elected masters, and *sent* the
     requests sent, to detect retransmissions. *told* is the newest link reported to a client.
     *called* holds its value at the start of each open request, since no answer may be older.
+    *last_asked* is the newest ballot to have got its first Accept.
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
@@ -156,6 +157,7 @@ class ClusterState:
         self.is_timed = {header["clock"] for header in headers}.isdisjoint(UNTIMED)
         self.servers: dict[str, ServerState] = {}
         self.ballots = Ballots()
+        self.last_asked: Ballot | None = None
         self.choices: list[Choice] = []
         self.chosen: dict[int, list[Choice]] = {}
         self.masters: dict[int, str] = {}
