@@ -1,7 +1,7 @@
 """A whole trace explained: its events, messages, decisions and violations."""
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypedDict
 
@@ -104,9 +104,7 @@ class Violation:
         return plain_fields(self)
 
 
-def violation_at(
-    place: int, event: TraceEvent, *, servers: Collection[str], proposals: Collection[str]
-) -> Violation:
+def violation_at(place: int, event: TraceEvent, past: ClusterState) -> Violation:
     """Parse the ``violated`` *event* at *place*."""
     fields = event.fields
     explanation = str(fields["explanation"])[:TEXT_LENGTH_MAX]
@@ -117,8 +115,8 @@ def violation_at(
         name=text(fields["name"], 60),
         link=fields["link"],
         text=text(said, TEXT_LENGTH_MAX),
-        servers=tuple(uid for uid in servers if uid in words),
-        proposals=tuple(sorted(words.intersection(proposals))),
+        servers=tuple(uid for uid in past.uids if uid in words),
+        proposals=tuple(sorted(words.intersection(past.ballots.numbers(fields["link"])))),
     )
 
 
@@ -186,6 +184,7 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
         if event.kind == "delivered" and (result := _result(causes, place)) is not None:
             reasons[place] = reasons[result]
     used = dict.fromkeys(reason[0] for reason in reasons if reason is not None)
+    broken = [place for place, event in enumerate(events) if event.kind == "violated"]
     return Explanation(
         said=tuple(_sentence(event, past.uids) for event in events),
         why=tuple(reasons),
@@ -193,7 +192,7 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
         messages=messages_of(events, causes),
         decisions=tuple(Decision(choice, past.voters(choice.link)) for choice in past.choices),
         proposals=tuple(proposals),
-        violations=tuple(_violations(past, events)),
+        violations=tuple(violation_at(at, events[at], past) for at in broken[:VIOLATIONS_MAX]),
     )
 
 
@@ -204,13 +203,6 @@ def _sentence(event: TraceEvent, servers: Sequence[str]) -> str:
     if name not in HARMS or not said.startswith(name):
         return said
     return clipped(HARMS[name].capitalize() + said.removeprefix(name), SENTENCE_LENGTH_MAX)
-
-
-def _violations(past: ClusterState, events: Sequence[TraceEvent]) -> Iterator[Violation]:
-    broken = [place for place, event in enumerate(events) if event.kind == "violated"]
-    for place in broken[:VIOLATIONS_MAX]:
-        numbers = past.ballots.numbers(events[place].fields["link"])
-        yield violation_at(place, events[place], servers=past.uids, proposals=numbers)
 
 
 def _rules(past: ClusterState, used: Iterable[str]) -> tuple[Rule, ...]:

@@ -1,6 +1,5 @@
 """A rule of the protocol: its text, its paper, and the code that implements it."""
 
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from functools import cache
 from inspect import getsourcelines, unwrap
@@ -67,10 +66,3 @@ def _code(function: str, mark: str) -> Code:
     start = 0 if len(lines) <= LINES_SHOWN else max(0, place - LINES_SHOWN // 2)
     shown = lines[start : start + LINES_SHOWN]
     return Code(file, first + start, dedent("".join(shown)).rstrip())
-
-
-def by_id(*groups: tuple[Rule, ...]) -> Mapping[str, Rule]:
-    """Index the rules of *groups* by their unique ids."""
-    rules = {rule.id: rule for group in groups for rule in group}
-    assert len(rules) == sum(map(len, groups)), "two rules have one id"
-    return rules

@@ -13,7 +13,7 @@ from multipaxos.chain.messages import snake_name
 from multipaxos.composition import MESSAGES
 from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug, say_what_breaks
 from multipaxos.instruments.lab.explain.context import EventContext, Why
-from multipaxos.instruments.lab.explain.rules import by_id
+from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.topics import (
     learning,
     leases,
@@ -31,8 +31,10 @@ from multipaxos.trace.words.values import PARAGRAPH_LENGTH_MAX, clipped, text
 
 TOPICS = (votes, rounds, learning, leases, members, processes, pipelining, network, saving, timers)
 
-RULES = by_id(*(getattr(topic, "RULES", ()) for topic in TOPICS))
+_LISTED: list[Rule] = [rule for topic in TOPICS for rule in getattr(topic, "RULES", ())]
+RULES: Mapping[str, Rule] = {rule.id: rule for rule in _LISTED}
 """Every rule that can explain an event, by id."""
+assert len(RULES) == len(_LISTED), "two rules have one id"
 
 EXPLAINERS: Mapping[str, Callable[[EventContext], Why | None]] = {
     name.removeprefix("why_"): explainer
