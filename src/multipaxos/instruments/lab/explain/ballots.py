@@ -83,10 +83,14 @@ class Ballot:
         return rank(self.proposal_id).number == 1
 
     @property
+    def reports(self) -> list[tuple[str, Report]]:
+        """The acceptances that were reported, and by whom, in the order of their arrival."""
+        return [one for one in self.promised.items() if one[1].accepted != NOTHING]
+
+    @property
     def binding(self) -> tuple[str, Report] | None:
         """The highest acceptance that was reported, and by whom; None if there was none."""
-        bound = [one for one in self.promised.items() if one[1].accepted != NOTHING]
-        return max(bound, key=lambda one: rank(one[1].accepted), default=None)
+        return max(self.reports, key=lambda one: rank(one[1].accepted), default=None)
 
 
 class Ballots:

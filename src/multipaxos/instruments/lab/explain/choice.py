@@ -6,7 +6,6 @@ from multipaxos.instruments.lab.explain.ballots import Ballot
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.state import ClusterState
 from multipaxos.trace.words.values import (
-    NOTHING,
     acceptance,
     call,
     joined,
@@ -82,7 +81,7 @@ def _bound(past: ClusterState, ballot: Ballot) -> str:
     highest = ballot.binding[1]
     bound = value(highest.value)
     said = f"{_promised(past, ballot)} {_reports(ballot)} "
-    if sum(report.accepted != NOTHING for report in ballot.promised.values()) > 1:
+    if len(ballot.reports) > 1:
         said += f"The highest of these, {number(highest.accepted)}, binds {proposer}: "
     else:
         said += f"That binds {proposer}: "
@@ -116,8 +115,7 @@ def _promised(past: ClusterState, ballot: Ballot) -> str:
 def _reports(ballot: Ballot) -> str:
     reports = [
         f"{name(uid)} reports {acceptance(report.accepted, report.value)}"
-        for uid, report in sorted(ballot.promised.items())
-        if report.accepted != NOTHING
+        for uid, report in sorted(ballot.reports)
     ]
     shown = reports[:REPORTS_MAX]
     more = [f"{len(reports) - len(shown)} more report others"] * (len(reports) > len(shown))

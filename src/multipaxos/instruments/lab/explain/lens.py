@@ -14,7 +14,6 @@ from multipaxos.instruments.lab.explain.choice import BREAKS, choice_in_words, c
 from multipaxos.instruments.lab.explain.state import Choice, ClusterState
 from multipaxos.trace import plain
 from multipaxos.trace.words.values import (
-    NOTHING,
     PARAGRAPH_LENGTH_MAX,
     clipped,
     joined,
@@ -98,11 +97,6 @@ class Proposal:
 def proposal_of(past: ClusterState, ballot: Ballot) -> Proposal:
     """Describe *ballot* at the moment of its first Accept."""
     assert ballot.asked is not None
-    reports = tuple(
-        (uid, report)
-        for uid, report in sorted(ballot.promised.items())
-        if report.accepted != NOTHING
-    )
     meets = _meeting(past, ballot)
     accepted = () if meets is None else meets.acceptors
     witness = tuple(uid for uid in sorted(ballot.promised) if uid in accepted)
@@ -114,7 +108,7 @@ def proposal_of(past: ClusterState, ballot: Ballot) -> Proposal:
         proposer=ballot.proposer,
         value=value(ballot.value),
         promised=tuple(sorted(ballot.promised)),
-        reports=reports,
+        reports=tuple(sorted(ballot.reports)),
         choice=BREAKS if BROKEN in said else choice_of(past, ballot),
         meets=meets,
         witness=witness,
