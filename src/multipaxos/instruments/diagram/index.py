@@ -106,7 +106,7 @@ class TraceIndex:
         headers = [event.fields for event in events if event.kind == "trace"]
         happenings = [event for event in events if event.kind != "trace"]
         self.sees_all = all(header.get("engine") != "server" for header in headers)
-        self.servers = _servers(headers, happenings)
+        self.servers = servers_of(headers, happenings)
         self.clients = tuple(
             dict.fromkeys(str(e.fields["client"]) for e in happenings if "client" in e.fields)
         )
@@ -156,7 +156,10 @@ def _is_step_of_a_round(event: TraceEvent) -> bool:
     return event.kind in ENDINGS and "proposal_id" in event.fields["message"]
 
 
-def _servers(headers: Sequence[Mapping[str, Any]], events: Sequence[TraceEvent]) -> tuple[str, ...]:
+def servers_of(
+    headers: Sequence[Mapping[str, Any]], events: Sequence[TraceEvent]
+) -> tuple[str, ...]:
+    """Return the servers that the *headers* name, and then the others that appear in *events*."""
     named = {uid: None for header in headers for uid in header.get("servers", ())}
     met: set[str] = set()
     for event in events:

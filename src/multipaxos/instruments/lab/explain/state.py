@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from composable_paxos import Quorums
+from multipaxos.instruments.diagram.index import servers_of
 from multipaxos.instruments.lab.explain.ballots import Ballot, Ballots, rank
 from multipaxos.instruments.lab.explain.bug_rules import bug_of
 from multipaxos.trace import TraceEvent
@@ -143,7 +144,7 @@ class ClusterState:
         # An exploration of the bare roles has no chain, and reserves no number for a master.
         self.has_masters = all(header["about"].get("model") != "roles" for header in headers)
         self.bug = next((bug for header in headers if (bug := bug_of(header)) is not None), None)
-        self.uids = tuple(named or _seen(events))
+        self.uids = tuple(named) or servers_of((), events)[:LARGEST_CLUSTER]
         # A part of a trace that names nobody has no votes to count either.
         voters = self.uids or ("nobody",)
         usual = largest_quorums(headers) if headers else Quorums.majority(voters)
@@ -216,16 +217,6 @@ class ClusterState:
     def was_sent(self, fields: Mapping[str, Any]) -> bool:
         """Return whether the request in *fields* went to the same receiver before."""
         return key_of(fields) in self.sent
-
-
-def _seen(events: Sequence[TraceEvent]) -> list[str]:
-    """Return the servers that appear in *events*; a partial trace may have no header."""
-    seen: dict[str, None] = {}
-    for event in events:
-        names = (event.server, event.fields.get("sender"), event.fields.get("receiver"))
-        if len(seen) < LARGEST_CLUSTER:
-            seen.update({str(uid): None for uid in names if uid})
-    return sorted(seen)
 
 
 def key_of(fields: Mapping[str, Any]) -> tuple[Any, ...]:
