@@ -20,6 +20,7 @@ EVENTS_MAX = 30_000
 STEPS_MAX = 60_000
 PLAY_SECONDS_MAX = 15.0
 SHOWN_LENGTH_MAX = 60
+SHORTEN = "Let less time pass, or less happen; `multipaxos simulate` plays longer ones"
 OFFSTAGE = "  # offstage"
 """Ends a command that only tidies up: the diagram treats the messages it loses as routine."""
 
@@ -127,9 +128,7 @@ def perform(stage: Stage, line: Line) -> None:
     except (BadCommandError, NoSuchMessageError) as error:
         raise _refused(line, error) from error
     except TooManyStepsError as error:
-        raise _too_long(line, f"more than {STEPS_MAX:,} things happen") from error
-    except _TooLongError as error:
-        raise _too_long(line, str(error)) from error
+        raise _refused(line, f"the run is too long for the lab: {error}. {SHORTEN}") from error
     except InvariantViolation as violation:
         # A violation outside any server's event, such as a disk that lies.
         stage.cluster.invariants.on_violation(violation)
@@ -137,23 +136,11 @@ def perform(stage: Stage, line: Line) -> None:
         stage.cluster.time.steps_max = STEPS_MAX
 
 
-class _TooLongError(Exception):
-    """A run exceeded a limit; the message says which."""
-
-
 def _check_length(stage: Stage, clock: Callable[[], float], ends_at: float) -> None:
     if len(stage.events) > EVENTS_MAX:
-        raise _TooLongError(f"its trace has more than {EVENTS_MAX:,} events")
+        raise TooManyStepsError(f"its trace has more than {EVENTS_MAX:,} events")
     if clock() > ends_at:
-        raise _TooLongError(f"playing it takes more than {PLAY_SECONDS_MAX:g} s")
-
-
-def _too_long(line: Line, why: str) -> ScriptError:
-    return _refused(
-        line,
-        f"the run is too long for the lab: {why}. Let less time pass, or less happen; `multipaxos "
-        "simulate` plays longer ones",
-    )
+        raise TooManyStepsError(f"playing it takes more than {PLAY_SECONDS_MAX:g} s")
 
 
 def _refused(line: Line, why: object) -> ScriptError:

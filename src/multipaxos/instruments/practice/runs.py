@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.practice.exercise import Run
 from multipaxos.instruments.practice.solution import SolutionError
+from multipaxos.instruments.simulation.clock import TooManyStepsError
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
@@ -74,7 +75,7 @@ def _play(head: Sequence[str], run: Run) -> Harm | None:
             stage.perform(command)
         except NoSuchMessageError:
             break
-        except _EndlessError:
+        except TooManyStepsError:
             is_endless = True
         except SolutionError:
             raise
@@ -93,13 +94,9 @@ def _play(head: Sequence[str], run: Run) -> Harm | None:
     return harm
 
 
-class _EndlessError(Exception):
-    """The run has more events than any healthy one."""
-
-
 def _check_length(stage: Stage) -> None:
     if len(stage.events) > EVENTS_MAX:
-        raise _EndlessError
+        raise TooManyStepsError("it has more events than any healthy run")
 
 
 def _harm(run: Run, what: str, performed: Sequence[str], stage: Stage, events: int) -> Harm:

@@ -24,7 +24,7 @@ class Planned:
 
 
 class TooManyStepsError(Exception):
-    """The run reached its step limit."""
+    """A run is longer than its limit; the message says which."""
 
 
 class VirtualTime:
@@ -66,7 +66,7 @@ class VirtualTime:
         if not planned or planned[0][0] > limit:
             return False
         if self.steps_max is not None and self.steps >= self.steps_max:
-            raise TooManyStepsError
+            raise TooManyStepsError(f"more than {self.steps_max:,} things happen")
         at, _, first = heapq.heappop(planned)
         assert at >= self.now, "TimeGoesForward: planned in the past"
         self.now = at
