@@ -22,10 +22,6 @@ CELL_LENGTH_MAX = 32_000
 RUN_CALL = re.compile(rb"\brun\(\w+\)")
 
 
-class NoProgramError(Exception):
-    """It is not clear what to run in a hand-in; the message says why."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scheme:
     """
@@ -95,7 +91,7 @@ def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
             folder, command = _program_in(Path(name), paths, scheme.command)
             outcomes = [_attack(command, folder, milestone, scheme) for milestone in scheme.points]
             failures, has_run = [*map(_failure, outcomes)], any(each.runs for each in outcomes)
-        except (NoProgramError, CannotStartError) as error:
+        except CannotStartError as error:
             failures, has_run = [f"Not run: {error}"] * len(scheme.points), False
     marks = [Mark(*item, why) for item, why in zip(scheme.points.items(), failures, strict=True)]
     return Grade(hand_in.student, marks, hand_in.remarks, has_run)
@@ -130,7 +126,7 @@ def _program_in(
     """Return where to run what. Add the starter's plumbing if the student left it out."""
     own = [path for path in paths if not is_dependency(path)]
     if not own:
-        raise NoProgramError("nothing was handed in that can be used.")
+        raise CannotStartError("nothing was handed in that can be used.")
     if command:
         return folder.joinpath(*shared_start([path.parts[:-1] for path in own])), command
     server = _server_among(own, folder)
@@ -154,8 +150,8 @@ def _server_among(paths: Sequence[PurePosixPath], folder: Path) -> PurePosixPath
         return candidates[0]
     listed = ", ".join(path.as_posix() for path in (candidates or paths)[:10])
     if candidates:
-        raise NoProgramError(f"it is not clear which of these is the server: {listed}.")
-    raise NoProgramError(f"there is no {' or '.join(SERVERS)}, only {listed}.")
+        raise CannotStartError(f"it is not clear which of these is the server: {listed}.")
+    raise CannotStartError(f"there is no {' or '.join(SERVERS)}, only {listed}.")
 
 
 def csv_head(scheme: Scheme) -> str:

@@ -24,7 +24,7 @@ from multipaxos.instruments.practice.exercise import Exercise, Orders
 from multipaxos.instruments.practice.runs import Harm, broken_on
 from multipaxos.instruments.practice.solution import Solution, SolutionError
 from multipaxos.instruments.practice.yours import parts_of
-from multipaxos.instruments.simulation.manual_network import way_of
+from multipaxos.instruments.simulation.manual_network import NoSuchMessageError, way_of
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
 
 
@@ -75,10 +75,6 @@ def _numbered_as_in_a_chain(roles: type[PaxosInstance]) -> type[PaxosInstance]:
 # -- on real servers -------------------------------------------------------------------------------
 
 
-class _OtherwiseError(Exception):
-    """The solution behaves differently on real servers than in the explorer."""
-
-
 def _play(head: Sequence[str], orders: Orders, path: Sequence[Event]) -> Harm | None:
     stage = Stage(tolerant=True)
     commands = [f"servers {' '.join(SERVERS[: orders.servers])}", *head]
@@ -89,8 +85,8 @@ def _play(head: Sequence[str], orders: Orders, path: Sequence[Event]) -> Harm | 
             for command in _commands(stage, event, path[place + 1 :]):
                 stage.perform(command)
                 commands.append(command)
-    except (_OtherwiseError, BadCommandError):
-        return None
+    except (NoSuchMessageError, BadCommandError):
+        return None  # The solution behaves differently on real servers than in the explorer.
     what = broken_on(stage)
     harm = Harm(what=what, hint=orders.hint, commands=commands, events=stage.events)
     return harm if what else None
@@ -120,4 +116,4 @@ def _selector(stage: Stage, sent: Sent, receiver: PeerID) -> str:
     for envelope in alike:
         if getattr(envelope.message, "proposal_id", None) == sent.message.proposal_id:
             return wanted if envelope is alike[0] else f"#{stage.delivery.number(envelope)}"
-    raise _OtherwiseError(wanted)
+    raise NoSuchMessageError(wanted)
