@@ -9,7 +9,6 @@ from typing_extensions import override
 from multipaxos.client.errors import ClientError, UnknownOutcomeError
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
-from multipaxos.instruments.simulation.recipes.workloads import Kit
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncCounter,
@@ -203,32 +202,28 @@ class ReadCoversItsLink(AsyncConfiguration):
 
 @dataclass(frozen=True)
 class Mistake:
-    """A *kit* with one wrong class, the *subject* that uses it, and the promise it *breaks*."""
+    """A *wrong* kind of recipe, the *subject* that uses it, and the promise it *breaks*."""
 
-    kit: Kit
+    wrong: type
     subject: str
     breaks: str
 
 
 MISTAKES: Mapping[str, Mistake] = {
-    "waiters-lease": Mistake(Kit(lock=WaitersLease), "lock", checker.EXCLUSION),
-    "object-owns-lock": Mistake(Kit(lock=ObjectOwnsLock), "lock", checker.EXCLUSION),
-    "endless-lease": Mistake(Kit(lock=EndlessLease), "cron", checker.HAND_OVER),
-    "lasting-record": Mistake(Kit(lock=LastingRecord), "cron", checker.NO_LEFTOVERS),
-    "no-period": Mistake(Kit(lock=NoPeriod), "once", checker.EXCLUSION),
-    "period-first": Mistake(Kit(lock=PeriodFirst), "once", checker.EVERY_PERIOD),
-    "counted-tokens": Mistake(Kit(lock=CountedTokens), "lock", checker.GROWING_TOKENS),
-    "impatient-standby": Mistake(Kit(lock=ImpatientStandby), "lock", checker.PATIENCE),
-    "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),
-    "no-line": Mistake(Kit(lock=NoLine), "lock", checker.FAIRNESS),
-    "lease-from-ring": Mistake(Kit(lock=LeaseFromRing), "rush", checker.GROWING_TOKENS),
-    "flushed-lock": Mistake(Kit(lock=FlushedLock), "lock", checker.EXCLUSION),
-    "forgotten-anchor": Mistake(Kit(session=ForgottenAnchor), "hoard", checker.EXCLUSION),
-    "poll-without-renewal": Mistake(
-        Kit(election=PollWithoutRenewal), "election", checker.EXCLUSION
-    ),
-    "invented-answer": Mistake(Kit(counter=InventedAnswer), "counter", checker.TRUTH),
-    "read-covers-its-link": Mistake(
-        Kit(configuration=ReadCoversItsLink), "configuration", checker.TRUTH
-    ),
+    "waiters-lease": Mistake(WaitersLease, "lock", checker.EXCLUSION),
+    "object-owns-lock": Mistake(ObjectOwnsLock, "lock", checker.EXCLUSION),
+    "endless-lease": Mistake(EndlessLease, "cron", checker.HAND_OVER),
+    "lasting-record": Mistake(LastingRecord, "cron", checker.NO_LEFTOVERS),
+    "no-period": Mistake(NoPeriod, "once", checker.EXCLUSION),
+    "period-first": Mistake(PeriodFirst, "once", checker.EVERY_PERIOD),
+    "counted-tokens": Mistake(CountedTokens, "lock", checker.GROWING_TOKENS),
+    "impatient-standby": Mistake(ImpatientStandby, "lock", checker.PATIENCE),
+    "silent-loss": Mistake(SilentLoss, "lock", checker.EXCLUSION),
+    "no-line": Mistake(NoLine, "lock", checker.FAIRNESS),
+    "lease-from-ring": Mistake(LeaseFromRing, "rush", checker.GROWING_TOKENS),
+    "flushed-lock": Mistake(FlushedLock, "lock", checker.EXCLUSION),
+    "forgotten-anchor": Mistake(ForgottenAnchor, "hoard", checker.EXCLUSION),
+    "poll-without-renewal": Mistake(PollWithoutRenewal, "election", checker.EXCLUSION),
+    "invented-answer": Mistake(InventedAnswer, "counter", checker.TRUTH),
+    "read-covers-its-link": Mistake(ReadCoversItsLink, "configuration", checker.TRUTH),
 }

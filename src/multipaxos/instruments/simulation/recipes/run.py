@@ -34,7 +34,6 @@ from multipaxos.instruments.simulation.recipes.workloads import (
     SETTINGS,
     SUBJECTS,
     VIEWED,
-    Kit,
     Workload,
     World,
 )
@@ -96,7 +95,7 @@ class RecipeRun(RandomRun):
         drawn = rng.sample(sorted(SUBJECTS), rng.randint(1, 2))
         self.subjects = drawn if mistake is None else [mistake.subject]
         self.checker = Checker(self._feed)
-        self.world = World(checker=self.checker, kit=Kit() if mistake is None else mistake.kit)
+        self.world = World(checker=self.checker, wrong=mistake.wrong if mistake else None)
         self.world.may_be_full = mistake is None and rng.random() < 1 / 3
         self.programs: list[Program] = []
         self._operator = Program(self._feed, "operator", rate=1, timeout_seconds=max(TIMEOUTS))

@@ -51,21 +51,10 @@ OPENING_SECONDS = 0.025
 """About as long as a view takes to read its keys."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class Kit:
-    """The classes that programs use; a mistake replaces one."""
-
-    lock: type[AsyncLock] = AsyncLock
-    session: type[AsyncSession] = AsyncSession
-    election: type[AsyncElection] = AsyncElection
-    counter: type[AsyncCounter] = AsyncCounter
-    configuration: type[AsyncConfiguration] = AsyncConfiguration
-
-
 @dataclass(kw_only=True)
 class World:
     """
-    What all programs share: the *checker* and the *kit*.
+    What all programs share: the *checker*, and the *wrong* class that replaces a recipe, if any.
 
     State: whether programs still *begin* new work; the true times at which the acknowledged
     *additions* and *items* were requested; the items that were *worked* on; the open *views*;
@@ -75,7 +64,7 @@ class World:
     """
 
     checker: Checker
-    kit: Kit
+    wrong: type | None
     begins: bool = True
     may_be_full: bool = False
     periods: dict[str, float] = field(default_factory=dict)
@@ -85,6 +74,11 @@ class World:
     items: dict[str, float] = field(default_factory=dict)
     worked: set[str] = field(default_factory=set)
     views: list[tuple[Program, str, AsyncConfiguration]] = field(default_factory=list)
+
+    def make(self, recipe: type, *arguments: object, **options: object) -> Any:
+        """Return a new *recipe*, or the wrong kind of it."""
+        kind = self.wrong if self.wrong and issubclass(self.wrong, recipe) else recipe
+        return kind(*arguments, **options)
 
 
 class Workload:
@@ -104,7 +98,7 @@ class Workload:
         self._told: set[Hold] = set()
         self._used: dict[Hold, Owned | AsyncQueue] = {}
         self._options: dict[str, Any] = {"name": program.name, "lease_seconds": lease_seconds}
-        self._session = world.kit.session(program, **self._options)
+        self._session: AsyncSession = world.make(AsyncSession, program, **self._options)
         if self._rng.random() < 1 / 2:
             self._session.start()
 
@@ -117,7 +111,7 @@ class Workload:
 
     def lock(self) -> list["Turn"]:
         """Return tasks that share a lock object, and perhaps a reader."""
-        lock = self._make(self._world.kit.lock, key="lock")
+        lock = self._make(AsyncLock, key="lock")
         reader = self._make(AsyncReadLock, key="lock")
         turns = [
             partial(self._hold_in_block, lock),
@@ -129,7 +123,7 @@ class Workload:
 
     def rush(self) -> list["Turn"]:
         """Return a task that wants a lock when all others do, so that it is handed over."""
-        lock, program = self._make(self._world.kit.lock, key="rush"), self._program
+        lock, program = self._make(AsyncLock, key="rush"), self._program
 
         async def turn() -> None:
             await program.sleep(RUSH_SECONDS - self._checker.now % RUSH_SECONDS)
@@ -147,7 +141,7 @@ class Workload:
         """Return a job that starts afresh each time, and tries only briefly."""
 
         async def turn() -> None:
-            await self._poll_lock(self._make(self._world.kit.lock, key="cron"), timeout_seconds=1.2)
+            await self._poll_lock(self._make(AsyncLock, key="cron"), timeout_seconds=1.2)
             await self._program.sleep(self._rng.uniform(1, 4))
 
         return [turn]
@@ -157,7 +151,7 @@ class Workload:
         checker, periods = self._checker, self._world.periods
 
         async def turn() -> None:
-            lock, asked_at = self._make(self._world.kit.lock, key="once"), checker.now
+            lock, asked_at = self._make(AsyncLock, key="once"), checker.now
             period = f"once{PERIOD}{asked_at // PERIOD_SECONDS * PERIOD_SECONDS:g}"
 
             async def job(_token: int) -> None:
@@ -180,7 +174,7 @@ class Workload:
 
         async def turn() -> None:
             for _ in range(WAITERS_MAX + 8):
-                lock = self._make(self._world.kit.lock, key="crowd")
+                lock = self._make(AsyncLock, key="crowd")
                 self._program.start(partial(self._hold_in_block, lock, work_seconds=0.01))
             await self._program.sleep(CROWD_SECONDS)
 
@@ -191,7 +185,7 @@ class Workload:
         self._session.start()
 
         async def turn() -> None:
-            lock = self._make(self._world.kit.lock, key=f"row {self._rng.randrange(ROWS)}")
+            lock = self._make(AsyncLock, key=f"row {self._rng.randrange(ROWS)}")
             await self._hold_in_block(lock, work_seconds=self._rng.uniform(0, ROW_SECONDS))
 
         async def hold_more() -> None:
@@ -207,7 +201,7 @@ class Workload:
 
     def election(self) -> list["Turn"]:
         """Return a candidate that polls, or one that waits in a block."""
-        election: AsyncElection = self._make(self._world.kit.election, key="leader")
+        election: AsyncElection = self._make(AsyncElection, key="leader")
 
         def campaign(timeout_seconds: float | None) -> Awaitable[int | None]:
             return election.campaign(timeout_seconds=timeout_seconds)
@@ -233,7 +227,7 @@ class Workload:
 
     def counter(self) -> list["Turn"]:
         """Return a task that adds and reads."""
-        return [partial(self._count, self._world.kit.counter(self._program, key="count"))]
+        return [partial(self._count, self._world.make(AsyncCounter, self._program, key="count"))]
 
     def configuration(self) -> list["Turn"]:
         """Return a task that changes settings, and one that opens views of them."""
@@ -241,10 +235,11 @@ class Workload:
 
     # -- holding -----------------------------------------------------------------------------------
 
-    def _make(self, recipe: Callable[..., Any], **arguments: object) -> Any:
+    def _make(self, recipe: type, **arguments: object) -> Any:
+        make = partial(self._world.make, recipe, on_lost=self._hear_of_loss, **arguments)
         if self._session.leases.keeps_all:
-            return recipe(self._session, on_lost=self._hear_of_loss, **arguments)
-        return recipe(self._program, on_lost=self._hear_of_loss, **self._options, **arguments)
+            return make(self._session)
+        return make(self._program, **self._options)
 
     def _hear_of_loss(self, _key: str) -> None:
         self._told |= {hold for hold, by in self._used.items() if not by.leases.is_held(hold)}
@@ -406,7 +401,7 @@ class Workload:
             await program.execute("MSET", *(word for key in keys for word in (key, "old")))
             for key in keys:
                 program.start(partial(change_soon, key))
-        view = self._world.kit.configuration(program, prefix=prefix)
+        view = self._world.make(AsyncConfiguration, program, prefix=prefix)
         with suppress(MultipaxosError):
             self._world.views.append((program, prefix, await view.__aenter__()))
         await program.sleep(self._rng.uniform(0, 4))
