@@ -8,11 +8,9 @@ At the end all programs die, and must leave no key but their data.
 """
 
 from collections import Counter
-from collections.abc import Callable, Coroutine
 from functools import partial
 from logging import LogRecord
 from random import Random
-from typing import Any
 
 from typing_extensions import override
 
@@ -65,7 +63,8 @@ class RecipeRun(RandomRun):
     """
     A random run whose clients are programs that use one or two recipes, the *subjects*.
 
-    State: the *programs* that live, their *world*, and how often each *mishap* has happened.
+    State: the *programs* that live, their *world*, and how often each *mishap* has happened. The
+    operator is a program without mishaps.
     """
 
     def __init__(self, seed: int, mistake: Mistake | None = None) -> None:
@@ -123,7 +122,7 @@ class RecipeRun(RandomRun):
         if self.world.may_be_full:
             # A filling that an outage has delayed would bring the ballast back.
             cluster.run_until(lambda: not self._operator.tasks, limit_seconds=DRAIN_SECONDS_MAX)
-            self._operate(lambda operator: operator.execute("DEL", BALLAST))
+            self._operator.start(partial(self._operator.execute, "DEL", BALLAST))
         # What the faults have left behind must first expire.
         ends = [max(each.paused_until, each.cut_off_until) for each in self.programs]
         cluster.time.run_until(max(cluster.time.now, *ends) + LEASE_MARGIN * max(LEASES) + 1)
@@ -246,24 +245,20 @@ class RecipeRun(RandomRun):
 
     def _flush(self) -> None:
         self.mishaps["flushes"] += 1
-        self._operate(lambda operator: operator.execute("FLUSHDB"))
+        self._operator.start(partial(self._operator.execute, "FLUSHDB"))
 
     def _fill(self) -> None:
         self.mishaps["fillings"] += 1
-        room = self._rng.choice(ROOMS)
+        operator, room = self._operator, self._rng.choice(ROOMS)
 
-        async def set_quota(operator: Program, mib: str) -> None:
+        async def set_quota(mib: str) -> None:
             since = str(getattr(self.cluster.charter, "since", 0))
             await operator.execute(MULTIPAXOS, "RULES", "SET", since, "quota_mib", mib)
 
-        async def fill(operator: Program) -> None:
-            await set_quota(operator, "2")
+        async def fill() -> None:
+            await set_quota("2")
             used = size_of(self._feed.state.set(BALLAST, ""))
             await operator.execute("SET", BALLAST, "x" * (MIB - used - room))
-            await set_quota(operator, "1")
+            await set_quota("1")
 
-        self._operate(fill)
-
-    def _operate(self, work: Callable[[Program], Coroutine[Any, Any, object]]) -> None:
-        """Do *work* in a program that has no mishaps."""
-        self._operator.start(partial(work, self._operator))
+        operator.start(fill)

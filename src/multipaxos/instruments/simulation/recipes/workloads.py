@@ -313,7 +313,7 @@ class Workload:
                     true_asked_at,
                 )
                 if claim.token is None:
-                    checker.grant(claim, token, lambda: self._is_promised(until))  # noqa: B023
+                    checker.grant(claim, token, lambda: program.now() < until)  # noqa: B023
                 seconds = options.get("work_seconds", self._work_seconds())
                 await program.sleep(min(seconds, 0.6 * self._lease_seconds))
             if token is not None or claim.token is not None:
@@ -333,9 +333,6 @@ class Workload:
             return None
         self._checker.returned(self._program, asked_at, seconds or None)
         return result
-
-    def _is_promised(self, until: float) -> bool:
-        return self._program.now() < until
 
     def _work_seconds(self) -> float:
         lease_seconds = self._lease_seconds
