@@ -12,7 +12,7 @@ class History:
     Adds to the lab's knowledge of the *cluster* what only the story draws.
 
     State: *lists* holds what each server has learned, by slot. *leases* holds the newest lease that
-    each server knows of: its master, start and end. *wiped* are the servers that lost their disks,
+    each server knows of: its master and length. *wiped* are the servers that lost their disks,
     and *voteless* those that may not vote yet. *answered* holds the requests answered since the set
     was last cleared. *chosen_before* has the newest slot chosen before each request was made.
     """
@@ -21,12 +21,11 @@ class History:
         """Begin without a past."""
         self.cluster = ClusterState(())
         self.lists: dict[str, dict[int, str]] = {}
-        self.leases: dict[str, tuple[str, float, float]] = {}
+        self.leases: dict[str, tuple[str, float]] = {}
         self.wiped: set[str] = set()
         self.voteless: set[str] = set()
         self.answered: set[str] = set()
         self.chosen_before: dict[str, int] = {}
-        self._rates: dict[str, float] = {}
 
     @property
     def choices(self) -> list[Fields]:
@@ -54,9 +53,7 @@ class History:
             case "rejoined" | "promised":
                 self.voteless.discard(uid)
             case "lease began" | "foreign lease":
-                self.leases[uid] = (fields.get("master", uid), fields["from"], fields["until"])
-            case "clock rate":
-                self._clock_rate(event, fields)
+                self.leases[uid] = (fields.get("master", uid), fields["seconds"])
             case "crashed":
                 self.leases.pop(uid, None)
             case "called":
@@ -80,12 +77,3 @@ class History:
     def _learn(self, uid: str, slot: int, link: object) -> None:
         if slot > 0:
             self.lists.setdefault(uid, {})[slot] = word_of(link)
-
-    def _clock_rate(self, event: TraceEvent, fields: Fields) -> None:
-        slower = self._rates.get(event.server, 1.0) / fields["rate"]
-        self._rates[event.server] = fields["rate"]
-        if event.server in self.leases:
-            # The same share of the lease is left, but it now runs out at the new rate.
-            master, *span = self.leases[event.server]
-            begun, ends = (event.seconds + (at - event.seconds) * slower for at in span)
-            self.leases[event.server] = (master, begun, ends)

@@ -68,7 +68,7 @@ class Onlooker:
         self._events = len(events)
 
     def _server(self, server: SimulatedServer) -> dict[str, Any]:
-        state, now = server.disk.state, self._stage.cluster.time.now
+        state = server.disk.state
         status = "down" if not server.up else "asleep" if server.gate.closed else "up"
         shown: dict[str, Any] = {"status": status, "at": 0 if state is None else state.instance}
         if state is None or state.is_blank:
@@ -82,18 +82,18 @@ class Onlooker:
             shown["list"] = [[slot, word] for slot, word in learned if self._shows(slot)]
         if state.snapshot.charter is not None:
             shown["members"] = list(state.snapshot.charter.voters)
-        return shown | self._clocks(server, now)
+        return shown | self._clocks(server)
 
-    def _clocks(self, server: SimulatedServer, now: float) -> dict[str, Any]:
+    def _clocks(self, server: SimulatedServer) -> dict[str, Any]:
         """Return what *server* waits for, and how much is left of the lease that it knows of."""
         shown: dict[str, Any] = {}
         if server.driver is not None and server.driver.seconds_left(Timer.BACKOFF) > 0:
             shown["backs_off"] = self._shows(server.replica.instance)
         if server.up and server.uid in self.past.leases:
-            master, begun, ends = self.past.leases[server.uid]
-            left = max(0.0, ends - now)
-            seconds = math.ceil(10 * round(left * server.clock.rate, 6)) / 10
-            shown["lease"] = [master, round(left / (ends - begun), 3), seconds]
+            master, length = self.past.leases[server.uid]
+            timer = server.replica.lease if master == server.uid else Timer.FOREIGN_LEASE
+            left = server.true_seconds_left(timer) * server.clock.rate if timer else 0.0
+            shown["lease"] = [master, round(left / length, 3), math.ceil(10 * round(left, 6)) / 10]
             shown["trusts"] = server.trusts_lease
         return shown
 
