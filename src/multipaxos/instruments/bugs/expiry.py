@@ -1,7 +1,6 @@
 """Time that is wrong on purpose: keys expire early."""
 
 from dataclasses import replace
-from typing import Any
 
 from typing_extensions import override
 
@@ -32,10 +31,7 @@ class CountsSecondsTwice(BaseReplicatedValue):
     Met: where each node adds "the time since I last looked" to a shared counter.
     """
 
-    def __init__(self, **arguments: Any) -> None:
-        """Begin without a proposal."""
-        super().__init__(**arguments)
-        self._counted_at = 0.0
+    _counted_at = 0.0
 
     @override
     def start(self) -> None:

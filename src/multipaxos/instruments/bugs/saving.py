@@ -1,7 +1,6 @@
 """Saves that are wrong on purpose."""
 
 from dataclasses import replace
-from typing import Any
 
 from typing_extensions import override
 
@@ -27,10 +26,7 @@ class SavesAfterSending(BaseReplicatedValue):
     "asynchronous" in the name of latency.
     """
 
-    def __init__(self, **arguments: Any) -> None:
-        """Start with no save pending."""
-        super().__init__(**arguments)
-        self._late: Save | None = None
+    _late: Save | None = None
 
     @override
     def take_outbox(self) -> Outbox:

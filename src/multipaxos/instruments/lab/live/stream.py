@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import islice
 from operator import attrgetter
 from pathlib import Path
@@ -15,18 +16,17 @@ BLOCK_BYTES_MAX = 4 * 2**20
 """Maximum bytes per read."""
 
 
+@dataclass
 class TraceTail:
     """
-    Reads what a server appends to its trace.
+    Reads what a server appends to its trace, which need not exist yet.
 
     State: how far the file at *path* has been *read*. That is always the end of a line, because a
     restarted server truncates a partial one.
     """
 
-    def __init__(self, path: Path) -> None:
-        """Read *path* from its start; it need not exist yet."""
-        self.path = path
-        self.read = 0
+    path: Path
+    read: int = 0
 
     def new_events(self) -> list[TraceEvent]:
         """Return the events in new lines, skipping invalid lines."""

@@ -1,7 +1,7 @@
 """A lease."""
 
 from collections.abc import Iterator
-from typing import Any
+from dataclasses import dataclass
 
 from typing_extensions import override
 
@@ -77,6 +77,7 @@ UNTURNED = LEASE_SECONDS
 OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
 
 
+@dataclass
 class Server:
     """
     The solution's interface.
@@ -84,12 +85,10 @@ class Server:
     State: the lease and the clocks' error, and the argument of each method's last call, or None.
     """
 
-    def __init__(self, lease_seconds: float, clock_error: float) -> None:
-        """Begin with nothing called."""
-        self.lease_seconds = lease_seconds
-        self.clock_error = clock_error
-        self.trusted_seconds: float | None = None
-        self.refused_seconds: float | None = None
+    lease_seconds: float
+    clock_error: float
+    trusted_seconds: float | None = None
+    refused_seconds: float | None = None
 
     def trust(self, seconds: float) -> None:
         """Once elected, answer reads alone until *seconds* from now."""
@@ -124,11 +123,7 @@ class Leasing(BaseReplicatedValue):
 
     strategy = Strategy(needs=("master",))
     solution: Solution
-
-    def __init__(self, **arguments: Any) -> None:
-        """Begin without a bid."""
-        super().__init__(**arguments)
-        self.was_turned = False
+    was_turned = False
 
     @override
     def set_timer(self, timer: Timer, seconds: float) -> None:
