@@ -10,7 +10,7 @@ from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.invariants.names import AGREEMENT, PROGRESS, QUORUMS_INTERSECT
 
 
-class _UncheckedQuorums(Quorums):
+class UncheckedQuorums(Quorums):
     """Quorums of any size; :mod:`composable_paxos` rejects those that do not intersect."""
 
     @override
@@ -19,7 +19,7 @@ class _UncheckedQuorums(Quorums):
 
 
 @bug("one-promise-of-three", shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (4, 141)})
-class PromisesOfTooFew(_UncheckedQuorums):
+class PromisesOfTooFew(UncheckedQuorums):
     """
     Settles for promises from a minority.
 
@@ -50,7 +50,7 @@ class PromisesOfTooFew(_UncheckedQuorums):
     bounds={"servers": 4},
     shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (8, 8_385)},
 )
-class HalfIsEnough(_UncheckedQuorums):
+class HalfIsEnough(UncheckedQuorums):
     """
     Treats half of the servers as a majority.
 
@@ -78,7 +78,7 @@ class HalfIsEnough(_UncheckedQuorums):
     bounds={"servers": 5},
     shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (9, 59_704)},
 )
-class EitherMembership(_UncheckedQuorums):
+class EitherMembership(UncheckedQuorums):
     """
     Counts either the old or the new members.
 

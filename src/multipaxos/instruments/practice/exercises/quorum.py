@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing_extensions import override
 
 from composable_paxos import Accept, PaxosInstance, PeerID, Promise, Quorums
+from multipaxos.instruments.bugs.quorums import UncheckedQuorums
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders, Run
 from multipaxos.instruments.practice.solution import Solution, SolutionError
 
@@ -82,20 +83,12 @@ class Counting(PaxosInstance):
         return super().receive_promise(message)
 
 
-class Counted(Quorums):
-    """Quorums of any size, even an unsafe one."""
-
-    @override
-    def __post_init__(self) -> None:
-        """Skip validation."""
-
-
 def quorums(solution: Solution, acceptors: Collection[PeerID]) -> Quorums:
     """Return quorums of *acceptors* in the size that *solution* considers enough."""
     names = sorted(acceptors)
     sizes = [size for size in range(1, len(names) + 1) if _is_quorum(solution, names[:size], names)]
     size = min(sizes, default=len(names))
-    return Counted(acceptors=frozenset(names), promise_size=size, accept_size=size)
+    return UncheckedQuorums(acceptors=frozenset(names), promise_size=size, accept_size=size)
 
 
 HINT = "Find two quorums without a common server."
