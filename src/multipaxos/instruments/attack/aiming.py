@@ -16,10 +16,9 @@ from typing import TypeAlias
 from typing_extensions import override
 
 from multipaxos.instruments.attack.cluster import Cluster, Packet
-from multipaxos.instruments.attack.nemesis import WIRE_FAULTS, Nemesis
+from multipaxos.instruments.attack.nemesis import USUAL, WIRE_FAULTS, Nemesis, Tactic
 from multipaxos.instruments.attack.protocol import Body
 from multipaxos.instruments.attack.steps import Action, ScheduleStep
-from multipaxos.instruments.attack.tactics import USUAL, Tactic
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import between, draw_fault

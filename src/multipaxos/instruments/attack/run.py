@@ -12,13 +12,12 @@ from multipaxos.instruments.attack.cluster import Cluster
 from multipaxos.instruments.attack.consensus import Consensus, Leader, Log
 from multipaxos.instruments.attack.key_value import KeyValue
 from multipaxos.instruments.attack.lockstep import LockstepCluster
-from multipaxos.instruments.attack.nemesis import Nemesis
+from multipaxos.instruments.attack.nemesis import USUAL, Nemesis, draw_tactic
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import PROGRESS, Body, Violation
 from multipaxos.instruments.attack.real_time import RealTimeCluster
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
-from multipaxos.instruments.attack.tactics import USUAL, draw_tactic
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.random_source import RandomSource
 
