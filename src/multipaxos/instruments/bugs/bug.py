@@ -3,10 +3,17 @@
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import partial
 from typing import Any, TypeVar
 
 from composable_paxos import PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.invariants.names import (
+    LINEARIZABLE,
+    ONE_READER,
+    PROGRESS,
+    SAVED_BEFORE_SENT,
+)
 
 C = TypeVar("C", bound=type)
 
@@ -139,3 +146,23 @@ def _plug(culprit: Any) -> dict[str, Any]:
     if issubclass(culprit, PaxosInstance):
         return {"roles": culprit, "model": Model.ROLES}
     return {"quorums": culprit.of, "model": Model.ROLES}
+
+
+# Bugs of one kind are looked for in the same way.
+QUICK = ("brevity", "group-commit")
+"""These add many states, but no new way to win or lose a lease."""
+
+of_saving = partial(bug, bounds={"writes": 1}, shortest={SAVED_BEFORE_SENT: (1, 2)})
+of_leases = partial(
+    bug,
+    breaks=(ONE_READER, LINEARIZABLE),
+    master=True,
+    bounds={"writes": 0, "firings": 2},
+    unexplored=QUICK,
+)
+of_progress = partial(
+    bug,
+    breaks=(PROGRESS,),
+    not_explored="the explorer looks for bad states, but here the good state is never reached; "
+    "multipaxos simulate waits for it.",
+)

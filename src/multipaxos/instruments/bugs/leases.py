@@ -8,7 +8,7 @@ from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, NewMaster
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.kinds import of_leases
+from multipaxos.instruments.bugs.bug import of_leases
 from multipaxos.instruments.invariants.names import ONE_READER
 
 

@@ -6,8 +6,7 @@ from composable_paxos import LOWEST, Accept, Message, Prepare, ProposalID, Resol
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug
-from multipaxos.instruments.bugs.kinds import of_saving
+from multipaxos.instruments.bugs.bug import bug, of_saving
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     APPLIED_ONCE,

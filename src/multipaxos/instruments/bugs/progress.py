@@ -6,7 +6,7 @@ from composable_paxos import LOWEST, Prepare
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.kinds import of_progress
+from multipaxos.instruments.bugs.bug import of_progress
 
 
 @of_progress("no-retransmission", plan={"faults": "rough"})

@@ -6,8 +6,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead
 from multipaxos.chain.links import Chosen, Update
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug
-from multipaxos.instruments.bugs.kinds import QUICK
+from multipaxos.instruments.bugs.bug import QUICK, bug
 from multipaxos.instruments.invariants.names import LINEARIZABLE
 from multipaxos.machines.state_machine import apply_safely
 

@@ -6,7 +6,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.events import Refusal
-from multipaxos.instruments.bugs.kinds import of_leases, of_progress
+from multipaxos.instruments.bugs.bug import of_leases, of_progress
 from multipaxos.speed.heartbeats import Heartbeats, RenewLease
 
 _AT_REST = {"extra": ("heartbeats",), "focus": "rest", "founded": True, "seconds": 3.0, "rate": 2.0}

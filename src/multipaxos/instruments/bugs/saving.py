@@ -6,8 +6,7 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug
-from multipaxos.instruments.bugs.kinds import of_saving
+from multipaxos.instruments.bugs.bug import bug, of_saving
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 
 
