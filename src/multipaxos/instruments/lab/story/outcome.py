@@ -5,8 +5,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
-from multipaxos.instruments.lab.story.history import History
-from multipaxos.instruments.lab.story.scene import Scene
+from multipaxos.instruments.lab.story.scene import History, Scene
 from multipaxos.instruments.lab.story.words import VALUES, word_of
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.words.values import capitalized, phrase
