@@ -4,6 +4,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from operator import attrgetter
 
 from multipaxos.instruments.attack.protocol import (
     DEFINITE_ERRORS,
@@ -15,6 +16,7 @@ from multipaxos.instruments.attack.protocol import (
     shown,
 )
 from multipaxos.instruments.invariants.linearizability import (
+    UNTOLD,
     Operation,
     Status,
     find_violation,
@@ -22,6 +24,8 @@ from multipaxos.instruments.invariants.linearizability import (
 from multipaxos.machines.dictionary import Dictionary
 
 ALTERNATIVES_MAX = 4
+
+_returned = attrgetter("returned")
 
 
 @dataclass(slots=True, eq=False)
@@ -88,20 +92,16 @@ class Call:
 
     def operation(self) -> Operation:
         """Return it as an operation on our own dictionary."""
-        request, result = self.request, self.succeeded or self.status is not Status.OK
+        request, is_served = self.request, self.status is Status.OK
         read = None if self.leaves is None else canonical(self.leaves)
-        operation = Operation(
+        result = read if request["type"] == "read" else self.succeeded
+        return Operation(
             name=f"{self.client}/{request['msg_id']}",
             command=command_of(request),
             status=self.status,
+            result=result if is_served else UNTOLD,
             called_at=self.called,
-        )
-        if self.status is not Status.OK:
-            return operation
-        return replace(
-            operation,
-            result=read if request["type"] == "read" else result,
-            returned_at=self.returned,
+            returned_at=self.returned if is_served else math.inf,
         )
 
 
@@ -109,7 +109,7 @@ def anomaly_in(calls: Sequence[Call]) -> tuple[Call, str] | None:
     """Return the first call with an impossible reply, and why; or None. Raises UndecidedError."""
     if _is_linearizable(calls):
         return None
-    replies = sorted((call for call in calls if call.reply), key=lambda call: call.returned)
+    replies = sorted((call for call in calls if call.reply), key=_returned)
     first = bisect_left(replies, 1, key=lambda call: not _is_linearizable(_until(calls, call)))
     culprit = replies[first]
     others = [call for call in _until(calls, culprit) if call is not culprit]
@@ -173,10 +173,6 @@ def _could_hold(value: object, during: Call, others: Sequence[Call]) -> bool:
     request = {**during.request, "type": "read"}
     read = replace(during, request=request, reply={"type": "read_ok", "value": value})
     return _is_linearizable([*others, read])
-
-
-def _returned(call: Call) -> float:
-    return call.returned
 
 
 def _told(call: Call) -> str:
