@@ -1,10 +1,11 @@
 """Restarts that are wrong on purpose: a server forgets what it must remember."""
 
 from dataclasses import replace
+from typing import Any
 
 from typing_extensions import override
 
-from composable_paxos import LOWEST, AcceptorState, PaxosInstance, PeerID, Quorums
+from composable_paxos import LOWEST, PaxosInstance
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.invariants.names import (
@@ -34,12 +35,10 @@ class ForgetsItsPromise(PaxosInstance):
     Met: in storage layers designed for values, with no column for the promise.
     """
 
-    def __init__(
-        self, uid: PeerID, quorums: Quorums, state: AcceptorState, *, lowest_number: int = 1
-    ) -> None:
-        """Resume from *state*, without its promise."""
-        super().__init__(uid, quorums, state, lowest_number=lowest_number)
-        self.state = replace(state, promised_id=state.accepted_id)
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Resume from the saved state, without its promise."""
+        super().__init__(*arguments, **options)
+        self.state = replace(self.state, promised_id=self.state.accepted_id)
 
 
 @bug(
@@ -62,12 +61,10 @@ class ForgetsItsAcceptance(PaxosInstance):
     memory.
     """
 
-    def __init__(
-        self, uid: PeerID, quorums: Quorums, state: AcceptorState, *, lowest_number: int = 1
-    ) -> None:
-        """Resume from *state*, without its acceptance."""
-        super().__init__(uid, quorums, state, lowest_number=lowest_number)
-        self.state = replace(state, accepted_id=LOWEST, accepted_value=None)
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Resume from the saved state, without its acceptance."""
+        super().__init__(*arguments, **options)
+        self.state = replace(self.state, accepted_id=LOWEST, accepted_value=None)
 
 
 @bug(

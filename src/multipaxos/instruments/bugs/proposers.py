@@ -1,6 +1,7 @@
 """Proposers that are wrong on purpose."""
 
 from dataclasses import replace
+from typing import Any
 
 from typing_extensions import override
 
@@ -8,13 +9,10 @@ from composable_paxos import (
     LOWEST,
     Accept,
     Accepted,
-    AcceptorState,
     Nack,
     PaxosInstance,
-    PeerID,
     Prepare,
     Promise,
-    Quorums,
 )
 from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.invariants.names import (
@@ -94,11 +92,9 @@ class ForgetsItsNumbers(PaxosInstance):
     come from a clock that was set back.
     """
 
-    def __init__(
-        self, uid: PeerID, quorums: Quorums, state: AcceptorState, *, lowest_number: int = 1
-    ) -> None:
-        """Start with no number seen, whatever *state* has promised."""
-        super().__init__(uid, quorums, state, lowest_number=lowest_number)
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Start with no number seen, whatever the saved state has promised."""
+        super().__init__(*arguments, **options)
         self.highest_seen = LOWEST
 
     @override

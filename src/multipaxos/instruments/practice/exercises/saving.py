@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain
+from typing import Any
 
 from typing_extensions import override
 
@@ -12,10 +13,8 @@ from composable_paxos import (
     AcceptorState,
     Nack,
     PaxosInstance,
-    PeerID,
     Prepare,
     Promise,
-    Quorums,
 )
 from multipaxos.instruments.practice.acceptors import (
     A2,
@@ -126,12 +125,10 @@ class Saving(PaxosInstance):
 
     solution: Solution
 
-    def __init__(
-        self, uid: PeerID, quorums: Quorums, state: AcceptorState, *, lowest_number: int = 1
-    ) -> None:
+    def __init__(self, *arguments: Any, **options: Any) -> None:
         """Remember what is on the disk."""
-        super().__init__(uid, quorums, state, lowest_number=lowest_number)
-        self.memory = self.late = state
+        super().__init__(*arguments, **options)
+        self.memory = self.late = self.state
 
     @override
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
