@@ -185,8 +185,7 @@ def _words(event: TraceEvent) -> str:
     fields = event.fields
     match event.kind:
         case "resolved" | "learned":
-            told_by = fields.get("told_by")
-            how = how_resolved(fields) if told_by is None else f"told by {printable(told_by)}"
+            how = how_resolved(fields)
             return f"link {fields['instance']} = {describe_link(fields['link'])}  ({how})"
         case "refused" | "datagram refused":
             return EVENTS[event.kind].line(fields)

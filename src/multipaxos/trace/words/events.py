@@ -179,7 +179,9 @@ def describe_strange_datagram(fields: Fields) -> str:
 
 
 def how_resolved(fields: Fields) -> str:
-    """Describe how the server of a ``resolved`` event learned what was chosen."""
+    """Describe how the server of a ``resolved`` or ``learned`` event knows what was chosen."""
+    if "told_by" in fields:
+        return f"told by {name(fields['told_by'])}"
     if fields["acceptors"]:
         return f"accepted by {', '.join(printable(str(uid)) for uid in fields['acceptors'])}"
     # A server that is told that the proposal it accepted was chosen counts no votes.
@@ -260,11 +262,6 @@ def _brief_link(fields: Fields) -> str:
 def _resolved(fields: Fields) -> str:
     known = f"link {fields['instance']} is {decided(fields['link'])}"
     return f"learns that {known}, {how_resolved(fields)}"
-
-
-def _learned(fields: Fields) -> str:
-    known = f"link {fields['instance']} is {decided(fields['link'])}"
-    return f"learns that {known}, told by {name(fields['told_by'])}"
 
 
 def _caught_up(fields: Fields) -> str:
@@ -388,7 +385,7 @@ EVENTS: Mapping[str, Words] = {
     ),
     "chosen": Words(line=choice, sentence=lambda _, fields: f"{capitalized(choice(fields))}."),
     "resolved": Words(line=_resolved, note=_brief_link),
-    "learned": Words(line=_learned, note=_brief_link),
+    "learned": Words(line=_resolved, note=_brief_link),
     "caught up": Words(line=_caught_up, note=lambda fields: f"skips to link {fields['instance']}"),
     "round lost": Words(
         line=lambda fields: f"gives up {number(fields['proposal_id'])}: too many refuse it",
