@@ -49,7 +49,7 @@ def test_each_link_has_the_quorums_of_its_members(events: list[TraceEvent]) -> N
     added, removed = changed
     assert isinstance(removed, int)
 
-    quorums = QuorumsByLink(events, ABCD)
+    quorums = QuorumsByLink(events)
 
     assert added == 1
     assert quorums.of(0).promise_size == quorums.of(0).accept_size == len("ABC")
@@ -60,7 +60,7 @@ def test_each_link_has_the_quorums_of_its_members(events: list[TraceEvent]) -> N
 
 def test_a_trace_without_members_has_the_quorums_of_its_header() -> None:
     """So had all chains once."""
-    assert QuorumsByLink([], ABCD).of(0) == QuorumsByLink([], ABCD).of(7) == ABCD
+    assert QuorumsByLink([], "ABCD").of(0) == QuorumsByLink([], "ABCD").of(7) == ABCD
 
 
 def test_traces_are_checked_by_the_members_of_each_link(

@@ -2,13 +2,11 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from composable_paxos import Quorums
+from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.plain import voters_in
-
-if TYPE_CHECKING:
-    from multipaxos.trace.events import TraceEvent
 
 
 def told_quorums(quorums: Quorums) -> Mapping[str, object]:
@@ -32,11 +30,6 @@ def quorums_of(header: Mapping[str, Any]) -> Quorums:
             raise ValueError("quorums must be two sizes: for promises and for acceptances")
 
 
-def largest_quorums(headers: Iterable[Mapping[str, Any]]) -> Quorums:
-    """Return the quorums of the largest cluster in *headers*: some servers may know fewer."""
-    return quorums_of(max(headers, key=lambda header: len(header["servers"])))
-
-
 class QuorumsByLink:
     """
     The quorums of each link of a traced chain.
@@ -47,10 +40,12 @@ class QuorumsByLink:
     *tells_members* says whether the traced servers record their members in the chain.
     """
 
-    def __init__(self, events: Sequence["TraceEvent"], usual: Quorums) -> None:
-        """Scan all *events*; *usual* are the quorums stated in the headers."""
-        self._usual = usual
-        headers = (event.fields for event in events if event.kind == "trace")
+    def __init__(self, events: Sequence[TraceEvent], servers: Sequence[str] = ()) -> None:
+        """Scan all *events*. If they have no header, a majority of *servers* is a quorum."""
+        headers = [event.fields for event in events if event.kind == "trace"]
+        # Some servers may know fewer than all.
+        largest = max(headers, key=lambda header: len(header["servers"]), default=None)
+        usual = self._usual = quorums_of(largest) if largest else Quorums.majority(servers)
         has_sizes = any("quorums" in header["about"] for header in headers)
         self._sizes = (usual.promise_size, usual.accept_size) if has_sizes else (0, 0)
         known: dict[int, Quorums] = {}
@@ -91,7 +86,7 @@ def _all_of(voters: Iterable[str]) -> Quorums:
     return Quorums(acceptors=everybody, promise_size=size, accept_size=size)
 
 
-def _tells_of_founding_by_all(event: "TraceEvent") -> bool:
+def _tells_of_founding_by_all(event: TraceEvent) -> bool:
     """Return whether *event* is from a version that needs all servers' votes to found a chain."""
     message = event.fields.get("message")
     return isinstance(message, Mapping) and bool(message.get("release"))

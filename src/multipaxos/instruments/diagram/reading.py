@@ -7,7 +7,7 @@ from pathlib import Path
 
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.file import read_trace
-from multipaxos.trace.quorums import QuorumsByLink, largest_quorums
+from multipaxos.trace.quorums import QuorumsByLink
 from multipaxos.trace.schema import TraceError
 
 CHOICES_MAX = 16
@@ -27,11 +27,9 @@ def read_traces(paths: Sequence[Path]) -> list[TraceEvent]:
     that cannot be merged, and OSError for an unreadable file.
     """
     traces = [list(read_trace(path)) for path in paths]
-    if len(traces) == 1:
-        (events,) = traces
-    else:
+    if len(traces) > 1:
         _check_mergeable(paths, traces)
-        events = list(merge(*traces, key=attrgetter("seconds")))
+    events = list(merge(*traces, key=attrgetter("seconds")))
     return list(with_choices(events))
 
 
@@ -61,8 +59,7 @@ def with_missing_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
     A second value for one link is added too, since that is the violation a reader should see.
     """
     reported = {_proposal(event) for event in events if event.kind == "chosen"}
-    usual = largest_quorums(event.fields for event in events if event.kind == "trace")
-    quorums = QuorumsByLink(events, usual)
+    quorums = QuorumsByLink(events)
     values: dict[object, list[object]] = {}
     votes: dict[object, set[str]] = {}
     for event in events:

@@ -4,13 +4,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from composable_paxos import Quorums
 from multipaxos.instruments.diagram.index import servers_of
 from multipaxos.instruments.lab.explain.ballots import Ballot, Ballots, rank
 from multipaxos.instruments.lab.explain.bug_rules import bug_of
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.plain import master_in
-from multipaxos.trace.quorums import QuorumsByLink, largest_quorums
+from multipaxos.trace.quorums import QuorumsByLink
 from multipaxos.trace.words.values import NOTHING
 
 LINKS_KEPT = 4
@@ -146,9 +145,7 @@ class ClusterState:
         self.bug = next((bug for header in headers if (bug := bug_of(header)) is not None), None)
         self.uids = tuple(named) or servers_of((), events)[:LARGEST_CLUSTER]
         # A part of a trace that names nobody has no votes to count either.
-        voters = self.uids or ("nobody",)
-        usual = largest_quorums(headers) if headers else Quorums.majority(voters)
-        self.quorums = QuorumsByLink(events, usual)
+        self.quorums = QuorumsByLink(events, self.uids or ("nobody",))
         used = [header["about"].get("strategies") for header in headers]
         self.strategies = next((given for given in used if isinstance(given, list)), None)
         settings = [header["about"].get("settings") for header in headers]
