@@ -233,7 +233,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A run: <instruments.lab.play.EVENTS_MAX> events, computed in "
             "<instruments.lab.play.PLAY_SECONDS_MAX> s. I11 is checked for up to "
-            "<instruments.lab.linearizability.CALLS_MAX> requests."
+            "<instruments.lab.play.CALLS_MAX> requests."
         ),
         "A trace: <instruments.lab.trace_files.EVENTS_MAX> events.",
         (

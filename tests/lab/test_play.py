@@ -7,8 +7,7 @@ import pytest
 import multipaxos.instruments.lab.play as playing
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS, STEPS_ALLOWED
 from multipaxos.instruments.lab.forking import fork
-from multipaxos.instruments.lab.linearizability import CALLS_MAX
-from multipaxos.instruments.lab.play import PLAY_SECONDS_MAX, ScriptError, play
+from multipaxos.instruments.lab.play import CALLS_MAX, PLAY_SECONDS_MAX, ScriptError, play
 from multipaxos.instruments.lab.run import run_of
 
 AUTOMATIC = """\

@@ -1,16 +1,25 @@
-"""Play a script, within limits on its length and running time."""
+"""Play a script, within limits on its length and running time, and check its clients' calls."""
 
+import math
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from multipaxos.errors import MultipaxosError
+from multipaxos.instruments.invariants.linearizability import (
+    Operation,
+    UndecidedError,
+    check_linearizable,
+)
+from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS, STEPS_ALLOWED
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.lab.linearizability import check_at_the_end
 from multipaxos.instruments.simulation.clock import TooManyStepsError
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of, script_in
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
+from multipaxos.instruments.simulation.workloads.clients import history_of
 from multipaxos.trace import printable
 from multipaxos.trace.words.values import clipped
 
@@ -19,6 +28,8 @@ LINE_LENGTH_MAX = 2_000
 EVENTS_MAX = 30_000
 STEPS_MAX = 60_000
 PLAY_SECONDS_MAX = 15.0
+CALLS_MAX = 60
+"""Maximum calls to check; the search could take too long for more."""
 SHOWN_LENGTH_MAX = 60
 SHORTEN = "Let less time pass, or less happen; `multipaxos simulate` plays longer ones"
 OFFSTAGE = "  # offstage"
@@ -89,11 +100,6 @@ def go_on(played: Played, command: str) -> Played:
     return Played(script=script, lines=(*played.lines, line), stage=played.stage)
 
 
-def with_calls_checked(played: Played) -> Played:
-    """Check the finished run *played* for linearizability, and return it."""
-    return replace(played, judged=check_at_the_end(played.stage.cluster))
-
-
 def read_lines(script: str) -> tuple[Line, ...]:
     """Return the commands of *script*, up to its golden trace. Raises ScriptError."""
     if len(script) > LINES_MAX * LINE_LENGTH_MAX:
@@ -146,3 +152,40 @@ def _check_length(stage: Stage, clock: Callable[[], float], ends_at: float) -> N
 def _refused(line: Line, why: object) -> ScriptError:
     shown = clipped(printable(line.command), SHOWN_LENGTH_MAX)
     return ScriptError(f"line {line.number}, {shown}: {why}")
+
+
+def with_calls_checked(played: Played) -> Played:
+    """Check the finished run *played* for linearizability (I11) if possible, and return it."""
+    cluster = played.stage.cluster
+    left_out = {PROGRESS, LINEARIZABLE}  # A finite run cannot show liveness.
+    if cluster.audit is None:
+        left_out.add(STEPS_ALLOWED)
+    if len(cluster.calls) <= CALLS_MAX:
+        with suppress(UndecidedError):
+            history = _in_order_of_events(cluster)
+            cluster.invariants.run_check(lambda: check_linearizable(history, cluster.machine))
+            left_out.remove(LINEARIZABLE)
+    return replace(played, judged=[name for name in NAMES if name not in left_out])
+
+
+def _in_order_of_events(cluster: SimulatedCluster) -> list[Operation]:
+    """
+    Return the clients' history, with trace indexes as times.
+
+    With manual delivery no virtual time passes, so all calls would seem to overlap.
+    """
+    called: dict[object, float] = {}
+    returned: dict[object, float] = {}
+    for place, event in enumerate(cluster.trace.events):
+        if event.kind == "called":
+            called.setdefault(event.fields["request"], place)
+        elif event.kind == "returned":
+            returned.setdefault(event.fields["request"], place)
+    return [
+        replace(
+            operation,
+            called_at=called[operation.name],
+            returned_at=returned.get(operation.name, math.inf),
+        )
+        for operation in history_of(cluster)
+    ]
