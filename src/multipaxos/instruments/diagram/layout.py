@@ -57,9 +57,7 @@ def lay_out(scene: Scene, *, width: int) -> Layout:
     first = gutter + 1 + client_gap * len(shown)
     columns = {name: gutter + 1 + client_gap * place for place, name in enumerate(shown)}
     heads = {column: name for name, column in columns.items()}
-    by_client = dict.fromkeys(clients, gutter + 1) if shares else {}
-    if not shares:
-        by_client = {client: columns[brief_name(client)] for client in clients}
+    by_client = {client: columns[SHARED if shares else brief_name(client)] for client in clients}
     by_server = {
         uid: first + round(place * (width - 2 - first) / gaps) for place, uid in enumerate(servers)
     }

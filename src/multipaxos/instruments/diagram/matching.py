@@ -55,11 +55,10 @@ def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
     """
     under_way: dict[_Key, deque[_Copy]] = {}
     departures: dict[_Key, int] = {}
-    shown: list[TraceEvent] = []
+    shown = list(events)
     matched: list[Transmission] = []
     early: dict[_Key, tuple[float, int]] = {}
-    for place, event in enumerate(events):
-        shown.append(event)
+    for place, event in enumerate(shown):
         match event.kind:
             case "sent":
                 key = _key(event.fields)
@@ -80,8 +79,6 @@ def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
                     early[key] = (event.seconds, len(matched))
                 taken = waiting.popleft() if waiting else None
                 matched.append(_transmission(event, taken, ended=place))
-            case _:
-                pass
     left = sorted(copy for copies in under_way.values() for copy in copies)
     matched += [_transmission(shown[copy.place], copy, ended=None) for copy in left]
     return matched
