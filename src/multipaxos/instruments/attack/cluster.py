@@ -127,8 +127,8 @@ class Cluster(ABC):
         for node in self.nodes.values():
             self._stop(node)
 
-    def freeze(self, name: str, *, frozen: bool) -> None:  # noqa: B027 - optional
-        """Stop or continue the node *name*. In lockstep it does nothing unless it is fed."""
+    def note(self, event: Event) -> None:  # noqa: B027 - optional
+        """Note a partition, or a pause. In lockstep only the steps count: a replay has neither."""
 
     @property
     def up(self) -> list[str]:

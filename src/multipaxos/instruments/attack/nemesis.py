@@ -8,7 +8,6 @@ are all drawn independently mostly get in each other's way, so each run follows 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Literal
 
 from multipaxos.instruments.attack.cluster import Cluster, Packet
 from multipaxos.instruments.attack.protocol import ATTACK, Message
@@ -259,7 +258,8 @@ class Nemesis:
         blocked = {pair: None for pairs in self._cuts.values() for pair in pairs}
         wires = self.scheduler.network.wires
         if blocked != wires.blocked:
-            self._note("wires", text=wires_in_words(list(blocked), self._names))
+            words = wires_in_words(list(blocked), self._names)
+            self._cluster.note(Event("wires", self.scheduler.time.now, text=words))
         wires.blocked = blocked
 
     def _pause(self, fault: Fault) -> None:
@@ -267,21 +267,12 @@ class Nemesis:
         gate = self.scheduler.gates[name]
         if not gate.closed:
             gate.closed = True
-            self._cluster.freeze(name, frozen=True)
-            self._note("pause", name)
+            self._cluster.note(Event("pause", self.scheduler.time.now, name))
             self.scheduler.time.call_later(fault.seconds, partial(self._resume, name))
 
     def _resume(self, name: str) -> None:
-        self._cluster.freeze(name, frozen=False)
-        self._note("resume", name)
+        self._cluster.note(Event("resume", self.scheduler.time.now, name))
         self.scheduler.gates[name].open()
-
-    def _note(
-        self, kind: Literal["wires", "pause", "resume"], node: str = "", text: str = ""
-    ) -> None:
-        # In lockstep only the steps count: a replay has neither partitions nor pauses.
-        if not self._cluster.is_lockstep:
-            self._cluster.events.append(Event(kind, self.scheduler.time.now, node, text=text))
 
     # -- crashes -----------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from typing_extensions import override
 from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, init_line, initialize
 from multipaxos.instruments.attack.process import Process, Program
 from multipaxos.instruments.attack.protocol import STUCK, Message, Violation
-from multipaxos.instruments.attack.steps import Setup
+from multipaxos.instruments.attack.steps import Event, Setup
 
 POLL_SECONDS = 0.002
 BACKLOG_MAX = 50_000
@@ -66,10 +66,12 @@ class RealTimeCluster(Cluster):
         return self.time.now < limit
 
     @override
-    def freeze(self, name: str, *, frozen: bool) -> None:
-        process = self.nodes[name].process
-        assert process is not None
-        process.freeze(frozen=frozen)
+    def note(self, event: Event) -> None:
+        self.events.append(event)
+        if event.node:
+            process = self.nodes[event.node].process
+            assert process is not None
+            process.freeze(frozen=event.kind == "pause")
 
     @override
     def _feed(self, node: Node, message: Message) -> None:
