@@ -202,11 +202,7 @@ class Workload:
     def election(self) -> list["Turn"]:
         """Return a candidate that polls, or one that waits in a block."""
         election: AsyncElection = self._make(AsyncElection, key="leader")
-
-        def campaign(timeout_seconds: float | None) -> Awaitable[int | None]:
-            return election.campaign(timeout_seconds=timeout_seconds)
-
-        poll = partial(self._poll, "leader", campaign, election.resign)
+        poll = partial(self._poll, "leader", election.campaign, election.resign)
         return [self._rng.choice((poll, partial(self._hold_in_block, election)))]
 
     def semaphore(self) -> list["Turn"]:
@@ -294,7 +290,7 @@ class Workload:
     async def _poll(
         self,
         name: str,
-        acquire: Callable[[float | None], Awaitable[int | None]],
+        acquire: Callable[..., Awaitable[int | None]],
         release: Callable[[], Awaitable[object]],
         **options: float,
     ) -> None:
@@ -320,13 +316,11 @@ class Workload:
                 claim.trusts = lambda: False
                 await release()
 
-    async def _try(
-        self, wait: Callable[[float | None], Awaitable[Any]], seconds: float | None
-    ) -> Any:
+    async def _try(self, wait: Callable[..., Awaitable[Any]], seconds: float | None) -> Any:
         """Return the result of a *wait* for so many *seconds*. Only a single attempt may raise."""
         asked_at = self._checker.now
         try:
-            result = await wait(seconds)
+            result = await wait(timeout_seconds=seconds)
         except MultipaxosError as error:
             if seconds != 0 or not is_outage(error):
                 raise
