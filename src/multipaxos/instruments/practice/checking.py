@@ -13,11 +13,15 @@ from typing_extensions import override
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import find_exercise
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
-from multipaxos.instruments.practice.lines import last_statements
 from multipaxos.instruments.practice.narration import story_of_script, story_of_votes
 from multipaxos.instruments.practice.orders import play_orders
 from multipaxos.instruments.practice.runs import Harm, play_run, replay
-from multipaxos.instruments.practice.solution import Solution, SolutionError, UnwrittenError
+from multipaxos.instruments.practice.solution import (
+    Solution,
+    SolutionError,
+    UnwrittenError,
+    last_statements,
+)
 from multipaxos.instruments.practice.tampering import Untouched
 from multipaxos.instruments.practice.words import in_words
 from multipaxos.instruments.practice.yours import read_solution

@@ -1,5 +1,6 @@
-"""Load and call a reader's solution, and turn its errors into messages."""
+"""Load and call a reader's solution, and find the lines that gave an answer or an error."""
 
+import ast
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Sequence
@@ -13,6 +14,7 @@ from multipaxos.instruments.simulation.stage import BadCommandError
 from multipaxos.trace import printable
 
 SAID_LENGTH_MAX = 200
+STATEMENTS_SHOWN_MAX = 4
 MODULE = "multipaxos_solution"
 
 
@@ -163,3 +165,43 @@ def is_duration(value: object) -> bool:
 
 def _shown(value: object) -> str:
     return printable(repr(value), length_max=SAID_LENGTH_MAX)
+
+
+def last_statements(solution: Solution, call: Callable[[], object]) -> dict[int, str]:
+    """
+    Return the last statements of *solution* that *call* executes: their text, by line number.
+
+    They come from the last function that it asks, or from both if it asks just two.
+    """
+    asked: list[list[int]] = []
+    starts = _statement_starts(solution.source)
+
+    def trace(frame: FrameType, event: str, _: object) -> Any:
+        if frame.f_code.co_filename != solution.filename:
+            return None
+        if event == "call" and frame.f_back and frame.f_back.f_code is Solution.ask.__code__:
+            asked.append([])
+        elif event == "line" and asked and frame.f_lineno in starts:
+            asked[-1].append(starts[frame.f_lineno])
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        call()
+    finally:
+        sys.settrace(before)
+    executed = [line for lines in (asked[-1:] if asked[2:] else asked) for line in lines]
+    newest = list(dict.fromkeys(reversed(executed)))[:STATEMENTS_SHOWN_MAX]
+    texts = solution.source.split("\n")
+    return {number: texts[number - 1] for number in sorted(newest)}
+
+
+def _statement_starts(source: str) -> dict[int, int]:
+    """Return, for each line, the first line of the innermost statement that it belongs to."""
+    starts = {}
+    for node in ast.walk(ast.parse(source)):  # Outer statements come first.
+        if isinstance(node, ast.stmt):
+            for line in range(node.lineno, (node.end_lineno or node.lineno) + 1):
+                starts[line] = node.lineno
+    return starts
