@@ -160,7 +160,7 @@ def test_a_scan_finds_what_links_add_in_between() -> None:
     reader.pass_turns(ORDER_SECONDS)
 
     assert reader.clock.getDelayedCalls() == []
-    assert reader.log.on_link is None
+    assert reader.log.followers == ()
 
 
 def test_an_outgrown_key_order_is_rebuilt() -> None:

@@ -27,6 +27,8 @@ CHARACTERS_MAX = 16 * 2**20
 WORDS_PER_CHANGE = 8
 """A long command, such as MSET or a pipeline, counts as one change for this many words."""
 
+Follower: TypeAlias = Callable[[Changes | Applied, Collection[str] | None], None]
+"""Gets each link or jump past links, and the keys that it names; None if any may have changed."""
 Wake: TypeAlias = Callable[[int, int], None]
 """Gets the number of a link's first change, and how many watchers that link wakes."""
 
@@ -69,7 +71,8 @@ class ChangeLog:
 
     A link's changes are computed lazily. State: the changes, numbered from this server's start; the
     links *applied* but not yet examined, and their size; the position after which no change is
-    missing (*complete_after*); the listeners and wake-up callbacks; whether the log is closed.
+    missing (*complete_after*); the *followers*, listeners and wake-up callbacks; whether the log
+    is closed.
     """
 
     def __init__(self, instance: int, free: Callable[[State], None] = lambda _: None) -> None:
@@ -83,10 +86,7 @@ class ChangeLog:
         self._characters = 0
         self._wake: dict[str | None, dict[object, Wake]] = {}
         self._listeners: dict[object, Callable[[Changes], None]] = {}
-        self.on_link: Callable[[Collection[str] | None], None] | None = None
-        """If set, it gets the keys that each link names, or None if any may have changed."""
-        self.on_news: Callable[[Changes | Applied, Collection[str] | None], None] | None = None
-        """If set, it gets each link itself too, and each jump past links."""
+        self.followers: tuple[Follower, ...] = ()
         self.is_closed = False
 
     def take(self, news: Changes | Applied) -> None:
@@ -94,10 +94,8 @@ class ChangeLog:
         keys = news.keys
         if keys is None and isinstance(news, Applied):
             keys = news.machine.keys_of_all(news.commands)
-        if self.on_link is not None:
-            self.on_link(keys)
-        if self.on_news is not None:
-            self.on_news(news, keys)
+        for follower in self.followers:
+            follower(news, keys)
         if keys is None and isinstance(news, Applied) and _is_large(news.before):
             self._free(news.before)
             if not self._listeners:  # Watchers would get a gap after all the work.

@@ -1,7 +1,6 @@
 """Reads that look at all keys, answered by the server that is asked."""
 
 from collections.abc import Callable, Collection
-from functools import partial
 from typing import Any
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
@@ -111,15 +110,16 @@ class LongReads:
         self._letting_go.set(self._clock, ORDER_SECONDS, self._let_go)
         if self._order is None:
             self._order = ScanOrder(state)
-            self._change_log.on_link = partial(self._add_keys, self._order)
+            self._change_log.followers = (self._add_keys, *self._change_log.followers)
         return self._order
 
-    def _add_keys(self, order: ScanOrder, keys: Collection[str] | None) -> None:
-        if keys is not None:
-            order.add(keys)
-        if keys is None or order.is_outgrown:
+    def _add_keys(self, _news: object, keys: Collection[str] | None) -> None:
+        assert self._order is not None, "it follows the links only while it keeps an order"
+        self._order.add(keys or ())
+        if keys is None or self._order.is_outgrown:
             self._let_go()
 
     def _let_go(self) -> None:
-        self._order = self._change_log.on_link = None
+        log, self._order = self._change_log, None
+        log.followers = tuple(each for each in log.followers if each != self._add_keys)
         self._letting_go.cancel()

@@ -117,7 +117,7 @@ class PortContext:
         """From now on, tell waiters and subscribers of links; end them if the server is cut off."""
         if self._contact is None:
             self._contact = Timeout()
-            self.service.change_log.on_news = self._hear
+            self.service.change_log.followers += (self._hear,)
             self._check_contact(self._contact, 0)
 
     def _hear(self, news: Changes | Applied, keys: Collection[str] | None) -> None:
