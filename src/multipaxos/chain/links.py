@@ -57,8 +57,8 @@ class Update:
     command: Command
     since: int
 
-    client = property(attrgetter("request_id.client"))
-    sequence = property(attrgetter("request_id.sequence"))
+    client = property(lambda self: self.request_id.client)
+    sequence = property(lambda self: self.request_id.sequence)
 
     @property
     def characters(self) -> int:
