@@ -100,6 +100,22 @@ def test_a_tied_key_follows_an_anchor_that_came_back_in_time(master: bool) -> No
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
 
 
+@pytest.mark.parametrize("master", [False, True])
+def test_one_removal_follows_another_at_once(master: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When more keys expire at the same instant than one link removes."""
+    monkeypatch.setattr(expiry, "REMOVED_TOGETHER", 1)
+    cluster = running(master=master)
+    ask(cluster, "A", "SET anchor x EX 60")
+    for key in "abc":
+        ask(cluster, "A", f"SET {key} 1")
+        ask(cluster, "A", f"TIE {key} anchor 1")
+
+    ask(cluster, "A", "DEL anchor")
+    cluster.run_for(0.2)
+
+    assert removals(cluster) == [(EXPIRED, key) for key in "abc"]
+
+
 def test_a_server_forgets_the_ties_of_its_last_anchor() -> None:
     """Or each session that ends would leave the names of its keys in memory."""
     cluster = running()
@@ -144,7 +160,7 @@ def test_links_record_the_time_while_keys_can_expire() -> None:
     cluster = running()
     ask(cluster, "A", "SET a 1 EX 60")
     cluster.run_for(40.0)
-    assert len(removals(cluster)) == 5
+    assert len(removals(cluster)) == 6  # After 1, 2, 4, 8, 10 and 10 seconds.
     for uid in "ABC":
         cluster.crash(uid)
         cluster.restart(uid)

@@ -261,6 +261,8 @@ class Expiring(BaseReplicatedValue):
             return
         left_seconds = (first - super().time_to_read_at() - self._passed()) / SECOND
         delay_seconds = max(0.0, left_seconds) * (1 + self.settings.clock_rate_error)
+        if self._removal in self.queue:
+            self._awaited = None  # Its link may leave keys with the same expiry time.
         if self._removal in self.queue or not self._leads():
             delay_seconds += self.settings.retransmit_seconds
         silence_seconds = self._silence_seconds() * (1 + self.settings.clock_rate_error)
