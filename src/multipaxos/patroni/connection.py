@@ -18,7 +18,7 @@ STOPPING_SHARE = 0.3
 """The share of a call while Patroni shuts down: enough for a new master to take over."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)  # The repr of connect shows the password.
 class Connection:
     """
     A client that connects on first use, and that Patroni's threads use in turn.
