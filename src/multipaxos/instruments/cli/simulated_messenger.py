@@ -49,7 +49,7 @@ class SocketlessMessenger(PeerMessenger):
         super().__init__(
             Config(cluster=replica.membership.cluster, servers=servers),
             replica.uid,
-            self._arrived.extend,
+            lambda *envelopes: self._arrived.extend(envelopes),
             lambda _reason, _address: None,
             position=lambda: (replica.chain_id, replica.instance),
             ask=ask,
