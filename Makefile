@@ -61,7 +61,7 @@ check: format-check lint layers  ## run all checks below; the first failures sho
 	@# The shortest come last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
 		$(MAKE) --no-print-directory --jobs=4 --output-sync=target \
-		live-1 live-2 others simulated attacks browser coverage teaching-1 teaching-2 types
+		live-1 live-2 others simulated attacks browser coverage types teaching-1 teaching-2
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
 format: test-venv  ## format the code and apply the linter's fixes
