@@ -243,23 +243,46 @@ def test_a_signal_spares_children_that_have_left_the_group(start: Start) -> None
     assert end_of(wrapper)[0] == 128 + signal.SIGUSR1
 
 
-def test_ctrl_c_between_fork_and_exec_ends_the_command(start: Start, tmp_path: Path) -> None:
-    """It is no error of the watchdog, whose fork still runs Python at that moment."""
-    hasty = tmp_path / "hasty.py"
-    hasty.write_text(
-        "import os, runpy\n"
-        "os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), 2))\n"
+def with_odd_watchdog(directory: Path, code: str) -> dict[str, str]:
+    """Return an environment in which the watchdog runs *code* first."""
+    odd = directory / "odd.py"
+    odd.write_text(
+        f"import os, runpy, sys\n{code}\n"
         f"runpy.run_path({watchdog.__file__!r}, run_name='__main__')\n"
     )
-    (tmp_path / "sitecustomize.py").write_text(
-        f"from multipaxos.cli import watchdog; watchdog.__file__ = {str(hasty)!r}"
+    (directory / "sitecustomize.py").write_text(
+        f"from multipaxos.cli import watchdog; watchdog.__file__ = {str(odd)!r}"
     )
-    heeding = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
-    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
+    return {**os.environ, "PYTHONPATH": str(directory)}
 
-    wrapper = start("hasty", "echo ran", env=environment, preexec_fn=heeding)
+
+def test_ctrl_c_between_fork_and_exec_ends_the_command(start: Start, tmp_path: Path) -> None:
+    """It is no error of the watchdog, whose fork still runs Python at that moment."""
+    code = "os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), 2))"
+    heeding = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
+
+    wrapper = start("hasty", "echo ran", env=with_odd_watchdog(tmp_path, code), preexec_fn=heeding)
 
     assert end_of(wrapper) == (128 + signal.SIGINT, "", "")
+
+
+@pytest.mark.usefixtures("unforked")
+def test_the_command_begins_only_after_the_watchdog_has_left_its_group(
+    start: Start, tmp_path: Path
+) -> None:
+    """Or a SIGKILL to the group would leave nobody to end a daemon that it has started."""
+    code = (
+        "def setsid(leave=os.setsid):\n"
+        "    (child,) = sys._getframe(1).f_locals['self'].family.look()\n"
+        "    print(os.path.samefile(f'/proc/{child}/exe', '/proc/self/exe'), flush=True)\n"
+        "    leave()\n"
+        "os.setsid = setsid"
+    )
+
+    wrapper = start("late", "read line; echo ran", env=with_odd_watchdog(tmp_path, code))
+
+    assert line_of(wrapper) == "True"
+    assert end_of(wrapper) == (0, "ran\n", "")
 
 
 @pytest.mark.parametrize("fault", ["killed", "job killed", "paused", "revoked", "watchdog killed"])

@@ -27,9 +27,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 POLL_SECONDS = 0.02
 FLUSHING_SECONDS = 0.5
@@ -153,7 +151,8 @@ class Watchdog:
     """
     Runs one command for the wrapper at the other end of *line*.
 
-    State: when to *stop* the command; its *process*, whether that *is stopped*, and its *family*.
+    State: when to *stop* the command; its *pid* and exit *code*, whether it *is stopped*, and its
+    *family*.
     """
 
     def __init__(self, line: socket.socket) -> None:
@@ -168,6 +167,7 @@ class Watchdog:
             sys.exit()  # The wrapper is gone.
         self.stop_at: float = self.first["stop_at"]
         self.is_job = _is_job_of_a_shell(self.wrapper, self.first["caller"])
+        self.code: int | None = None
         self.is_stopped = False
         self._look_at = 0.0
 
@@ -177,21 +177,18 @@ class Watchdog:
             if self._now() >= self.stop_at:
                 self._answer(code=None)
                 return
-            self.process = self._spawn(self.first["path"], self.first["command"])
+            self.pid = self._spawn()
         except OSError as error:
             self._answer(code=None, errno=error.errno)
             return
-        os.setsid()
-        for number in signal.sigpending() & set(ENDING):  # The group got it before the command ran.
-            os.kill(self.process.pid, number)
-        self.family.head = {self.process.pid: self.first["path"]}
-        self._answer(pid=self.process.pid)
-        while self.process.returncode is None and self._now() < self.stop_at:
+        self.family.head = {self.pid: self.first["path"]}
+        self._answer(pid=self.pid)
+        while self.code is None and self._now() < self.stop_at:
             if self._now() >= self._look_at:
                 self._look()
             self._take_orders()
             self._reap()
-        code = self.process.returncode
+        code = self.code
         if code is None:
             self._end_all("has ended {}, because it could not keep the lock.")
         elif not self.first["leaves_running"]:
@@ -199,19 +196,43 @@ class Watchdog:
         self.family.tie([])
         self._answer(code=code)
 
-    def _spawn(self, path: str, command: list[str]) -> subprocess.Popen[Any]:
+    def _spawn(self) -> int:
+        """Fork the command, and let it run once a SIGKILL to its group cannot hit this process."""
+        ours, its = socket.socketpair()
+        if not (pid := os.fork()):
+            try:
+                ours.close()
+                if its.recv(1):
+                    self._execute(self.first["path"], self.first["command"])
+            except OSError as error:
+                its.sendall(str(error.errno).encode())
+            finally:
+                os._exit(1)
+        its.close()
+        os.setsid()
+        for number in signal.sigpending() & set(ENDING):  # The group got it before the command ran.
+            os.kill(pid, number)
+        with ours:
+            ours.sendall(b"!")
+            if failure := ours.recv(16):
+                raise OSError(int(failure), "the command cannot be executed")
+        return pid
+
+    def _execute(self, path: str, command: list[str]) -> None:
+        """Become the command, with the caller's environment and signals."""
         for name, value in self.first["environment"].items():
             os.unsetenv(name) if value is None else os.putenv(name, value)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl+C may come between fork and exec.
-        masking = partial(signal.pthread_sigmask, signal.SIG_SETMASK, self.first["mask"])
-        start = partial(subprocess.Popen, close_fds=False, preexec_fn=masking)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them.
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, self.first["mask"])
         try:
-            return start(command, executable=path)
+            os.execv(path, command)  # noqa: S606 - the caller's command
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
-        return start(["/bin/sh", path, *command[1:]])  # A script without "#!".
+        os.execv("/bin/sh", ["/bin/sh", path, *command[1:]])  # noqa: S606 - a script without "#!"
 
     def _look(self) -> None:
         began_at = self._now()
@@ -237,9 +258,9 @@ class Watchdog:
         return numbers
 
     def _pass_on(self, number: int, *, is_for_group: bool) -> None:
-        pid = self.process.pid
+        pid = self.pid
         self._reap()
-        if self.process.returncode is not None:
+        if self.code is not None:
             return
         group = os.getpgid(pid)
         if not is_for_group:
@@ -256,7 +277,7 @@ class Watchdog:
         """Note what has become of the children; return whether any is left."""
         with suppress(ChildProcessError):
             while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED))[0]:
-                if found[0] == self.process.pid:
+                if found[0] == self.pid:
                     self._note(found[1])
             return True
         return False
@@ -264,7 +285,7 @@ class Watchdog:
     def _note(self, status: int) -> None:
         was_stopped, self.is_stopped = self.is_stopped, os.WIFSTOPPED(status)
         if not (self.is_stopped or os.WIFCONTINUED(status)):
-            self.process.returncode, self.family.head = os.waitstatus_to_exitcode(status), {}
+            self.code, self.family.head = os.waitstatus_to_exitcode(status), {}
         # The shell sees only the wrapper, so that stops and continues with the command.
         if self.is_job and (was_stopped or self.is_stopped) and os.getppid() == self.wrapper:
             os.kill(self.wrapper, os.WSTOPSIG(status) if self.is_stopped else signal.SIGCONT)
