@@ -507,8 +507,7 @@ class Keyspace:
     def _all(self) -> Entries:
         if self._entries is self._changed:
             self._entries = self._changed.finish()
-        entries: Entries = self._entries
-        return entries
+        return self._entries  # type: ignore[no-any-return]
 
     def _groups(self, part: range | None, together: int) -> Iterator[tuple[str, ...]]:
         groups: Iterable[Iterable[str]] = [self._all()]
