@@ -14,6 +14,7 @@ from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.units import TOO_COSTLY
 from multipaxos.runtime.driver import Driver
@@ -190,3 +191,18 @@ def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> Non
 
     after = requests.driver.replica.snapshot
     assert after.value["k"] == ("v", after.time + 2_000_000)
+
+
+@pytest.mark.parametrize("bound", ["1", "many"])
+def test_only_the_servers_own_bound_is_dropped_for_the_first_release(bound: str) -> None:
+    """Without a client's bound, its APPEND would succeed where it must fail."""
+    state = serving()[0].driver.replica.durable
+    snapshot = replace(state.snapshot, charter=None)
+    requests, reactor = serving(is_plain=True, state=replace(state, snapshot=snapshot))
+
+    told = outcomes_of(
+        requests, reactor, f"APPEND k yy {bound}", f"APPEND k z {VALUE_BYTES_DEFAULT}"
+    )
+
+    assert not isinstance(told[0], Chosen)
+    assert requests.driver.replica.snapshot.value["k"] == "z"

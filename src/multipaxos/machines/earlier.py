@@ -268,6 +268,12 @@ FIRST = _before(_IN_FIRST, VERBATIM)
 FIRST["SET"] = replace(FIRST["SET"], usage="SET key value [NX | XX] [GET]")
 
 
+def bounds_in(command: Command) -> set[str]:
+    """Return the size limits that APPEND has in *command*, which may be a pipeline."""
+    each = pipelines.commands_of(command)
+    return {bound for one in each if one[0] == "APPEND" for bound in one[3:]}
+
+
 def without_bounds(command: Command) -> Command:
     """
     Return *command*, or each of a pipeline, without the size limit of APPEND.

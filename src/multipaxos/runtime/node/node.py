@@ -148,6 +148,7 @@ class Node:
             reactor,
             self.slices,
             self.change_log,
+            value_bytes_max=self.value_bytes_max,
             is_plain=self.is_plain,
             trace=observer if observer.sinks else None,
         )

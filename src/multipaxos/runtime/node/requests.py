@@ -13,12 +13,14 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.conversions import asked_of, is_unpacked, told_by
 from multipaxos.machines.earlier import (
     NEWEST_VERSION,
+    bounds_in,
     with_durations,
     without_bounds,
     without_limits,
 )
 from multipaxos.machines.keyed import HEAVY, TAKING
 from multipaxos.machines.pipelines import NAMES, knows_fingerprints
+from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import TOO_COSTLY, inner, is_bounded, work_allowed
@@ -54,6 +56,7 @@ SHORT_OF_MEMORY = Refused(
     reason="this server's memory has no room for a larger state: delete keys, or give it more"
 )
 TOO_MANY_ABANDONED = busy("too many long requests wait already")
+NO_BOUNDS_YET = busy("APPEND takes a size limit only after all servers have been upgraded")
 TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_COSTLY.text.removeprefix("REFUSED "))
 """An earlier version of the machine would not refuse such a request itself."""
 
@@ -84,6 +87,7 @@ class Requests:
         change_log: ChangeLog,
         *,
         is_plain: bool,
+        value_bytes_max: int = VALUE_BYTES_DEFAULT,
         trace: TraceObserver | None = None,
     ) -> None:
         """
@@ -105,6 +109,7 @@ class Requests:
         self._costs: dict[RequestID, int] = {}
         self._abandoned: dict[RequestID, int] = {}
         self._is_plain = is_plain
+        self._own_bound = str(value_bytes_max)
         self._coalescer = Coalescer(inner(replica.newest_machine), self._tell_each)
         self._sources: list[Coalescer[Any]] = [] if is_plain else [self._coalescer]
         self._is_planned = False
@@ -294,7 +299,7 @@ class Requests:
         """Return *requests* in a form that all servers know: older ones may still be members."""
         replica = self._replica
         if replica.founding is not None and replica.snapshot.charter is None:
-            requests = [(name, without_bounds(asked), since) for name, asked, since in requests]
+            requests = self._without_bounds(requests)
         if not replica.newest_machine.is_built_in:
             return requests
         if replica.founding is None or not knows_fingerprints(replica.machine):
@@ -308,6 +313,16 @@ class Requests:
             machine = replica.machine
             return [(name, asked_of(machine, asked), since) for name, asked, since in requests]
         return requests
+
+    def _without_bounds(self, requests: list[_Request]) -> list[_Request]:
+        """Return *requests* without this server's size limit. A client's own cannot be kept."""
+        known = []
+        for request_id, command, since in requests:
+            if bounds_in(command) <= {self._own_bound}:
+                known.append((request_id, without_bounds(command), since))
+            else:
+                self.answer(Answer(request_id=request_id, outcome=NO_BOUNDS_YET))
+        return known
 
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""
