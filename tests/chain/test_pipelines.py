@@ -7,7 +7,7 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.earlier import with_durations, without_bounds
+from multipaxos.machines.earlier import bounds_in, with_durations, without_bounds
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.lifetimes import TOO_MUCH_TO_WATCH
 from multipaxos.machines.messages import messages_in
@@ -309,6 +309,7 @@ def test_the_first_release_does_not_limit_append() -> None:
     assert without_bounds(bound) == ("APPEND", "k", "v")
     packed = pack([*others, bound], reads=False)
     assert without_bounds(packed) == pack([*others, bound[:3]], reads=False)
+    assert (bounds_in(packed), bounds_in(without_bounds(packed))) == ({"100"}, set())
 
 
 @pytest.mark.parametrize(
