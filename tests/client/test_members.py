@@ -1,6 +1,8 @@
 """Members as clients see them: learned of, changed, and asked first whether they answer."""
 
 from collections.abc import Iterator
+from functools import partial
+from typing import Any
 
 import pytest
 from tests.client.cluster import (
@@ -200,6 +202,26 @@ def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
     assert value.rules()["sessions_max"] == 256
     value.set_rule("sessions_max", 300)
     assert value.rules()["sessions_max"] == 300
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_a_second_change_is_refused_until_the_first_is_over(value: Value, force: bool) -> None:
+    """Together they could leave fewer voters than either operator meant. Rules still change."""
+    where: dict[str, Any] = {"peer": "f:9", "client": "f:4", "force": force}
+    value.replace_member("b", "e", peer="e:9", client="e:4")
+
+    for second in (
+        partial(value.remove_member, "c", force=force),
+        partial(value.add_member, "f", **where),
+        partial(value.replace_member, "e", "f", **where),
+    ):
+        with pytest.raises(RefusedError, match=r"is pending .* e is to replace b"):
+            second()
+    value.set_rule("sessions_max", 300, force=force)
+    value.remove_member("e", force=force)
+    value.remove_member("c", force=force)
+
+    assert [member.uid for member in value.members()] == ["a", "b"]
 
 
 def test_an_invalid_change_is_refused_with_the_reason(value: Value) -> None:

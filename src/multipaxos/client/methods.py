@@ -351,9 +351,9 @@ class AsyncMethods(Store):
         Add server *uid* at these addresses; return the link that holds the change.
 
         The server is expected from then on. It votes as soon as it runs and has caught up, which
-        :meth:`members` shows. This and all other changes are refused (RefusedError) if too few
-        members answer to continue afterwards. *force* skips that check, and may leave the cluster
-        unable to decide anything.
+        :meth:`members` shows; until then, no other server can be added, replaced or removed. All
+        changes are also refused (RefusedError) if too few members answer to continue afterwards.
+        *force* skips that check, and may leave the cluster unable to decide anything.
         """
         return await self._reconfigure(("MEMBERS", "ADD", uid, peer, client), force=force)
 

@@ -30,6 +30,7 @@ PATIENCE_SECONDS_MAX = 5.0
 """Members that do not answer within this time count as silent, whatever the call's timeout."""
 JUST_NOW = "nothing can be decided just now"
 AFTERWARDS = "nothing could be decided after this change"
+PENDING = "another change of the members is pending"
 """The beginnings of the reasons for refusing a change."""
 CONFLICT = CHANGED_MEANWHILE.partition("{")[0]
 
@@ -69,11 +70,14 @@ async def reconfigure(
     Make *change* once; return the link that holds it.
 
     Raises CommandError if the change is invalid, or conflicts with another one. Raises RefusedError
-    if too few members answer to continue after it; *force* skips that check.
+    if another change of the members is pending, or if too few members answer to continue after it;
+    *force* skips only the last check.
     """
     seen = await server.look(asks_around=not force)
     if not force:
         await _check(server, change, patience_seconds)
+    elif reason := _why_premature(change, seen):
+        raise RefusedError(reason)
     basis, known = charter_of(seen), seen.members
     outcome = await server.execute(_command_of(change, basis.since, known))
     while _is_conflict(outcome):
@@ -135,6 +139,16 @@ def why_unsafe(
     return None
 
 
+def _why_premature(change: Reconfiguration, member_list: MemberList) -> str | None:
+    """Return why *change* must wait for an expected server; None if it need not."""
+    known = charter_of(member_list)
+    expected = {member.uid for member in known.members} - set(known.voters)
+    subject = change[3] if change[1] == "REPLACE" else change[2]
+    if change[0] != "MEMBERS" or not expected or subject in expected:
+        return None
+    return f"{PENDING} ({known.in_words()}): wait until that server votes, or remove it"
+
+
 async def _check(server: Access, change: Reconfiguration, patience_seconds: float) -> None:
     waited, pause = 0.0, FIRST_PAUSE_SECONDS
     while True:
@@ -142,8 +156,8 @@ async def _check(server: Access, change: Reconfiguration, patience_seconds: floa
         await server.pause(pause)
         waited += pause
         member_list = await server.look(asks_around=True)
-        reason = why_unsafe(change, member_list, heard_seconds=waited)
-        if reason is None:
+        unsafe = why_unsafe(change, member_list, heard_seconds=waited)
+        if (reason := _why_premature(change, member_list) or unsafe) is None:
             return
         if waited >= min(patience_seconds, PATIENCE_SECONDS_MAX):
             raise RefusedError(reason)
