@@ -158,16 +158,35 @@ def test_a_daemon_may_be_left_running(start: Start, store: BlockingReplicatedVal
 
 
 def test_a_command_that_cannot_start_gives_its_period_back(start: Start, tmp_path: Path) -> None:
-    """The script exists, but its interpreter does not."""
-    once, broken = ("--period", "99999d", "--zone", "Asia/Tokyo"), tmp_path / "broken"
-    broken.write_text("#!/no/such/shell\n")
-    broken.chmod(0o700)
+    """It is a binary for no processor, or its interpreter is one, or is missing."""
+    once = ("--period", "99999d", "--zone", "Asia/Tokyo")
+    for name, content, code, reason in (
+        ("foreign", "\x7fELF" + "\0" * 60, 126, "cannot be executed: Exec format error"),
+        ("script", f"#!{tmp_path}/foreign\necho ran", 126, "cannot be executed: Exec format error"),
+        ("orphan", "#!/no/such/shell\n", 127, "names an interpreter that is not found"),
+        ("env", "#!/usr/bin/env no-such-shell\n", 127, 'needs "no-such-shell", which is not found'),
+    ):
+        (broken := tmp_path / name).write_text(content)
+        broken.chmod(0o700)
 
-    code, _, said = end_of(start("broken", broken, *once))
+        found, _, said = end_of(start("broken", broken, *once))
 
-    assert code == 127
-    assert f"{str(broken)!r} names an interpreter that is not found" in said
+        assert (found, reason in said) == (code, True), said
     assert end_of(start("broken", "echo ran", *once)) == (0, "ran\n", "")
+
+
+def test_a_caller_that_waits_outlasts_an_outage_at_its_start(start: Start, tmp_path: Path) -> None:
+    """As after a power cut. It says why it waits, and gives up only when ``--wait`` is over."""
+    write_config(path := tmp_path / "cluster.toml", config("A"), SETTINGS)
+    options = ("--config", str(path), "--timeout", "1")
+    patient, hasty = (start("early", "echo ran", *options, *more) for more in ((), ("--wait=2",)))
+    assert patient.stderr is not None
+    assert patient.stderr.readline().startswith("waiting: no server answers yet: 127.0.0.1:")
+    code, _, said = end_of(hasty)
+    assert (code, "The command was not run. No server answered" in said) == (1, True)
+
+    with BlockingReplicatedValue("A", path, directory=tmp_path, master=True):
+        assert end_of(patient)[:2] == (0, "ran\n")
 
 
 def test_a_stopped_command_can_be_terminated(start: Start) -> None:

@@ -6,8 +6,9 @@ import shutil
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import click
@@ -27,12 +28,15 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.cli.requests import asking
 from multipaxos.cli.targets import Targets, cluster_options
+from multipaxos.cli.watchdog import FIRST_LINE_BYTES
 from multipaxos.recipes import Lock, LockLostError
 from multipaxos.recipes.periods import NotBegunError, Period, bounds
 
 LEASE_SECONDS_MIN = 1.0
 USAGE = "multipaxos lock KEY -- COMMAND"
 UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+_ENV_LINE = re.compile(rb"#![ \t]*(?:/usr)?/bin/env[ \t]+(?:-S[ \t]*)?(\w[\w.+-]*\r?)[ \t\n]")
 
 
 def _time_type(*, may_be_zero: bool) -> Parsed[float]:
@@ -136,16 +140,20 @@ def lock(
     # Before a server is asked: a start that is held up must not use up the next period.
     with refusing(ValueError):
         times = bounds(time.time(), period, zone) if period else None
-    timeout_seconds = 0 if wait is None and (no_wait or period) else wait
+    if wait is None:
+        wait = 0 if no_wait or period else inf
     with Job(_find_program(command[0]), command, leaves_running=leave_running) as job:
+        end = time.monotonic() + wait
         with (
             _explained(job, key),
-            asking(targets, key, name or "", key=key, is_read=True) as value,
+            asking(targets, key, name or "", key=key, is_read=True, wait_seconds=wait) as value,
             refusing(ValueError),
         ):
+            value.timeout_seconds = targets.timeout_seconds  # However long the start has taken.
             held = Lock(value, key=key, name=name, lease_seconds=lease)
             its_period = Period(held.leases, key, times) if times else None
-            has_run = held._run(partial(job.run, held), its_period, timeout_seconds)  # noqa: SLF001
+            left = max(0.0, end - time.monotonic())
+            has_run = held._run(partial(job.run, held), its_period, left)  # noqa: SLF001
             if has_run and job.code is None:
                 raise LockLostError
         if job.code is not None:
@@ -180,7 +188,19 @@ def _explained(job: Job, key: str) -> Iterator[None]:
 def _find_program(name: str) -> str:
     """Return the path of the program *name*, or fail before this host keeps others out."""
     if path := shutil.which(name):
+        # To the system, env is the interpreter, so such a script would seem to have begun.
+        if (interpreter := _named_after_env(path)) and not shutil.which(interpreter):
+            said = f"{shortened(name)} needs {shortened(interpreter)}, which is not found."
+            raise FailedError(said, EXIT_NOT_FOUND)
         return path
     if os.sep in name and Path(name).exists():
         raise FailedError(f"{shortened(name)} cannot be executed.", EXIT_NOT_EXECUTABLE)
     raise FailedError(f"{shortened(name)} is not found.", EXIT_NOT_FOUND)
+
+
+def _named_after_env(path: str) -> str | None:
+    """Return NAME if the file at *path* begins with ``#!/usr/bin/env NAME``."""
+    with suppress(OSError), Path(path).open("rb") as file:
+        found = _ENV_LINE.match(file.readline(FIRST_LINE_BYTES))
+        return os.fsdecode(found[1]) if found else None
+    return None

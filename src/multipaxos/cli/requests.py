@@ -47,7 +47,11 @@ def check_texts(targets: Targets, *texts: str) -> None:
 
 @contextmanager
 def asking(
-    targets: Targets, *texts: str, key: str | None = None, is_read: bool = False
+    targets: Targets,
+    *texts: str,
+    key: str | None = None,
+    is_read: bool = False,
+    wait_seconds: float = 0,
 ) -> Iterator[Value]:
     """
     Connect for a request with these *texts*, and explain whatever goes wrong or takes long.
@@ -57,7 +61,7 @@ def asking(
     check_texts(targets, *texts)
     with (
         wait_explained(targets),
-        targets.value(is_read=is_read) as value,
+        targets.value(is_read=is_read, wait_seconds=wait_seconds) as value,
         keys_explained(value, key),
         nullcontext() if is_read else interruption_told(),
     ):

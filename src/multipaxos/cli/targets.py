@@ -4,7 +4,7 @@ import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import wraps
 from itertools import takewhile
 from pathlib import Path
@@ -22,10 +22,19 @@ from multipaxos.cli.connections import (
 )
 from multipaxos.cli.failures import errors_told, failure_of
 from multipaxos.cli.parameters import F, config_option, json_option, server_of, timeout_option
-from multipaxos.client import Client, ClientError, Endpoint, Identity, Value, connect
+from multipaxos.client import (
+    Client,
+    ClientError,
+    Endpoint,
+    Identity,
+    NotReachableError,
+    Value,
+    connect,
+)
 from multipaxos.client.servers import shown
 from multipaxos.configuration.address import parse_address
 from multipaxos.configuration.config import Config
+from multipaxos.trace import printable
 
 TIMEOUT_SECONDS = 5.0
 EXPLANATION_SECONDS_MAX = 1.0
@@ -115,20 +124,36 @@ class Targets:
         )
 
     @contextmanager
-    def value(self, *, is_read: bool = False) -> Iterator[Value]:
+    def value(self, *, is_read: bool = False, wait_seconds: float = 0) -> Iterator[Value]:
         """
         Connect to the replicated value; turn client errors into messages with exit codes.
 
         If no server answers, a read (*is_read*) needs no warning that something may have changed.
+        With *wait_seconds*, the search for a server goes on for so long despite the timeout.
         """
         deadline = time.monotonic() + self.timeout_seconds
         try:
-            with self.connect() as value:
+            with self._await_server(wait_seconds) as value:
                 # The timeout covers both finding a server and asking it.
                 value.timeout_seconds = max(0.0, deadline - time.monotonic())
                 yield value
         except ClientError as error:
             raise failure_of(error, is_read=is_read) from error
+
+    def _await_server(self, wait_seconds: float) -> Value:
+        """Connect. After the timeout, say why, and keep trying until *wait_seconds* are over."""
+        seconds = self.timeout_seconds
+        end = time.monotonic() + wait_seconds
+        has_said = False
+        while True:
+            try:
+                return replace(self, timeout_seconds=seconds).connect()
+            except NotReachableError as error:
+                if (seconds := min(end - time.monotonic(), self.timeout_seconds)) <= 0:
+                    raise
+                if not has_said:
+                    has_said = True
+                    click.echo(printable(f"waiting: no server answers yet: {error}"), err=True)
 
 
 def _find_server(config: Config, name: str) -> Server:

@@ -39,6 +39,7 @@ TO_CHILDREN = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 ENDING = (signal.SIGHUP, *TO_CHILDREN)
 """A stopped command is continued after these signals, so that it can act on them."""
 NAMES_MAX = 10
+FIRST_LINE_BYTES = 256
 PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -137,6 +138,13 @@ def _is_job_of_a_shell(wrapper: int, caller: int) -> bool:
     return False
 
 
+def _is_for_the_shell(path: str) -> bool:
+    """Tell whether the file at *path* is no binary, and names no interpreter."""
+    with Path(path).open("rb") as file:
+        line = file.readline(FIRST_LINE_BYTES)
+    return b"\0" not in line and not (line.startswith(b"#!") and line[2:].strip())
+
+
 def _say(sentence: str, names: dict[int, str]) -> None:
     """Write *sentence* about these processes to standard error, if there are any."""
     listed = [f"{name!a} ({pid})" for pid, name in names.items()]
@@ -230,7 +238,7 @@ class Watchdog:
         try:
             os.execv(path, command)  # noqa: S606 - the caller's command
         except OSError as error:
-            if error.errno != errno.ENOEXEC:
+            if error.errno != errno.ENOEXEC or not _is_for_the_shell(path):
                 raise
         os.execv("/bin/sh", ["/bin/sh", path, *command[1:]])  # noqa: S606 - a script without "#!"
 
