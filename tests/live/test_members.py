@@ -169,10 +169,10 @@ def test_an_embedded_server_lists_and_changes_the_members(tmp_path: Path) -> Non
         async with ReplicatedValue("A", config, **options) as value:  # type: ignore[arg-type]
             assert [member.uid for member in await value.members()] == ["A"]
             await value.set("x")
-            await value.add_member("B", peer=peer, client=client)
-            assert [member.votes for member in await value.members()] == [True, False]
             with pytest.raises(CommandError, match="the peer address must be"):
                 await value.add_member("C", peer="nowhere", client=client, force=True)
+            await value.add_member("B", peer=peer, client=client)
+            assert [member.votes for member in await value.members()] == [True, False]
             with pytest.raises(CommandError, match="B is expected already"):
                 await value.add_member("B", peer=peer, client=client)
             await value.remove_member("B")
