@@ -88,10 +88,11 @@ def test_a_mixin_that_is_first_in_line_comes_before_the_master_too() -> None:
     assert line.index(example.Mine) < line.index(example.MasterStrategy)
 
 
-def check(copy: Path) -> tuple[int, str]:
+def check(copy: Path, seconds_max: float = 300) -> tuple[int, str]:
     """Check *copy* in a process of its own, which imports it; return the exit code and output."""
     program = (
-        "from multipaxos.instruments.example import checking; checking.RUNS = 4\n"
+        "from multipaxos.instruments.example import checking, stuck\n"
+        f"checking.RUNS, stuck.SECONDS_MAX = 4, {seconds_max}\n"
         "from multipaxos.cli import main; main()"
     )
     command = [sys.executable, "-c", program, "example", "--check", str(copy)]
@@ -122,6 +123,26 @@ def test_one_command_checks_a_copy(tmp_path: Path, edit: Edit, code: int, said: 
     result = check(tmp_path)
 
     assert (result[0], said in result[1]) == (code, True), result[1]
+
+
+@pytest.mark.parametrize(
+    "endless",
+    [
+        "while True:\n        try: sum(range(99))\n        except: pass",
+        "__import__('time').sleep(1e6)",
+    ],
+)
+def test_a_method_that_never_returns_fails_the_check(tmp_path: Path, endless: str) -> None:
+    """With its line, whether it computes or waits, and even if it catches everything."""
+    CliRunner().invoke(main, ["example", str(tmp_path)])
+    with (tmp_path / "server.py").open("a") as file:
+        file.write(f"def spin(self):\n    {endless}\nServer.start = MasterServer.start = spin\n")
+
+    code, said = check(tmp_path, seconds_max=0.5)
+
+    assert code == 1
+    assert said.startswith("Your code has not returned for 0.5 seconds.")
+    assert ", in spin\n" in said
 
 
 def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:

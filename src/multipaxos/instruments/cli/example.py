@@ -30,12 +30,15 @@ def example(directory: str, check: bool) -> None:
 
 def _check(copy: Path) -> None:
     from multipaxos.instruments.example.checking import RUNS, first_failure
+    from multipaxos.instruments.example.stuck import ending_if_stuck
 
     if missing := [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]:
         raise BadInputError(f"{copy} is no copy of the example: it has no {missing[0]}.")
     if (copy / "composable_paxos.py").exists() or (copy / "composable_paxos/__init__.py").exists():
         raise BadInputError(f"The check cannot use the composable_paxos in {copy}; write a mixin.")
-    if failure := first_failure(copy):
+    with ending_if_stuck(copy):
+        failure = first_failure(copy)
+    if failure:
         raise FailedError(failure)
     click.echo(f"No rule was broken in {RUNS} random runs, with and without --master.")
 
