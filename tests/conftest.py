@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+pytest_plugins = ["tests.time_limit"]
+
 # How busy the machine is must not matter, and everybody who runs a property test tries the same
 # examples. A fixture that all examples of a test share is no accident here.
 settings.register_profile(
@@ -30,15 +32,17 @@ def pytest_configure(config: pytest.Config) -> None:
     """
     Undo what a shell may have handed on, here and for all processes that the tests start.
 
-    What a shell without job control runs in its background ignores Ctrl+C, which the tests press.
+    A shell's background job ignores SIGINT and SIGQUIT, which the tests send. SIGHUP stays ignored
+    under ``nohup``, so a test that sends it uses :func:`tests.live.forked.hangup`.
     Where Python may not keep what it compiled, each process compiles the whole project anew.
     """
     config.addinivalue_line(
         "markers",
         "uncounted: tries more cases of lines that other tests count (see `make coverage`)",
     )
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    for number in (signal.SIGQUIT, signal.SIGTERM, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
+        signal.signal(number, signal.SIG_DFL)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ.pop("MULTIPAXOS_CONFIG", None)  # It may name a cluster with real data.
     sys.dont_write_bytecode = False

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
+from tests.live.forked import hangup
 from tests.live.test_embedding import config
 
 from multipaxos import BlockingReplicatedValue
@@ -62,7 +63,8 @@ def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[Start]:
         words = ["lock", key, "--config", str(config_path), *options, "--", *job]
         how = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | how
         command = [sys.executable, "-m", "multipaxos", *words]
-        started.append(subprocess.Popen(command, text=True, start_new_session=True, **how))
+        with hangup(signal.SIG_DFL):  # The tests themselves may run under nohup.
+            started.append(subprocess.Popen(command, text=True, start_new_session=True, **how))
         return started[-1]
 
     yield wrapper
@@ -240,8 +242,7 @@ def test_a_script_that_waits_for_a_child_ends_at_once(
 ) -> None:
     """A shell acts on these signals only after its foreground child, so that gets them too."""
     script = f"ulimit -c 0; {trap}; sh -c 'echo ready; read line'; echo next"
-    heeding = partial(signal.signal, number, signal.SIG_DFL)  # A run in the background ignores two.
-    wrapper = start(f"waiting {number}", script, "--lease", "600", preexec_fn=heeding)
+    wrapper = start(f"waiting {number}", script, "--lease", "600")
     assert line_of(wrapper) == "ready"
 
     wrapper.send_signal(number)
@@ -275,12 +276,12 @@ def with_odd_watchdog(directory: Path, code: str) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(directory)}
 
 
+@pytest.mark.usefixtures("unforked")
 def test_ctrl_c_between_fork_and_exec_ends_the_command(start: Start, tmp_path: Path) -> None:
     """It is no error of the watchdog, whose fork still runs Python at that moment."""
     code = "os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), 2))"
-    heeding = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
 
-    wrapper = start("hasty", "echo ran", env=with_odd_watchdog(tmp_path, code), preexec_fn=heeding)
+    wrapper = start("hasty", "echo ran", env=with_odd_watchdog(tmp_path, code))
 
     assert end_of(wrapper) == (128 + signal.SIGINT, "", "")
 

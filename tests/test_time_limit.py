@@ -1,0 +1,45 @@
+"""No test can hang."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+HANGING = """
+import threading, time_machine, pytest
+
+wait = threading.Event().wait
+
+@pytest.fixture
+def stuck_at_the_end():
+    yield
+    wait()
+
+def test_stuck(stuck_at_the_end):
+    with time_machine.travel(0, tick=False):
+        try:
+            wait()
+        finally:
+            wait()
+
+def test_next():
+    pass
+"""
+
+
+def test_a_test_that_hangs_is_named_and_the_run_goes_on(tmp_path: Path) -> None:
+    """Even if it has frozen the time, and hangs again as it cleans up and in its teardown."""
+    (tmp_path / "test_hanging.py").write_text(HANGING)
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntime_limit = 0.3")
+
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "time_limit", "--verbose"],
+        cwd=tmp_path,
+        env={"PYTHONPATH": str(Path(__file__).parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert done.returncode == 1
+    assert "test_hanging.py::test_stuck did not end within 0.3 s." in done.stdout
+    assert "::test_next" in done.stdout
