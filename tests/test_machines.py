@@ -7,11 +7,11 @@ from typing_extensions import override
 
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import inner
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, CommandForm, Result, State, StateMachine
-from multipaxos.machines.units import inner
 
 
 class Mine(StateMachine):

@@ -15,7 +15,7 @@ MOVED = {
     "chain.effect_collector": "chain.position",
     "chain.guard": "machines.guard",
     "chain.history": "runtime.storage.history",
-    "chain.patterns": "machines.patterns",
+    "chain.patterns": "machines.texts.patterns",
     "chain.pipelines": "machines.pipelines",
     "chain.refusals": "chain.events",
     "chain.register": "machines.register",

@@ -7,10 +7,10 @@ from immutables import Map
 
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.earlier import with_durations
-from multipaxos.machines.expiry import TIED
+from multipaxos.machines.keyspace.entries import TIED
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, Result, apply_safely
+from multipaxos.machines.versions.earlier import with_durations
 
 SECOND = 1_000_000
 NOW = 100 * SECOND

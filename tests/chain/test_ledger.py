@@ -36,12 +36,12 @@ from multipaxos.chain.links import (
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS
 from multipaxos.machines.pipelines import pack
-from multipaxos.machines.quota import ROUTINE_CHARACTERS
 from multipaxos.machines.register import Register
-from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of
-from multipaxos.machines.units import Pipelined
+from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.storage.history import replay
 
 Outcomes = tuple[tuple[RequestID, Outcome], ...]

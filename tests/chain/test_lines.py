@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 from immutables import Map
 
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary
-from multipaxos.machines.expiry import TIED
+from multipaxos.machines.keyspace.entries import TIED
 from multipaxos.machines.state_machine import Failure, apply_safely, changes_of
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
 
 NOW, LATER, END = 1000, 5000, 11_000
 MACHINE = Dictionary().at(NOW)

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multipaxos.machines.patterns import literal, matcher
+from multipaxos.machines.texts.patterns import literal, matcher
 
 TEXTS = st.text("ab*?[]\\^-", max_size=8)
 

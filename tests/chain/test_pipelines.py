@@ -6,11 +6,13 @@ import pytest
 from immutables import Map
 from typing_extensions import override
 
+from multipaxos.machines.commands.lifetimes import TOO_MUCH_TO_WATCH
+from multipaxos.machines.commands.publishing import messages_in
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.earlier import bounds_in, with_durations, without_bounds
+from multipaxos.machines.execution import NO_READS, Pipelined, apply_within, inner
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.lifetimes import TOO_MUCH_TO_WATCH
-from multipaxos.machines.messages import messages_in
+from multipaxos.machines.json_values import fingerprint, result_from_plain, result_to_plain
+from multipaxos.machines.keyspace.quota import tally_of
 from multipaxos.machines.pipelines import (
     MALFORMED,
     commands_of,
@@ -20,7 +22,6 @@ from multipaxos.machines.pipelines import (
     pack_transaction,
     unpack,
 )
-from multipaxos.machines.quota import tally_of
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
     RESULT_DEPTH_MAX,
@@ -33,8 +34,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
-from multipaxos.machines.units import NO_READS, Pipelined, apply_within, inner
-from multipaxos.machines.values import fingerprint, result_from_plain, result_to_plain
+from multipaxos.machines.versions.earlier import bounds_in, with_durations, without_bounds
 
 DICTIONARY = Pipelined(Dictionary())
 

@@ -14,9 +14,9 @@ from multipaxos.chain.ledger import Effect, apply_link
 from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
+from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, is_over_quota, size_of, tally_of
 from multipaxos.machines.pipelines import pack, pack_conditional
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, is_over_quota, size_of, tally_of
-from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import (
     Command,
     CommandForm,
@@ -26,7 +26,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
-from multipaxos.machines.units import Pipelined, apply_within
+from multipaxos.machines.texts.sizes import TOO_LARGE
 
 MACHINE = find_machine("dictionary")
 FULL = Map({"big": "x" * (MIB - 2 * ENTRY_BYTES - len("bigk12")), "k": "12"})

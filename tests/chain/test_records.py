@@ -7,7 +7,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multipaxos.machines import records
+from multipaxos.machines.keyspace import lock_records
 from multipaxos.recipes.lock_record import LockRecord, holder_in, text_of_hold
 
 RELEASED_HELD = re.compile(r'\{"holder": ".*", "(hold|lost)": "[0-9a-f]+"\}')
@@ -21,7 +21,7 @@ PIECES = [*HELD, *FREE, "", "lost", "\n", " ", '"', ", ", "F", "-", "²", "٣"]
 
 def test_the_examples_hold() -> None:
     """Each is run as it stands."""
-    failed, tried = doctest.testmod(records)
+    failed, tried = doctest.testmod(lock_records)
 
     assert (failed, tried > 0) == (0, True)
 
@@ -35,8 +35,8 @@ def test_texts_that_differ_a_little_are_read_as_they_always_were() -> None:
                 held = RELEASED_HELD.fullmatch(text)
                 lost = held and f"{text[: held.start(1)]}lost{text[held.end(1) :]}"
 
-                assert records.revoked(text) == lost
-                assert records.is_free(text) == bool(RELEASED_FREE.fullmatch(text))
+                assert lock_records.revoked(text) == lost
+                assert lock_records.is_free(text) == bool(RELEASED_FREE.fullmatch(text))
 
 
 @given(st.text())
@@ -45,7 +45,7 @@ def test_recipes_write_what_they_always_wrote(name: str) -> None:
     text = text_of_hold(name, 17.5, "5f")
 
     assert text == json.dumps({"holder": name, "since": "17", "hold": "5f"}, ensure_ascii=False)
-    assert holder_in(records.revoked(text)) == name
+    assert holder_in(lock_records.revoked(text)) == name
     assert LockRecord(token=7, owner=name).text == json.dumps(
         {"token": 7, "owner": name, "renewals": 0}
     )

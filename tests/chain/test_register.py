@@ -9,6 +9,7 @@ from tests.chain.support import FOUNDERS, FOUNDING, Hand, link_of, request, stor
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.machines.charter import begin_command
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
     Command,
@@ -17,7 +18,6 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
-from multipaxos.machines.units import Pipelined
 
 MACHINE = Register()
 

@@ -14,10 +14,10 @@ from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.client import UnknownOutcomeError
 from multipaxos.client.calls import result_of
 from multipaxos.machines import find_machine
+from multipaxos.machines.json_values import result_to_plain
 from multipaxos.machines.pipelines import pack
-from multipaxos.machines.sizes import TOO_LARGE, TOO_LONG, fits_message
 from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.values import result_to_plain
+from multipaxos.machines.texts.sizes import TOO_LARGE, TOO_LONG, fits_message
 
 MACHINE = find_machine("dictionary")
 STATE = Map({"k": "x" * 2**20, "short": "y" * 100})

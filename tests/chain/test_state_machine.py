@@ -10,6 +10,13 @@ from typing_extensions import override
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.guard import GuardedMachine
+from multipaxos.machines.json_values import (
+    freeze,
+    is_same,
+    result_from_plain,
+    result_to_plain,
+    thaw,
+)
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import (
     Change,
@@ -21,7 +28,6 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
-from multipaxos.machines.values import freeze, is_same, result_from_plain, result_to_plain, thaw
 
 
 class Divider(StateMachine):

@@ -7,19 +7,19 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from multipaxos.machines import escapes
-from multipaxos.machines.sizes import bytes_in_message, size_of_value
 from multipaxos.machines.texts import (
     PACKED,
     as_given,
     as_text,
     as_value,
     bytes_of,
+    escapes,
     length_of,
     text_from,
     text_of,
     value_of,
 )
+from multipaxos.machines.texts.sizes import bytes_in_message, size_of_value
 
 PIECES = st.sampled_from(
     [

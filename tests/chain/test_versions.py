@@ -7,6 +7,7 @@ from tests.chain.support import CHARTER, FOUNDING, Hand, link_of, request, store
 from typing_extensions import override
 
 from multipaxos.chain.links import Snapshot, Update
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.state_machine import (
     Command,
@@ -16,7 +17,6 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     UnknownVersionError,
 )
-from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.storage.history import replay
 
 

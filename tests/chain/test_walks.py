@@ -8,10 +8,10 @@ from immutables import Map
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.sizes import TOO_LONG
+from multipaxos.machines.execution import TOO_COSTLY, Pipelined, walk
+from multipaxos.machines.keyspace.steps import KEYS_TOGETHER, ScanOrder, in_order
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.units import TOO_COSTLY, Pipelined, walk
-from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, in_order
+from multipaxos.machines.texts.sizes import TOO_LONG
 
 T = TypeVar("T")
 
@@ -66,7 +66,7 @@ def test_a_stepwise_read_equals_a_read_at_once(command: Command) -> None:
 
 def test_the_results_of_many_stepwise_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A transaction may ask for all keys thousands of times."""
-    monkeypatch.setattr("multipaxos.machines.units.REPLY_CHARACTERS_MAX", 1000)
+    monkeypatch.setattr("multipaxos.machines.execution.REPLY_CHARACTERS_MAX", 1000)
 
     assert read(pipelines.pack([("KEYS", "*")] * 1000, reads=True)) == TOO_LONG
 

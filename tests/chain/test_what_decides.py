@@ -8,25 +8,15 @@ from tests.chain.support import CHARTER, Hand, link_of, request, stored
 from multipaxos.chain import ledger
 from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.settings import Settings
-from multipaxos.machines import (
-    charter,
-    collections,
-    keyspace,
-    listing,
-    numbers,
-    pages,
-    selections,
-    sorted_sets,
-    state_machine,
-    strings,
-    syntax,
-    tree,
-    units,
-)
+from multipaxos.machines import charter, execution, state_machine
+from multipaxos.machines.collections import kinds, tree
+from multipaxos.machines.commands import all_keys, numbers, selections, sorted_sets, strings
+from multipaxos.machines.declaring import syntax
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.keyspace import page_store, pages, work
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.units import Pipelined
 
 COMMANDS: tuple[Command, ...] = (
     ("SET", "a", "1"),
@@ -84,21 +74,21 @@ def test_no_server_setting_affects_the_state() -> None:
         (numbers, "FLOAT_CHARACTERS_MAX", 5 * 1024),
         (numbers, "FLOAT_EXPONENT_MAX", 4932),
         (numbers, "FLOAT_DIGITS", 17),
-        (listing, "SCAN_COUNT", 10),
-        (listing, "SCAN_STEPS_MAX", 64),
+        (all_keys, "SCAN_COUNT", 10),
+        (all_keys, "SCAN_STEPS_MAX", 64),
         (state_machine, "RESULT_DEPTH_MAX", 16),
         (state_machine, "DIGESTED_MAX", 512),
-        (units, "WORK_MAX", 150_000_000),
-        (units, "WORK_OF_LONGEST", 15_000_000_000),
-        (units, "SHORT_CHARACTERS", 64 * 1024),
-        (keyspace, "KEY_WORK", 600),
-        (keyspace, "FOUND_WORK", 500),
-        (keyspace, "WIDE_WORK", 6),
-        (keyspace, "PAGE_WORK", 4000),
-        (keyspace, "CHARGE_MAX", 150_000_000),
-        (keyspace, "GIVEN_WORK", 25),
-        (keyspace, "FREED_TOGETHER", 2000),
-        (keyspace, "WAITING_MAX", 256),
+        (execution, "WORK_MAX", 150_000_000),
+        (execution, "WORK_OF_LONGEST", 15_000_000_000),
+        (execution, "SHORT_CHARACTERS", 64 * 1024),
+        (work, "KEY_WORK", 600),
+        (work, "FOUND_WORK", 500),
+        (work, "WIDE_WORK", 6),
+        (work, "PAGE_WORK", 4000),
+        (work, "CHARGE_MAX", 150_000_000),
+        (work, "GIVEN_WORK", 25),
+        (page_store, "FREED_TOGETHER", 2000),
+        (page_store, "WAITING_MAX", 256),
         (pages, "CHILD_BYTES", 32),
         (tree, "LINES_MAX", 128),
         (tree, "LEAF_CHARACTERS_MAX", 4096),
@@ -107,10 +97,10 @@ def test_no_server_setting_affects_the_state() -> None:
         (tree, "SEARCH_WORK", 8000),
         (tree, "CHANGE_WORK", 20_000),
         (tree, "LINE_WORK", 1500),
-        (collections, "ELEMENT_BYTES_MAX", 4 * 2**20),
-        (collections, "ELEMENT_WORK", 500),
-        (collections, "BINARY_WORK", 2000),
-        (collections, "BYTE_WORK", 10),
+        (kinds, "ELEMENT_BYTES_MAX", 4 * 2**20),
+        (kinds, "ELEMENT_WORK", 500),
+        (kinds, "BINARY_WORK", 2000),
+        (kinds, "BYTE_WORK", 10),
         (numbers, "DIGIT_WORK", 30),
         (selections, "DRAW_WORK", 5000),
         (selections, "FEW", 4),

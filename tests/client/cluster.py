@@ -31,11 +31,11 @@ from multipaxos.client.session import ClientSession
 from multipaxos.client.shell import Shell
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member
 from multipaxos.machines.charter import Rules as ChainRules
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.pipelines import TOGETHER
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine, changes_of
 from multipaxos.machines.texts import bytes_of, text_of
-from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
 from multipaxos.runtime.redis.commands.interpreter import documentation

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from random import Random
 
-from multipaxos.machines import hashes, lists, ranges, sets, sorted_sets
-from multipaxos.machines.declarations import Commands
-from multipaxos.machines.syntax import DRAW, NUMKEYS, Syntax, Time
+from multipaxos.machines.commands import hashes, lists, sets, sorted_set_ranges, sorted_sets
+from multipaxos.machines.declaring.declarations import Commands
+from multipaxos.machines.declaring.syntax import DRAW, NUMKEYS, Syntax, Time
 from multipaxos.machines.texts import PACKED
 
 Words = tuple[bytes, ...]
@@ -55,7 +55,12 @@ FILLINGS: list[Words] = [
     (b"ZADD", b"q\xffz", b"5", b"a", b"1", b"b"),
 ]
 """Each makes a collection. Its commands mostly draw these keys, and any command now and then."""
-_TABLES = (lists.COMMANDS, hashes.COMMANDS, sets.COMMANDS, sorted_sets.COMMANDS | ranges.COMMANDS)
+_TABLES = (
+    lists.COMMANDS,
+    hashes.COMMANDS,
+    sets.COMMANDS,
+    sorted_sets.COMMANDS | sorted_set_ranges.COMMANDS,
+)
 _FILLING_OF = {
     name: [one for one in FILLINGS if one[0].decode() in table]
     for table in _TABLES

@@ -17,9 +17,9 @@ from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
-from multipaxos.machines.quota import size_of
+from multipaxos.machines.json_values import thaw
+from multipaxos.machines.keyspace.quota import size_of
 from multipaxos.machines.state_machine import Failure, changes_of
-from multipaxos.machines.values import thaw
 
 
 def plain(result: Any) -> Any:

@@ -12,16 +12,16 @@ from tests.commands.ways import Store
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
 from multipaxos.chain.messages import RELEASE
-from multipaxos.machines import escapes, find_machine
+from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
-from multipaxos.machines.conversions import SWITCHED
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import TIED, by_key
+from multipaxos.machines.execution import TOO_COSTLY
+from multipaxos.machines.keyspace.entries import TIED, by_key
+from multipaxos.machines.keyspace.quota import size_of
 from multipaxos.machines.pipelines import pack_conditional
-from multipaxos.machines.quota import size_of
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
-from multipaxos.machines.texts import PACKED, text_of, value_of
-from multipaxos.machines.units import TOO_COSTLY
+from multipaxos.machines.texts import PACKED, escapes, text_of, value_of
+from multipaxos.machines.versions.conversions import SWITCHED
 from multipaxos.runtime.node.change_log import is_watched
 
 ODD = sorted({*BINARY, MARK, MARK + b"key", text_of(MARK + b"key").encode(), b"z"})

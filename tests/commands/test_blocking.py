@@ -3,13 +3,13 @@
 import pytest
 
 from multipaxos.chain.ledger import TAKEN_BYTES_MAX, is_kept_as_taken
-from multipaxos.machines.blocking import Wait, undoing, wait_of
+from multipaxos.machines.commands.blocking_pops import Wait, undoing, wait_of
+from multipaxos.machines.commands.publishing import messages_in, touched_by
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.messages import messages_in, touched_by
+from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.keyspace.quota import tally_of
 from multipaxos.machines.pipelines import pack, pack_transaction
-from multipaxos.machines.quota import tally_of
 from multipaxos.machines.state_machine import Command, Failure, State
-from multipaxos.machines.units import Pipelined, apply_within
 
 MACHINE = Pipelined(Dictionary())
 PUBLISH = ("PUBLISH", "news", "x")

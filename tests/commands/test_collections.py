@@ -11,11 +11,12 @@ from immutables import Map
 from tests.commands.drawing import FILLINGS, Drawing, Words, fillings_for
 from tests.commands.ways import Store
 
-from multipaxos.machines import keyspace
+from multipaxos.machines.commands.numbers import text_of_double
+from multipaxos.machines.declaring.reply_shapes import MAP, SCORED_PAIRS, SET, Shape
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed import COMMANDS, DRAWN
-from multipaxos.machines.numbers import text_of_double
-from multipaxos.machines.shapes import MAP, SCORED_PAIRS, SET, Shape
+from multipaxos.machines.keyspace import work
+from multipaxos.machines.keyspace.keyspace import WRONG_TYPE
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands import resp
@@ -150,9 +151,9 @@ def test_too_much_work_is_refused(command: str, monkeypatch: pytest.MonkeyPatch)
     """And nothing has changed."""
     run = Machine()
     before = run.state
-    monkeypatch.setattr(keyspace, "CHARGE_MAX", 300_000)
+    monkeypatch.setattr(work, "CHARGE_MAX", 300_000)
 
-    assert run(command) == Failure(keyspace.TOO_MANY_ELEMENTS)
+    assert run(command) == Failure(work.TOO_MANY_ELEMENTS)
     assert run.state == before
 
 
@@ -169,7 +170,7 @@ def test_removing_nearly_all_costs_what_stays(
     """The key keeps its expiry."""
     run, key = Machine(), removal.split()[1]
     run(f"EXPIRE {key} 100")
-    monkeypatch.setattr(keyspace, "CHARGE_MAX", 300_000)
+    monkeypatch.setattr(work, "CHARGE_MAX", 300_000)
 
     run(removal)
 
@@ -255,7 +256,7 @@ def test_too_few_keys_get_the_error_of_their_command() -> None:
 
 def test_a_wrong_type_comes_before_too_long_a_string() -> None:
     """As in Redis."""
-    assert Machine()("SETRANGE l 9223372036854775807 x") == Failure(keyspace.WRONG_TYPE)
+    assert Machine()("SETRANGE l 9223372036854775807 x") == Failure(WRONG_TYPE)
 
 
 def test_a_rank_comes_with_its_score() -> None:
@@ -296,7 +297,7 @@ def test_drawn_commands_meet_collections_of_their_own_kind_and_of_others() -> No
 
         results = (Dictionary().apply(filled, command)[1] for command in commands)
 
-        assert Failure(keyspace.WRONG_TYPE) in results, name
+        assert Failure(WRONG_TYPE) in results, name
         assert any(one and not isinstance(one, Failure) for one in results), name
 
 

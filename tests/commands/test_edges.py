@@ -6,14 +6,14 @@ from immutables import Map
 from tests.commands.ways import Store
 from typing_extensions import override
 
+from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.earlier import with_durations
+from multipaxos.machines.execution import Pipelined, command_from
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.syntax import SYNTAX
-from multipaxos.machines.units import Pipelined, command_from
+from multipaxos.machines.versions.earlier import with_durations
 
 
 def run(store: Store, script: str) -> Any:

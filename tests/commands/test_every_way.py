@@ -12,11 +12,11 @@ from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
 from tests.scripting import servers
 
 from multipaxos.chain.ledger import apply_link
-from multipaxos.machines import units
+from multipaxos.machines import execution
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import SECOND, TIED, by_key
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.quota import (
+from multipaxos.machines.keyspace.entries import SECOND, TIED, by_key
+from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
     MIB,
     ROUTINE_CHARACTERS,
@@ -196,7 +196,7 @@ def test_a_refused_unit_leaves_nothing(
     """Whatever its other commands did before the one that was too much."""
     drawing = Drawing(Random(cause), {name: one for name, one in SERVED.items() if not one.clears})
     store = started(monkeypatch, drawing.now)
-    monkeypatch.setattr(units, "WORK_MAX", MIB if "costly" in cause else units.WORK_MAX)
+    monkeypatch.setattr(execution, "WORK_MAX", MIB if "costly" in cause else execution.WORK_MAX)
 
     for _ in range(3):
         group = [(b"INCR", b"n"), *(drawing.command() for _ in range(4)), *TOO_MUCH[cause]]
@@ -346,7 +346,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
         keys = machine.keyspace_of(state, tally_of(state))
 
-        result = units.run(machine, keys, command)
+        result = execution.run(machine, keys, command)
 
         after = machine.state_after(state, keys)
         changed = {key for key in {*state, *after} if state.get(key) != after.get(key)}

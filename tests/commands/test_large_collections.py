@@ -20,16 +20,19 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.links import Snapshot
 from multipaxos.cli.backup import in_words, plain
 from multipaxos.embedding.local_watch import _current
-from multipaxos.machines import find_machine, keyspace
-from multipaxos.machines.collections import Hash, List, Set, SortedSet
+from multipaxos.machines import find_machine
+from multipaxos.machines.collections.kinds import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import Entries
-from multipaxos.machines.keyspace import FREED_TOGETHER, TOO_MANY_ELEMENTS, WRONG_TYPE, Keyspace
-from multipaxos.machines.pages import HEAD, PAGE, ROLL, changed_pages, key_count
-from multipaxos.machines.quota import is_over_quota, tally_of
+from multipaxos.machines.execution import apply_within
+from multipaxos.machines.json_values import thaw
+from multipaxos.machines.keyspace import work
+from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
+from multipaxos.machines.keyspace.page_store import FREED_TOGETHER
+from multipaxos.machines.keyspace.pages import HEAD, PAGE, ROLL, changed_pages, key_count
+from multipaxos.machines.keyspace.quota import is_over_quota, tally_of
+from multipaxos.machines.keyspace.work import TOO_MANY_ELEMENTS
 from multipaxos.machines.state_machine import Failure, changes_of
-from multipaxos.machines.units import apply_within
-from multipaxos.machines.values import thaw
 from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.operations.restore import beginning_of
@@ -179,7 +182,7 @@ def test_the_fingerprint_shows_each_change() -> None:
 def test_too_much_for_one_command_is_refused(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It stops at the limit and changes nothing, and the next command has its own allowance."""
     state, limit = filled(MANY), 10**6
-    monkeypatch.setattr(keyspace, "CHARGE_MAX", limit)
+    monkeypatch.setattr(work, "CHARGE_MAX", limit)
     keys = MACHINE.keyspace_of(state)
 
     results = MACHINE.results_in(keys, [tuple(line.split()), ("LINDEX", "list", "5")])
@@ -190,7 +193,7 @@ def test_too_much_for_one_command_is_refused(line: str, monkeypatch: pytest.Monk
 
 def test_a_long_command_may_spend_more(monkeypatch: pytest.MonkeyPatch) -> None:
     """The elements that it brings along never make it too costly by themselves."""
-    monkeypatch.setattr(keyspace, "CHARGE_MAX", 0)
+    monkeypatch.setattr(work, "CHARGE_MAX", 0)
 
     assert run(Map(), f"LPUSH list {'x' * 2000} {'y' * 2000}")[1] == (2,)
 
@@ -267,7 +270,7 @@ def test_a_script_sees_nothing_of_a_command_that_is_refused_halfway() -> None:
     source = Mock(fetch=lambda keys: {key: thaw(state.get(key)) for key in keys})
     keys = Workspace(Dictionary(), source, {}, key_count(state))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("multipaxos.machines.keyspace.CHARGE_MAX", 150_000)
+        patch.setattr("multipaxos.machines.keyspace.work.CHARGE_MAX", 150_000)
         refused = keys.apply(("SREM", "set", *map(str, range(20))))
 
     assert isinstance(refused, Failure)

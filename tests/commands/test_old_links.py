@@ -10,10 +10,10 @@ from tests.scripting.servers import Cluster
 
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary
-from multipaxos.machines.escapes import text_of
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, Failure
 from multipaxos.machines.texts import PACKED, value_of
+from multipaxos.machines.texts.escapes import text_of
 
 OLD = Path(__file__).with_name("old_links")
 

@@ -8,17 +8,25 @@ from typing import Any
 import pytest
 from immutables import Map
 
-from multipaxos.machines import collections, keyspace, tree
-from multipaxos.machines.codings import TODAY
-from multipaxos.machines.collections import Hash, List, Set, SortedSet
+from multipaxos.machines.collections import kinds, tree
+from multipaxos.machines.collections.kinds import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import Entries
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.pages import PAGE, ROLL, changed_pages, elements_at, head_in, key_count
-from multipaxos.machines.quota import size_of
-from multipaxos.machines.syntax import FailedError
+from multipaxos.machines.json_values import freeze, thaw
+from multipaxos.machines.keyspace import page_store
+from multipaxos.machines.keyspace.codings import TODAY
+from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.pages import (
+    PAGE,
+    ROLL,
+    changed_pages,
+    elements_at,
+    head_in,
+    key_count,
+)
+from multipaxos.machines.keyspace.quota import size_of
+from multipaxos.machines.state_machine import FailedError
 from multipaxos.machines.texts import PACKED, bytes_of, text_of, value_of
-from multipaxos.machines.values import freeze, thaw
 
 PIECES = [b"", b"a", b"b", b" ", b"\0", b"\t", b"\n", b"\f", b"\fA", b"\r", b"\xff", "é".encode()]
 SCORES = [-inf, -1e300, -2.5, -5e-324, 0.0, 1.0, 1.5, 2.0**53, inf]
@@ -32,9 +40,9 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
         (tree, "LINES_MAX", 3),
         (tree, "LEAF_CHARACTERS_MAX", 80),
         (tree, "CHILDREN_MAX", 4),
-        (collections, "LINES_MAX", 3),
-        (keyspace, "FREED_TOGETHER", 2),
-        (keyspace, "WAITING_MAX", 2),
+        (kinds, "LINES_MAX", 3),
+        (page_store, "FREED_TOGETHER", 2),
+        (page_store, "WAITING_MAX", 2),
     ):
         monkeypatch.setattr(module, name, value)
 

@@ -10,8 +10,8 @@ import pytest
 
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.earlier import FOURTH
 from multipaxos.machines.register import Register
+from multipaxos.machines.versions.earlier import FOURTH
 
 RELEASED = [
     (int(version), declaration)
@@ -24,8 +24,9 @@ LAST = max(5, *(version for version, _ in RELEASED))
 STEPS = """
 Version {version} differs from what its release has: {difference}.
 A server of that release would apply the same link differently, and lose acknowledged writes.
-1. If version {version} is the newest, begin a new one. In src/multipaxos/machines/earlier.py, add
-   one line where it says so, with the names that version {version} had:
+1. If version {version} is the newest, begin a new one.
+   In src/multipaxos/machines/versions/earlier.py,
+   add one line where it says so, with the names that version {version} had:
        VERSION_{version} = _before({names}, TODAY)
    The machines, the protocol's release and the switch of old chains follow from that line.
 2. If you have changed a command, put its old declaration into that table.

@@ -8,15 +8,15 @@ from tests.commands.test_every_way import WAYS
 from tests.commands.ways import Store
 from tests.scripting import servers
 
-from multipaxos.machines.conversions import asked_of
-from multipaxos.machines.declarations import Table
+from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
-from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.machines.state_machine import Failure
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.machines.versions.conversions import asked_of
 
 CARELESS = Table()
 LARGE = "x" * (VALUE_BYTES_DEFAULT + 1)

@@ -16,10 +16,10 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from multipaxos.chain.links import Chosen, Refused
 from multipaxos.chain.messages import RELEASE
 from multipaxos.embedding import ReplicatedValue
-from multipaxos.machines.expiry import by_key, text_at
+from multipaxos.machines.json_values import result_from_plain
+from multipaxos.machines.keyspace.entries import by_key, text_at
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.values import result_from_plain
 
 CALL_ALL = b"""
 local replies, place = {}, 1

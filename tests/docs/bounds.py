@@ -30,43 +30,44 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "All arguments of a command or a transaction, as JSON: "
-            "<machines.sizes.COMMAND_BYTES_MAX> bytes. Each command of a transaction counts "
+            "<machines.texts.sizes.COMMAND_BYTES_MAX> bytes. Each command of a transaction counts "
             "<runtime.redis.commands.transactions.COMMAND_OVERHEAD_BYTES> bytes more."
         ),
         (
             "The reply to an `MGET`, or to a transaction that is longer than a pipeline: "
-            "<machines.sizes.REPLY_CHARACTERS_MAX> characters."
+            "<machines.texts.sizes.REPLY_CHARACTERS_MAX> characters."
         ),
         (
             "Watched keys per connection: <runtime.redis.commands.transactions.WATCHED_KEYS_MAX>, "
-            "whose values have <machines.lifetimes.FINGERPRINTED_CHARACTERS_MAX> characters."
+            "whose values have <machines.commands.lifetimes.FINGERPRINTED_CHARACTERS_MAX> "
+            "characters."
         ),
         (
-            "The [work](quota.md#costly-commands) of a transaction: <machines.units.WORK_MAX> "
-            "units for each <machines.units.SHORT_CHARACTERS> characters in it, and "
-            "<machines.units.WORK_OF_LONGEST> in all."
+            "The [work](quota.md#costly-commands) of a transaction: <machines.execution.WORK_MAX> "
+            "units for each <machines.execution.SHORT_CHARACTERS> characters in it, and "
+            "<machines.execution.WORK_OF_LONGEST> in all."
         ),
         (
-            "Characters in a key: <machines.syntax.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
-            "pattern: <machines.patterns.PATTERN_CHARACTERS_MAX>."
+            "Characters in a key: <machines.declaring.syntax.KEY_CHARACTERS_MAX>; in a `KEYS` or "
+            "`SCAN` pattern: <machines.texts.patterns.PATTERN_CHARACTERS_MAX>."
         ),
         (
             "An element, field or member of a [collection](explanation/collections.md): as a "
-            "value, but at most <machines.collections.ELEMENT_BYTES_MAX> bytes. Only the quota "
-            "limits their number."
+            "value, but at most <machines.collections.kinds.ELEMENT_BYTES_MAX> bytes. Only the "
+            "quota limits their number."
         ),
         (
             "The [work](explanation/collections.md#what-it-costs) of one command on collections: "
-            "<machines.keyspace.CHARGE_MAX> units, and <machines.keyspace.GIVEN_WORK> more for "
-            "each of its characters."
+            "<machines.keyspace.work.CHARGE_MAX> units, and <machines.keyspace.work.GIVEN_WORK> "
+            "more for each of its characters."
         ),
-        "Characters in a stamp: <machines.lifetimes.STAMP_CHARACTERS_MAX>.",
-        "An integer for `INCR`: <machines.expiry.INTEGER_MAX>.",
+        "Characters in a stamp: <machines.commands.lifetimes.STAMP_CHARACTERS_MAX>.",
+        "An integer for `INCR`: <machines.keyspace.entries.INTEGER_MAX>.",
         (
-            "A number for `INCRBYFLOAT`: <machines.numbers.FLOAT_CHARACTERS_MAX> characters, "
-            "<machines.numbers.FLOAT_EXPONENT_MAX> digits before the point."
+            "A number for `INCRBYFLOAT`: <machines.commands.numbers.FLOAT_CHARACTERS_MAX> "
+            "characters, <machines.commands.numbers.FLOAT_EXPONENT_MAX> digits before the point."
         ),
-        "A string extended by `SETRANGE`: <machines.strings.STRING_BYTES_MAX> bytes.",
+        "A string extended by `SETRANGE`: <machines.commands.strings.STRING_BYTES_MAX> bytes.",
         (
             "A result that is remembered for retries: <chain.ledger.RESULT_CHARACTERS_MAX> "
             "characters; with a pop: <chain.ledger.TAKEN_BYTES_MAX> bytes as JSON."

@@ -36,7 +36,14 @@ from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.exploration.chain.case import explored_strategies
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
-from multipaxos.machines import blocking, hashes, lists, ranges, sets, sorted_sets
+from multipaxos.machines.commands import (
+    blocking_pops,
+    hashes,
+    lists,
+    sets,
+    sorted_set_ranges,
+    sorted_sets,
+)
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed.express import Express
 from multipaxos.speed.hooks import SpeedHooks
@@ -233,7 +240,12 @@ def shared_options() -> str:
 
 
 _OF_COLLECTIONS = [
-    *chain(*(one.COMMANDS for one in (lists, hashes, sets, sorted_sets, ranges, blocking)))
+    *chain(
+        *(
+            one.COMMANDS
+            for one in (lists, hashes, sets, sorted_sets, sorted_set_ranges, blocking_pops)
+        )
+    )
 ]
 
 

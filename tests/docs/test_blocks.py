@@ -185,6 +185,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text exchange": check_exchange,
     "text layers": check_layers,
     "text runtime-layers": check_layers,
+    "text machine-layers": check_layers,
     "text scenario": check_scenario,
     "console": check_here,
     "console live": check_live,

@@ -35,8 +35,8 @@ from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants, Se
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
-from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.texts.sizes import TOO_LARGE
 
 FOUNDING = Founding(chain_id="c", machine_kind="register", founders=())
 AT_LINK_1 = DurableState(birth="b", founding=FOUNDING, instance=1)

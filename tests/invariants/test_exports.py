@@ -22,10 +22,10 @@ from multipaxos.instruments.invariants.linearizability import (
     find_violation,
     porcupine_lines,
 )
+from multipaxos.machines.declaring.syntax import NO_INTEGER
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.syntax import NO_INTEGER
 
 REGISTER, DICTIONARY = Register(), Dictionary()
 

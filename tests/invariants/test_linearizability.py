@@ -20,12 +20,12 @@ from multipaxos.instruments.invariants.linearizability import (
 )
 from multipaxos.instruments.invariants.linearizability.stepping import fits
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.machines.declaring.syntax import NO_INTEGER
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely
-from multipaxos.machines.syntax import NO_INTEGER
-from multipaxos.machines.units import Pipelined
 
 REGISTER, DICTIONARY = Register(), Dictionary()
 

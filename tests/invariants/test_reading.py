@@ -20,9 +20,9 @@ from multipaxos.instruments.invariants.linearizability import (
     history_lines,
     read_history,
 )
+from multipaxos.machines.declaring.syntax import NO_INTEGER
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, CommandForm, Result
-from multipaxos.machines.syntax import NO_INTEGER
 
 HISTORY = [
     Operation(name="a/1", command=("SET", "k", "ü"), result=True, called_at=0.5, returned_at=1.0),

@@ -2,7 +2,7 @@
 
 from multipaxos.chain.ledger import RESULT_CHARACTERS_MAX
 from multipaxos.instruments.invariants.results import is_remembered_as
-from multipaxos.machines.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import TOO_LARGE
 
 LONG = "x" * (RESULT_CHARACTERS_MAX + 1)
 

@@ -25,11 +25,11 @@ from tests.commands.drawing import HELD, Drawing, Words, fillings_for
 from tests.commands.test_every_way import SERVED, WAYS, has_wrong_number
 from tests.commands.ways import Store, encoded, plain, script_of
 
-from multipaxos.machines.blocking import COMMANDS as BLOCKING
-from multipaxos.machines.blocking import wait_of
+from multipaxos.machines.commands.blocking_pops import COMMANDS as BLOCKING
+from multipaxos.machines.commands.blocking_pops import wait_of
+from multipaxos.machines.declaring.reply_shapes import MAP, SET
+from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.shapes import MAP, SET
-from multipaxos.machines.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands.left_out import reason_for
 

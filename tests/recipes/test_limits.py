@@ -9,7 +9,7 @@ from tests.recipes.stage import Call, Stage
 
 from multipaxos.client import CommandError
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.keyspace.quota import MIB, size_of
 from multipaxos.recipes import (
     AsyncBarrier,
     AsyncElection,

@@ -9,7 +9,7 @@ from tests.recipes.stage import Stage
 
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import ClientError, CommandError
-from multipaxos.machines.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.recipes import (
     AsyncBarrier,
     AsyncConfiguration,

@@ -17,9 +17,9 @@ from typing_extensions import override
 from multipaxos.chain.links import Snapshot
 from multipaxos.composition import compose
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
+from multipaxos.machines.json_values import is_same
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
-from multipaxos.machines.values import is_same
 from multipaxos.runtime.operations.restore import beginning_of, read_beginning, state_of
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.redis.port.backups import parts_of

@@ -14,6 +14,7 @@ from typing_extensions import override
 from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import Address
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import (
@@ -25,7 +26,6 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
-from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.node import logins
 from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.redis.commands import resp

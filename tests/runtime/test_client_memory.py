@@ -9,8 +9,8 @@ from tests.runtime.clients import Service, Transport, request, with_replica
 
 from multipaxos.chain.links import Chosen
 from multipaxos.machines.pipelines import commands_of
-from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Result
+from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.redis.commands import resp, transactions
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.replies import info_of

@@ -7,9 +7,9 @@ from tests.runtime.clients import Service, request, with_replica
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.machines.units import Pipelined
 
 SET_A, SET_B, GET = request("SET", "a"), request("SET", "b"), request("GET")
 NAMED = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")

@@ -18,8 +18,8 @@ from tests.runtime.clients import Service
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.client.wire import pack
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.state_machine import apply_safely
-from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.redis.commands.request_reader import split_quoted
 
 PATH = Path(__file__).with_name("redis_replies.txt")

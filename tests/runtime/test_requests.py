@@ -13,10 +13,10 @@ from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
+from multipaxos.machines.execution import TOO_COSTLY
 from multipaxos.machines.pipelines import pack_conditional
-from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.units import TOO_COSTLY
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
@@ -124,7 +124,7 @@ def test_costly_commands_of_different_clients_are_neither_coalesced_nor_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """However much each costs: a client cannot divide a single command."""
-    monkeypatch.setattr("multipaxos.machines.units.WORK_MAX", 1000)
+    monkeypatch.setattr("multipaxos.machines.execution.WORK_MAX", 1000)
     requests, reactor = serving()
     outcomes_of(requests, reactor, f"SET k {'x' * 300_000}")
 

@@ -8,7 +8,7 @@ import pytest
 from tests.runtime.clients import Service, request
 
 from multipaxos.configuration.address import Address
-from multipaxos.machines.patterns import matcher
+from multipaxos.machines.texts.patterns import matcher
 from multipaxos.runtime.loop.slices import SLICE_SECONDS
 from multipaxos.runtime.redis.port.channels import PATTERNS_MAX
 from multipaxos.runtime.redis.port.connection import IDLE_SECONDS_MAX

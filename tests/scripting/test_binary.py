@@ -11,10 +11,10 @@ from tests.scripting.servers import Cluster
 
 from multipaxos.configuration.limits import VALUE_BYTES_MAX
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import by_key
+from multipaxos.machines.execution import command_from
+from multipaxos.machines.keyspace.entries import by_key
 from multipaxos.machines.register import Register
 from multipaxos.machines.texts import text_of, value_of
-from multipaxos.machines.units import command_from
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 from multipaxos.runtime.storage.backup_file import LINE_BYTES_MAX
 from multipaxos.strategies.upgrade import Upgrading

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from tests.scripting.servers import Client
 
-from multipaxos.machines.shapes import PLAIN
+from multipaxos.machines.declaring.reply_shapes import PLAIN
 from multipaxos.runtime.redis.commands import script_sources as sources
 from multipaxos.runtime.redis.commands.script_sources import SourceCache
 from multipaxos.runtime.redis.scripting.sandbox import Sandbox

@@ -12,7 +12,7 @@ from tests.runtime.clients import Transport
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
 
-from multipaxos.machines.shapes import PLAIN, Shape
+from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.peers.frames import header
 from multipaxos.runtime.redis.commands.script_messages import Fetch, Stop
@@ -26,7 +26,7 @@ from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 QUESTION = msgpack.encode(Fetch(["key"]))
 FILL_MEMORY_WITH_REPLIES = """
 import itertools, os
-from multipaxos.machines.shapes import PLAIN
+from multipaxos.machines.declaring.reply_shapes import PLAIN
 from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 numbers = itertools.count()
 sandbox = Sandbox(lambda words: ("x" * (2**24 + next(numbers)), PLAIN), os._exit)

@@ -7,8 +7,8 @@ from tests.simulation.test_focus import breaks, plan_of
 
 from multipaxos.chain import ledger
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.machines import collections, tree
-from multipaxos.machines.pages import key_count
+from multipaxos.machines.collections import kinds, tree
+from multipaxos.machines.keyspace.pages import key_count
 
 
 @pytest.mark.parametrize("seed", [2, 3, 6])
@@ -29,7 +29,7 @@ def test_lists_and_sorted_sets_stay_linearizable_under_faults(seed: int) -> None
     "owner, name, mistake",
     [
         (tree, "bisect_right", lambda *_: 1),
-        (collections, "_by_score", lambda line: f"s{line[-16:]}{line[8:10]}"),
+        (kinds, "_by_score", lambda line: f"s{line[-16:]}{line[8:10]}"),
         (ledger, "TAKEN_BYTES_MAX", ledger.RESULT_CHARACTERS_MAX),
     ],
     ids=["always the same page", "a member is cut off", "a popped element is forgotten"],

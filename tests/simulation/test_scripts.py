@@ -11,7 +11,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.workloads.timed_history import Unit, check_timed
-from multipaxos.machines import units
+from multipaxos.machines import execution
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import read_of
 from multipaxos.machines.workspace import Effects, Workspace
@@ -42,7 +42,7 @@ def stop_halfway(right: Method, machine: Any, kind: str, commands: Any, perform:
 
 MISTAKES: dict[str, tuple[Any, str, Method]] = {
     "a stale time": (Effects, "needs_link", lambda *_, **__: False),
-    "a half-applied unit": (units, "_results", stop_halfway),
+    "a half-applied unit": (execution, "_results", stop_halfway),
     "no conditions": (Workspace, "effects", without("conditions")),
     "a stale read": (lane, "is_unchanged", lambda *_: True),
 }

@@ -12,7 +12,8 @@ from multipaxos.chain.links import Snapshot, Updates
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.machines import find_machine, keyspace
+from multipaxos.machines import find_machine
+from multipaxos.machines.keyspace import page_store
 from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.strategies import expiry
 
@@ -238,7 +239,7 @@ def test_an_idle_chain_frees_the_pages_of_a_collection(
     end: str, master: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the quota could refuse the very write that would free them. Then it rests."""
-    monkeypatch.setattr(keyspace, "FREED_TOGETHER", 2)
+    monkeypatch.setattr(page_store, "FREED_TOGETHER", 2)
     cluster = running(master=master)
     ask(cluster, "A", "RPUSH list" + " x" * 1000)
 
@@ -253,7 +254,7 @@ def test_an_idle_chain_frees_the_pages_of_a_collection(
 
 def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing but the state tells that some are left."""
-    monkeypatch.setattr(keyspace, "FREED_TOGETHER", 1)
+    monkeypatch.setattr(page_store, "FREED_TOGETHER", 1)
     cluster = running()
     ask(cluster, "A", "RPUSH list" + " x" * 1000)
     ask(cluster, "A", "DEL list")

@@ -18,7 +18,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import compose
-from multipaxos.machines.sizes import COMMAND_BYTES_MAX
+from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import encode_link
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 

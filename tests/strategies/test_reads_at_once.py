@@ -12,9 +12,9 @@ from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.effects import Applied, Changes, Outbox
 from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.units import Pipelined
 from multipaxos.runtime.driver import SLOW_SECONDS, Driver
 from multipaxos.runtime.ports import Worker
 from multipaxos.runtime.storage.history import replay

@@ -16,9 +16,9 @@ from tests.users.server import Site, running, user
 from tests.users.ways import MACHINE, NOW, OWN, WAYS, WAYS_OF_READS, Way
 from typing_extensions import override
 
+from multipaxos.machines.declaring.syntax import Syntax
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.syntax import Syntax
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.node.rights import LOGIN, Rights
 from multipaxos.runtime.redis.commands.interpreter import TABLE

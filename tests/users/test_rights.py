@@ -9,7 +9,7 @@ import pytest
 from tests.users.server import Site, running, user
 from typing_extensions import override
 
-from multipaxos.machines.declarations import Table as Declarations
+from multipaxos.machines.declaring.declarations import Table as Declarations
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, CommandForm, StateMachine
 from multipaxos.runtime.node.rights import Rights

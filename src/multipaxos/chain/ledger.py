@@ -20,10 +20,9 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
-from multipaxos.machines.conversions import SWITCHED, is_too_late, needs_no_conversion
+from multipaxos.machines.execution import apply_within
 from multipaxos.machines.keyed import TAKING
 from multipaxos.machines.pipelines import PIPELINE, TRANSACTION, commands_of
-from multipaxos.machines.sizes import TOO_LARGE, characters_of, fits_message
 from multipaxos.machines.state_machine import (
     SIXTH_VERSION,
     Command,
@@ -32,7 +31,8 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     digest_after,
 )
-from multipaxos.machines.units import apply_within
+from multipaxos.machines.texts.sizes import TOO_LARGE, characters_of, fits_message
+from multipaxos.machines.versions.conversions import SWITCHED, is_too_late, needs_no_conversion
 
 RESULT_CHARACTERS_MAX = 1024
 """A longer text is not remembered as a result: sessions must stay small beside the state."""

@@ -11,7 +11,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
 from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
-from multipaxos.machines.quota import Tally, tally_of
+from multipaxos.machines.keyspace.quota import Tally, tally_of
 from multipaxos.machines.state_machine import Command, Result, State
 
 LINK_BYTES_MAX = 79 * 2**20

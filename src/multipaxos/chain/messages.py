@@ -16,8 +16,8 @@ from composable_paxos import Message, PeerID, ProposalID
 from multipaxos.chain.fields import Limits, Natural
 from multipaxos.chain.links import DecidedLink, Founders, Founding, RequestID, Snapshot, Update
 from multipaxos.chain.record import record
-from multipaxos.machines.earlier import NEWEST_VERSION
 from multipaxos.machines.state_machine import Result
+from multipaxos.machines.versions.earlier import NEWEST_VERSION
 
 RELEASE = NEWEST_VERSION
 """

@@ -21,8 +21,8 @@ from multipaxos.chain.links import (
     updates_in,
 )
 from multipaxos.chain.position import ChainPosition
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, fits_message
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, fits_message
 
 Request: TypeAlias = tuple[RequestID, Command, int | None]
 """The arguments of :meth:`RequestQueue.propose_update`."""

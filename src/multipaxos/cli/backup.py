@@ -17,7 +17,7 @@ from multipaxos.cli.statuses import answered, ask_all, ask_everybody, survey
 from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
-from multipaxos.machines.syntax import SYNTAX
+from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.runtime.storage.backup_file import (
     NOTES,
     POSSIBLY_BEHIND,

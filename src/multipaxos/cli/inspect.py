@@ -14,7 +14,7 @@ from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told
 from multipaxos.cli.parameters import FILE, json_option
 from multipaxos.machines import MACHINES
-from multipaxos.machines.pages import HIDDEN
+from multipaxos.machines.keyspace.pages import HIDDEN
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.backup_file import BackupError, BackupReader, open_backup

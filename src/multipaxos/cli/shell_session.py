@@ -17,7 +17,7 @@ from multipaxos.cli.statuses import answered, survey
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.watch import print_changes
 from multipaxos.client import ClientError, Value
-from multipaxos.machines.values import result_to_plain
+from multipaxos.machines.json_values import result_to_plain
 
 OWN_USAGES: Mapping[str, str] = {
     "help": "help [command]",

@@ -23,7 +23,7 @@ from multipaxos.cli.results import plain_lines, result_lines
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client.calls import compare_and_set_command
 from multipaxos.client.wire import in_bytes
-from multipaxos.machines.values import result_to_plain
+from multipaxos.machines.json_values import result_to_plain
 
 
 @click.command(cls=ClientCommand)

@@ -19,8 +19,8 @@ from multipaxos.client.errors import (
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.wire import Words, has_bytes, in_bytes
 from multipaxos.machines.pipelines import expect, expect_value
-from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.system.clock import boot_seconds
 
 Text: TypeAlias = str | bytes

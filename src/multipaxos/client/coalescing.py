@@ -22,7 +22,6 @@ from multipaxos.client.errors import ClientError
 from multipaxos.client.pool import Pool
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import Words, has_bytes, in_bytes, refusal_of
-from multipaxos.machines import escapes
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.keyed import COMMANDS, HEAVY
 from multipaxos.machines.pipelines import (
@@ -33,7 +32,7 @@ from multipaxos.machines.pipelines import (
     TOGETHER,
 )
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts import value_of
+from multipaxos.machines.texts import escapes, value_of
 from multipaxos.system.forking import tell_after_fork
 
 UNDER_WAY_MAX = 2

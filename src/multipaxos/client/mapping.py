@@ -8,7 +8,7 @@ from typing import Any
 from typing_extensions import override
 
 from multipaxos.client.methods import BlockingMethods
-from multipaxos.machines.patterns import literal
+from multipaxos.machines.texts.patterns import literal
 
 _MISSING: Any = object()
 

@@ -37,9 +37,9 @@ from multipaxos.client.calls import (
 from multipaxos.client.member_list import Member, MemberList, with_members
 from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.client.shell import blocking, finish
-from multipaxos.machines.expiry import NO_END, NO_KEY
-from multipaxos.machines.patterns import literal
+from multipaxos.machines.keyspace.entries import NO_END, NO_KEY
 from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.texts.patterns import literal
 
 DELETED_TOGETHER = 1000
 """This many keys of the greatest length fit into one request."""

@@ -11,8 +11,8 @@ import hiredis
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.errors import CommandError, ProtocolError, RefusedError
+from multipaxos.machines.json_values import result_from_plain
 from multipaxos.machines.texts import as_given, bytes_of, each_text
-from multipaxos.machines.values import result_from_plain
 
 Words: TypeAlias = tuple[Any, ...]
 """A command's name as a string, then strings and bytes: to decode random bytes would be slow."""

@@ -3,7 +3,7 @@
 import re
 
 from multipaxos.chain.fields import UID_PATTERN
-from multipaxos.machines import sizes
+from multipaxos.machines.texts import sizes
 
 CLUSTER_LENGTH_MAX = 32
 CLUSTER_PATTERN = rf"\A[A-Za-z0-9_.-]{{1,{CLUSTER_LENGTH_MAX}}}\Z"

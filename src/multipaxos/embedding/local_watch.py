@@ -15,9 +15,9 @@ from multipaxos.client.watching import link_before
 from multipaxos.client.wire import given, in_bytes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, Promise
-from multipaxos.machines.conversions import asked_of, told_by
 from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.texts import as_given, text_from
+from multipaxos.machines.versions.conversions import asked_of, told_by
 from multipaxos.runtime.node.change_log import (
     ChangesMissingError,
     PlacedChange,

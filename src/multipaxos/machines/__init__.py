@@ -5,10 +5,10 @@ from collections.abc import Callable, Mapping
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, StateMachine
-from multipaxos.machines.units import Pipelined
 from multipaxos.named_class import ClassNotFoundError, import_class, is_class_name
 
 MACHINES: dict[str, type[StateMachine]] = {

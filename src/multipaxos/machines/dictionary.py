@@ -3,10 +3,10 @@
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.earlier import NEWEST_VERSION
-from multipaxos.machines.expiry import Entries
 from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.state_machine import THIRD_VERSION
+from multipaxos.machines.versions.earlier import NEWEST_VERSION
 
 
 class Dictionary(KeyedMachine):

@@ -16,12 +16,14 @@ from operator import itemgetter
 
 from typing_extensions import override
 
-from multipaxos.machines import earlier
+from multipaxos.machines.commands.publishing import has_published
+from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
-from multipaxos.machines.keyspace import KEY_WORK, Keyspace, TooCostlyError
-from multipaxos.machines.messages import has_published
-from multipaxos.machines.pages import STRING
-from multipaxos.machines.patterns import work_to_compile
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.pages import STRING
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
+from multipaxos.machines.keyspace.steps import ScanOrder, Steps
+from multipaxos.machines.keyspace.work import KEY_WORK, TooCostlyError
 from multipaxos.machines.pipelines import (
     AT,
     CONDITIONS,
@@ -42,8 +44,6 @@ from multipaxos.machines.pipelines import (
     read_of,
     unpack,
 )
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
-from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO_LONG, characters_of
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
     Change,
@@ -55,8 +55,9 @@ from multipaxos.machines.state_machine import (
     apply_safely,
 )
 from multipaxos.machines.texts import as_text, is_packed, text_of, value_of
-from multipaxos.machines.values import fingerprint
-from multipaxos.machines.walks import ScanOrder, Steps
+from multipaxos.machines.texts.patterns import work_to_compile
+from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO_LONG, characters_of
+from multipaxos.machines.versions import earlier
 
 WORK_MAX = 150_000_000
 """What a request may spend, in about nanoseconds. All servers do nothing else meanwhile."""

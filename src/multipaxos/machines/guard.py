@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from immutables import Map
 from typing_extensions import override
 
+from multipaxos.machines.json_values import is_same
 from multipaxos.machines.state_machine import (
     RESULT_DEPTH_MAX,
     Change,
@@ -25,7 +26,6 @@ from multipaxos.machines.state_machine import (
     State,
     StateMachine,
 )
-from multipaxos.machines.values import is_same
 
 INTEGER_LIMIT = 2**63
 """Integers have 64 bits."""

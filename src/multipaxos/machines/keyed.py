@@ -6,15 +6,21 @@ from typing import ClassVar, Self
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines import earlier
-from multipaxos.machines.codings import ESCAPED, TODAY, Coding
-from multipaxos.machines.conversions import converted
-from multipaxos.machines.declarations import Commands
-from multipaxos.machines.expiry import Entries, by_key, due, text_at
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.pages import HIDDEN, key_count
-from multipaxos.machines.quota import Tally
-from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.machines.declaring.declarations import Commands
+from multipaxos.machines.declaring.syntax import (
+    KEY_AND_VALUE,
+    KEY_CHARACTERS_MAX,
+    LIMIT,
+    NO_TIME_OF_DAY,
+    NOW,
+    integer,
+    without_limit,
+)
+from multipaxos.machines.keyspace.codings import ESCAPED, TODAY, Coding
+from multipaxos.machines.keyspace.entries import Entries, by_key, due, text_at
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.pages import HIDDEN, key_count
+from multipaxos.machines.keyspace.quota import Tally
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
     THIRD_VERSION,
@@ -22,21 +28,15 @@ from multipaxos.machines.state_machine import (
     Command,
     CommandForm,
     End,
+    FailedError,
     Failure,
     Result,
     State,
     StateMachine,
 )
-from multipaxos.machines.syntax import (
-    KEY_AND_VALUE,
-    KEY_CHARACTERS_MAX,
-    LIMIT,
-    NO_TIME_OF_DAY,
-    NOW,
-    FailedError,
-    integer,
-    without_limit,
-)
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.machines.versions import earlier
+from multipaxos.machines.versions.conversions import converted
 
 COMMANDS: Commands = earlier.VERSIONS[-1].commands
 """Today's commands."""

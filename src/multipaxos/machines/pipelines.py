@@ -7,8 +7,8 @@ pipeline. Its commands share the overhead of an update: a place in the queue, an
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.state_machine import THIRD_VERSION, Command, Failure, Result, StateMachine
-from multipaxos.machines.values import fingerprint
 
 PIPELINE = "PIPELINE"
 READS = "READS"

@@ -6,10 +6,9 @@ from typing import ClassVar
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.declarations import Commands
-from multipaxos.machines.earlier import NEWEST_VERSION
-from multipaxos.machines.expiry import Entries
+from multipaxos.machines.declaring.declarations import Commands
 from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.state_machine import (
     THIRD_VERSION,
     Change,
@@ -20,6 +19,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
 )
 from multipaxos.machines.texts import as_text
+from multipaxos.machines.versions.earlier import NEWEST_VERSION
 
 
 class FirstRegister(StateMachine):

@@ -109,6 +109,10 @@ class CommandForm:
         return tuple(dict.fromkeys(arguments[self.first_key : end : self.key_step]))
 
 
+class FailedError(Exception):
+    """A command is invalid, or cannot be done. It has changed nothing; the message is its reply."""
+
+
 class UnknownVersionError(ValueError):
     """The program lacks the version of the state machine that the chain needs."""
 

@@ -12,8 +12,11 @@ from typing import Any, NamedTuple, Protocol
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.conversions import asked_of, told_by
-from multipaxos.machines.expiry import (
+from multipaxos.machines.commands.publishing import is_message
+from multipaxos.machines.execution import is_bounded
+from multipaxos.machines.json_values import freeze
+from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyspace.entries import (
     Entries,
     Entry,
     Expiry,
@@ -23,19 +26,15 @@ from multipaxos.machines.expiry import (
     stamp_of,
     text_at,
 )
-from multipaxos.machines.holds import survivors
-from multipaxos.machines.keyed import KeyedMachine
-from multipaxos.machines.keyspace import Keyspace, Spared
-from multipaxos.machines.messages import is_message
-from multipaxos.machines.pages import HIDDEN, STRING, Page, size_of_page
-from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
+from multipaxos.machines.keyspace.keyspace import Keyspace, Spared
+from multipaxos.machines.keyspace.pages import HIDDEN, STRING, Page, size_of_page
+from multipaxos.machines.keyspace.quota import Tally
+from multipaxos.machines.keyspace.revocation import survivors
 from multipaxos.machines.pipelines import AT, expect, expect_value, knows_fingerprints
-from multipaxos.machines.quota import Tally
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
-from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.syntax import FailedError
-from multipaxos.machines.units import is_bounded
-from multipaxos.machines.values import freeze
+from multipaxos.machines.state_machine import Command, FailedError, Result
+from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, bytes_in_message
+from multipaxos.machines.versions.conversions import asked_of, told_by
 
 OVERHEAD_BYTES = 512
 """What each key that is read, and each write, counts beside its own size."""

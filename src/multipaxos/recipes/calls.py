@@ -30,10 +30,10 @@ from multipaxos.client.request_state import TEMPORARY
 from multipaxos.client.shell import finish
 from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.patterns import literal
 from multipaxos.machines.pipelines import TRANSACTION, pack_transaction
-from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts.patterns import literal
+from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.recipes.crowds import Gate, Signal
 from multipaxos.system.clock import boot_seconds, wall_milliseconds
 from multipaxos.system.forking import tell_after_fork

@@ -19,7 +19,7 @@ from math import ceil, floor, inf, log2
 from typing import TypeAlias
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.records import revoked
+from multipaxos.machines.keyspace.lock_records import revoked
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import (
     RETRY_SECONDS,

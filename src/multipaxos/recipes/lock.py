@@ -26,8 +26,8 @@ from typing_extensions import override
 
 from multipaxos.client.shell import blocking
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.holds import READERS
-from multipaxos.machines.lines import COUNTER
+from multipaxos.machines.commands.locks import COUNTER
+from multipaxos.machines.keyspace.revocation import READERS
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import Call, Reply, is_refusal
 from multipaxos.recipes.leases import Hold

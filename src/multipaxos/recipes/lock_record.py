@@ -1,11 +1,11 @@
-"""Converts between Python and the JSON of :mod:`multipaxos.machines.records`."""
+"""Converts between Python and the JSON of :mod:`multipaxos.machines.keyspace.lock_records`."""
 
 import json
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from multipaxos.machines.records import held_text, record_text
+from multipaxos.machines.keyspace.lock_records import held_text, record_text
 
 
 def text_of_hold(name: str, since: float, hold_id: str) -> str:

@@ -12,7 +12,7 @@ known or said to have. The chain measures that time, so that many short attempts
 
 from math import ceil, inf
 
-from multipaxos.machines.records import record_text
+from multipaxos.machines.keyspace.lock_records import record_text
 from multipaxos.recipes.calls import Call
 from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.lock_record import parse_record

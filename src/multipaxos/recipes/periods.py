@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 from typing_extensions import override
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.records import marked
+from multipaxos.machines.keyspace.lock_records import marked
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import Call, Deadline, is_outage, log
 from multipaxos.recipes.leases import Hold, Leases

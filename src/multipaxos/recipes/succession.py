@@ -4,7 +4,7 @@ A busy lock passes from its holder to the next waiter, the *heir*, in the holder
 A writer enters the line with ACQUIRE, and at first watches only the bell of its store. The holder's
 RELEASE gives the lock's key the heir's text and the expiry of its ticket, and rings the bell. So
 the lease is still the heir's own, and counts from when it entered. Its token is the link of the
-ring. See :mod:`multipaxos.machines.lines` for the commands.
+ring. See :mod:`multipaxos.machines.commands.locks` for the commands.
 
 A waiter that hears nothing in time goes on like any other in line. If it finds there that the lock
 was handed to it, it takes the lock anew. If it gives up, it frees the lock.
@@ -15,8 +15,8 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
-from multipaxos.machines.lines import HEIR, WAITING, bell_key
-from multipaxos.machines.records import record_text
+from multipaxos.machines.commands.locks import HEIR, WAITING, bell_key
+from multipaxos.machines.keyspace.lock_records import record_text
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import Call, offer
 from multipaxos.recipes.leases import IDLE_SECONDS, Hold, Leases, OnLost

@@ -15,7 +15,7 @@ from math import inf
 from typing_extensions import override
 
 from multipaxos.client.errors import RefusedError
-from multipaxos.machines.holds import ANCHORS
+from multipaxos.machines.keyspace.revocation import ANCHORS
 from multipaxos.recipes.calls import Call, offer
 from multipaxos.recipes.leases import ANCHOR, Hold, Leases, batches
 

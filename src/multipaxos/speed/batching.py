@@ -10,7 +10,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, Update, Updates, updates_in
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
 from multipaxos.speed.hooks import SpeedHooks
 
 DATAGRAM_CHARACTERS = 48 * 1024

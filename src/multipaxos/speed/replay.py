@@ -11,7 +11,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import DecidedLink, Founding, Link, Snapshot, Updates
 from multipaxos.chain.messages import Decided
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
 from multipaxos.speed.hooks import SpeedHooks
 
 KEPT_LINKS_MAX = 4096

@@ -12,8 +12,8 @@ from immutables import Map
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Founding, Snapshot
+from multipaxos.machines.json_values import is_same
 from multipaxos.machines.state_machine import State
-from multipaxos.machines.values import is_same
 
 PART_CHARACTERS = 2**19
 """The approximate size of a part: worth a round trip, and handled in a few milliseconds."""

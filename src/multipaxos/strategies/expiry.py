@@ -14,8 +14,8 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.expiry import SECOND
-from multipaxos.machines.pages import has_pages_to_free
+from multipaxos.machines.keyspace.entries import SECOND
+from multipaxos.machines.keyspace.pages import has_pages_to_free
 from multipaxos.machines.state_machine import EXPIRED, End
 
 REMOVED_TOGETHER = 500

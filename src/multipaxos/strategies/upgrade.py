@@ -16,10 +16,10 @@ from multipaxos.machines.charter import (
     quota_mib_of,
     version_command,
 )
-from multipaxos.machines.conversions import VISIT_SECONDS, cost_of_packing, is_unpacked
-from multipaxos.machines.expiry import by_key
-from multipaxos.machines.quota import MIB
+from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.state_machine import FOURTH_VERSION, THIRD_VERSION, Command
+from multipaxos.machines.versions.conversions import VISIT_SECONDS, cost_of_packing, is_unpacked
 
 
 class Upgrading(BaseReplicatedValue):

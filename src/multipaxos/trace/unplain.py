@@ -10,8 +10,8 @@ from typing import Any, ForwardRef, TypeAlias, Union, get_args, get_origin, get_
 from composable_paxos import Message, ProposalID
 from multipaxos.chain.links import DecidedLink, Link, Outcome, RequestID, Snapshot, Update
 from multipaxos.chain.messages import ChainMessage
+from multipaxos.machines.json_values import freeze
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.values import freeze
 from multipaxos.trace.plain import names_of_fields
 
 _Reader: TypeAlias = Callable[[Any], Any]

@@ -11,9 +11,9 @@ from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapsho
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
-from multipaxos.machines.quota import tally_of
+from multipaxos.machines.execution import apply_within
+from multipaxos.machines.keyspace.quota import tally_of
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely
-from multipaxos.machines.units import apply_within
 
 
 class Done(NamedTuple):

@@ -1,8 +1,8 @@
 """Results of commands, as the checkers compare them."""
 
 from multipaxos.chain.ledger import PIPELINED_CHARACTERS_MAX, RESULT_CHARACTERS_MAX
-from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.machines.texts.sizes import TOO_LARGE
 
 
 def same(one: object, other: object) -> bool:

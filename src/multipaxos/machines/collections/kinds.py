@@ -22,9 +22,9 @@ from zlib import crc32
 from typing_extensions import override
 
 from multipaxos.machines import texts
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.syntax import FailedError
-from multipaxos.machines.tree import LINES_MAX, TAB, Tree
+from multipaxos.machines.collections.tree import LINES_MAX, TAB, Tree
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError
 
 T = TypeVar("T")
 

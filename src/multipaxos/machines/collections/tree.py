@@ -14,9 +14,10 @@ from hashlib import blake2b
 from itertools import accumulate
 from typing import NamedTuple, TypeAlias
 
-from multipaxos.machines.keyspace import PAGE_WORK, WRONG_TYPE, Keyspace
-from multipaxos.machines.pages import HEAD, Branch, Head, Page
-from multipaxos.machines.syntax import FailedError
+from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
+from multipaxos.machines.keyspace.pages import HEAD, Branch, Head, Page
+from multipaxos.machines.keyspace.work import PAGE_WORK
+from multipaxos.machines.state_machine import FailedError
 
 LINES_MAX = 128
 LEAF_CHARACTERS_MAX = 4096

@@ -3,14 +3,14 @@
 from collections.abc import Iterable, Iterator
 from zlib import crc32
 
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.pages import STRING
-from multipaxos.machines.patterns import literal
-from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
-from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, SYNTAX, FailedError, at_least, whole
-from multipaxos.machines.walks import KEYS_TOGETHER, Steps, in_order
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX, SYNTAX, at_least, whole
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.pages import STRING
+from multipaxos.machines.keyspace.steps import KEYS_TOGETHER, Steps, in_order
+from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.texts.patterns import literal
+from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 
 SCAN_COUNT = 10
 """The approximate number of keys that a SCAN returns by default."""

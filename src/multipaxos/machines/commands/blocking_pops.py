@@ -11,16 +11,16 @@ from functools import partial
 from math import ceil
 from typing import Any, NamedTuple
 
-from multipaxos.machines import lists, sorted_sets
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.expiry import INTEGER_MAX
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.numbers import decimal
+from multipaxos.machines.commands import lists, sorted_sets
+from multipaxos.machines.commands.numbers import decimal
+from multipaxos.machines.commands.selections import SOME
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.reply_shapes import ARRAY, DOUBLE, PLAIN, SCORED, array
+from multipaxos.machines.declaring.syntax import without_limit
+from multipaxos.machines.keyspace.entries import INTEGER_MAX
+from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.pipelines import expect, pack_conditional
-from multipaxos.machines.selections import SOME
-from multipaxos.machines.shapes import ARRAY, DOUBLE, PLAIN, SCORED, array
-from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.syntax import FailedError, without_limit
+from multipaxos.machines.state_machine import Command, FailedError, Failure, Result
 
 COMMANDS = Table()
 

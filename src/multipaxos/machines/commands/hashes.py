@@ -5,16 +5,16 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from multipaxos.machines import numbers
-from multipaxos.machines.collections import Hash
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.listing import SCAN_KINDS
-from multipaxos.machines.selections import SCAN, any_pairs, scanned, signed
-from multipaxos.machines.shapes import MAP, PAIRS
-from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
-from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import FailedError, integer
+from multipaxos.machines.collections.kinds import Hash
+from multipaxos.machines.commands import numbers
+from multipaxos.machines.commands.all_keys import SCAN_KINDS
+from multipaxos.machines.commands.selections import SCAN, any_pairs, scanned, signed
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.reply_shapes import MAP, PAIRS
+from multipaxos.machines.declaring.syntax import integer
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 
 COMMANDS = Table()
 reads, writes = COMMANDS.reads, COMMANDS.writes

@@ -2,13 +2,14 @@
 
 from functools import partial
 
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.expiry import MILLISECOND, NO_END, NO_KEY, SECOND, TIED, Span
-from multipaxos.machines.keyspace import KEY_WORK, Keyspace, work_to_copy
-from multipaxos.machines.state_machine import EXPIRED, Command, Result
-from multipaxos.machines.strings import WHEN
-from multipaxos.machines.syntax import KINDS, FailedError, Time, short
-from multipaxos.machines.values import fingerprint
+from multipaxos.machines.commands.strings import WHEN
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.syntax import KINDS, Time, short
+from multipaxos.machines.json_values import fingerprint
+from multipaxos.machines.keyspace.entries import MILLISECOND, NO_END, NO_KEY, SECOND, TIED, Span
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.work import KEY_WORK, work_to_copy
+from multipaxos.machines.state_machine import EXPIRED, Command, FailedError, Result
 
 FINGERPRINTED_CHARACTERS_MAX = 128 * 2**20
 """The limit on the values of one FINGERPRINT. A server does nothing else while it digests them."""

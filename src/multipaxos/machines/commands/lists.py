@@ -4,13 +4,20 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import groupby, islice
 
-from multipaxos.machines.collections import List
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.selections import FEW, POSITIVE, READ_TOGETHER, SOME, between, signed
-from multipaxos.machines.shapes import ARRAY
-from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import FailedError, at_least, whole
+from multipaxos.machines.collections.kinds import List
+from multipaxos.machines.commands.selections import (
+    FEW,
+    POSITIVE,
+    READ_TOGETHER,
+    SOME,
+    between,
+    signed,
+)
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.reply_shapes import ARRAY
+from multipaxos.machines.declaring.syntax import at_least, whole
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError, Result
 
 COMMANDS = Table()
 reads, writes = COMMANDS.reads, COMMANDS.writes

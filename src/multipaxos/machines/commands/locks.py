@@ -11,12 +11,13 @@ do the same for a lock that keeps a record when it is free, as those of older li
 
 import re
 
-from multipaxos.machines import records
-from multipaxos.machines.codings import TODAY, Coding
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.expiry import TIED, Entries, Expiry, Span, text_at
-from multipaxos.machines.keyspace import ESCAPE_WORK, FOUND_WORK, Keyspace, work_to_copy
-from multipaxos.machines.records import HELD
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.keyspace import lock_records
+from multipaxos.machines.keyspace.codings import TODAY, Coding
+from multipaxos.machines.keyspace.entries import TIED, Entries, Expiry, Span, text_at
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.lock_records import HELD
+from multipaxos.machines.keyspace.work import ESCAPE_WORK, FOUND_WORK, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
 from multipaxos.machines.texts import is_packed
 
@@ -92,7 +93,7 @@ def _release(keys: Keyspace, key: str, line: str, own_ticket: str, text: str) ->
 @COMMANDS.writes(f"LOCK {_LINE} value milliseconds", is_light=True, waits=would_wait)
 def _lock(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Span) -> Result:
     """Do as ACQUIRE for a lock that is free if it has a record. The line does not expire."""
-    is_free = records.is_free(_text(keys, key))
+    is_free = lock_records.is_free(_text(keys, key))
     return _enter(keys, key, line, ticket, text, keys.ending(lease), is_free=is_free)
 
 

@@ -4,8 +4,8 @@ import re
 from decimal import ROUND_HALF_EVEN, Context, Decimal
 from math import isinf
 
-from multipaxos.machines.expiry import INTEGER_MAX
-from multipaxos.machines.syntax import FailedError
+from multipaxos.machines.keyspace.entries import INTEGER_MAX
+from multipaxos.machines.state_machine import FailedError
 
 FLOAT_CHARACTERS_MAX = 5 * 1024
 FLOAT_EXPONENT_MAX = 4932

@@ -6,13 +6,13 @@ So a message has its place in the chain's order, and shares the fate of its tran
 
 from collections.abc import Iterable, Iterator
 
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.pipelines import commands_of
-from multipaxos.machines.sizes import TOO_LARGE
-from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, FailedError
+from multipaxos.machines.state_machine import Command, FailedError, Failure, Result, StateMachine
 from multipaxos.machines.texts import as_escaped
+from multipaxos.machines.texts.sizes import TOO_LARGE
 
 PUBLISH = "PUBLISH"
 SWITCH, REPLICA = OF_SENTINEL = "+switch-master", "+slave"

@@ -5,13 +5,13 @@ from hashlib import blake2b
 from itertools import compress
 from typing import TypeVar
 
-from multipaxos.machines.collections import ELEMENT_WORK, Collection
-from multipaxos.machines.expiry import INTEGER_MAX
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.listing import SCAN_COUNT
-from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
-from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import SYNTAX, FailedError, at_least, whole
+from multipaxos.machines.collections.kinds import ELEMENT_WORK, Collection
+from multipaxos.machines.commands.all_keys import SCAN_COUNT
+from multipaxos.machines.declaring.syntax import SYNTAX, at_least, whole
+from multipaxos.machines.keyspace.entries import INTEGER_MAX
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.texts.patterns import matcher, work_to_compile, work_to_match
 
 T = TypeVar("T")
 

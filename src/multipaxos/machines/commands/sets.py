@@ -5,14 +5,22 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, NoReturn, TypeAlias
 
-from multipaxos.machines.collections import Set
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.listing import SCAN_KINDS
-from multipaxos.machines.selections import LIMIT, POSITIVE, SCAN, drawn, each_of, scanned, signed
-from multipaxos.machines.shapes import SET
-from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import MISSING_KEYS, FailedError
+from multipaxos.machines.collections.kinds import Set
+from multipaxos.machines.commands.all_keys import SCAN_KINDS
+from multipaxos.machines.commands.selections import (
+    LIMIT,
+    POSITIVE,
+    SCAN,
+    drawn,
+    each_of,
+    scanned,
+    signed,
+)
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.reply_shapes import SET
+from multipaxos.machines.declaring.syntax import MISSING_KEYS
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError, Result
 
 COMMANDS = Table()
 reads, writes = COMMANDS.reads, COMMANDS.writes

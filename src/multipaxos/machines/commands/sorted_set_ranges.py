@@ -5,14 +5,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias
 
-from multipaxos.machines.collections import SortedSet
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.numbers import double
-from multipaxos.machines.selections import FEW, between
-from multipaxos.machines.sorted_sets import WITH_SCORES, Scored, listed, replace
-from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import FailedError, whole
+from multipaxos.machines.collections.kinds import SortedSet
+from multipaxos.machines.commands.numbers import double
+from multipaxos.machines.commands.selections import FEW, between
+from multipaxos.machines.commands.sorted_sets import WITH_SCORES, Scored, listed, replace
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.syntax import whole
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError, Result
 from multipaxos.machines.texts import bytes_of
 
 Limit: TypeAlias = tuple[int, int] | None

@@ -1,4 +1,4 @@
-"""Redis's commands on sorted sets, but for those on ranges: :mod:`multipaxos.machines.ranges`."""
+"""Redis's commands on sorted sets, but for those on ranges: ``sorted_set_ranges.py``."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -6,12 +6,10 @@ from itertools import islice
 from math import isnan
 from typing import Any, NamedTuple, TypeAlias
 
-from multipaxos.machines.collections import Set, SortedSet
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.listing import SCAN_KINDS
-from multipaxos.machines.numbers import double, text_of_double
-from multipaxos.machines.selections import (
+from multipaxos.machines.collections.kinds import Set, SortedSet
+from multipaxos.machines.commands.all_keys import SCAN_KINDS
+from multipaxos.machines.commands.numbers import double, text_of_double
+from multipaxos.machines.commands.selections import (
     LIMIT,
     POSITIVE,
     SCAN,
@@ -21,9 +19,11 @@ from multipaxos.machines.selections import (
     scanned,
     signed,
 )
-from multipaxos.machines.shapes import DOUBLE, PLAIN, SCORED, SCORED_PAIRS, array
-from multipaxos.machines.state_machine import Result
-from multipaxos.machines.syntax import NUMKEYS, FailedError, at_least, whole
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, SCORED, SCORED_PAIRS, array
+from multipaxos.machines.declaring.syntax import NUMKEYS, at_least, whole
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError, Result
 
 Scored: TypeAlias = tuple[str, float]
 """A member and its score."""

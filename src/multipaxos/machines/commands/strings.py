@@ -3,14 +3,14 @@
 from decimal import Decimal
 from functools import partial
 
-from multipaxos.machines import numbers
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.expiry import INTEGER_MAX, Span
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.shapes import STATUS
-from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
-from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.syntax import FailedError, at_least, integer, whole
+from multipaxos.machines.commands import numbers
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.reply_shapes import STATUS
+from multipaxos.machines.declaring.syntax import at_least, integer, whole
+from multipaxos.machines.keyspace.entries import INTEGER_MAX, Span
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import Command, FailedError, Result
+from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
 """The maximum size of a Redis string."""

@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from inspect import isgeneratorfunction
 from typing import Any, TypeAlias, TypeVar
 
-from multipaxos.machines.codings import Coding
-from multipaxos.machines.expiry import Entries
-from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.shapes import PLAIN, Shape
-from multipaxos.machines.state_machine import Change, Command, CommandForm, Result
-from multipaxos.machines.syntax import KINDS, FailedError, Kind, Syntax, without_limit
-from multipaxos.machines.walks import Steps
+from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
+from multipaxos.machines.declaring.syntax import KINDS, Kind, Syntax, without_limit
+from multipaxos.machines.keyspace.codings import Coding
+from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.machines.state_machine import Change, Command, CommandForm, FailedError, Result
 
 F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
 

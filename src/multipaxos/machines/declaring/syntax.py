@@ -17,10 +17,10 @@ from typing import Any, NamedTuple, TypeAlias
 
 from typing_extensions import override
 
-from multipaxos.machines.expiry import INTEGER_MAX, MILLISECOND, SECOND, TIME_MAX, Span
-from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
-from multipaxos.machines.state_machine import Command, CommandForm, Failure
+from multipaxos.machines.keyspace.entries import INTEGER_MAX, MILLISECOND, SECOND, TIME_MAX, Span
+from multipaxos.machines.state_machine import Command, CommandForm, FailedError, Failure
 from multipaxos.machines.texts import PACKED, as_escaped, as_value
+from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
 
 KEY_CHARACTERS_MAX = 4096
 KEY_AND_VALUE = 3
@@ -59,10 +59,6 @@ _COUNTED = "counted"
 """Stands in for :data:`NUMKEYS` while a usage line is split."""
 _ELEMENTS = ("element", "pivot", "member", "field")
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{,18}")
-
-
-class FailedError(Exception):
-    """A command is invalid, or cannot be done. It has changed nothing; the message is its reply."""
 
 
 def integer(text: str) -> int | None:

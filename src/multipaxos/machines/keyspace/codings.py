@@ -4,9 +4,10 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
-from multipaxos.machines import escapes, texts
-from multipaxos.machines.pages import HEAD
-from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT, bytes_in_message, size_of_value
+from multipaxos.machines import texts
+from multipaxos.machines.keyspace.pages import HEAD
+from multipaxos.machines.texts import escapes
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT, bytes_in_message, size_of_value
 
 
 class Coding(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from immutables import Map
 
-from multipaxos.machines.records import HELD
+from multipaxos.machines.keyspace.lock_records import HELD
 
 INTEGER_MAX = 2**63 - 1
 MILLISECOND = 1000

@@ -1,16 +1,13 @@
 """The keyspace: all that a command sees of the state."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import compress, filterfalse, islice, repeat
-from math import inf
+from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
 from immutables import Map
 
 from multipaxos.machines import texts
-from multipaxos.machines.codings import Coding
-from multipaxos.machines.escapes import has_escapes
-from multipaxos.machines.expiry import (
+from multipaxos.machines.keyspace.codings import Coding
+from multipaxos.machines.keyspace.entries import (
     TIED,
     Entries,
     Entry,
@@ -22,23 +19,18 @@ from multipaxos.machines.expiry import (
     stamp_of,
     text_at,
 )
-from multipaxos.machines.holds import survivors
-from multipaxos.machines.pages import (
+from multipaxos.machines.keyspace.page_store import PageStore
+from multipaxos.machines.keyspace.pages import (
     HEAD,
-    HIDDEN,
     PAGE,
     ROLL,
     STRING,
     Head,
-    Page,
     has_pages_to_free,
     head_in,
     key_count,
-    size_of_page,
 )
-from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
-from multipaxos.machines.quota import (
-    ENTRY_BYTES,
+from multipaxos.machines.keyspace.quota import (
     ROUTINE_CHARACTERS,
     Tally,
     growth_of,
@@ -46,37 +38,14 @@ from multipaxos.machines.quota import (
     notable_in,
     size_of,
 )
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
-from multipaxos.machines.state_machine import Command, State
-from multipaxos.machines.syntax import FailedError
-from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, within
-
-KEY_WORK = 600
-"""The work of visiting a key. A unit of work takes about a nanosecond ..."""
-FOUND_WORK = 500
-"""... this much more, if the key is found and must be sorted ..."""
-WIDE_WORK = 6
-"""... and this much to convert a character of a text that is not ASCII."""
-ESCAPE_WORK = 50
-"""The work of converting a character of a text with escapes."""
-SPELLED_TOGETHER = 25
-"""The keys visited in one step, if they are not all plain."""
-PAGE_WORK = 4000
-"""The work of adding a page to a collection."""
-CHARGE_MAX = 150_000_000
-"""What one command may spend on collections ..."""
-GIVEN_WORK = 25
-"""... and this much more for each of its own characters."""
-FREED_TOGETHER = 2000
-"""A write frees so many pages of deleted collections, beside one for each that it adds."""
-WAITING_MAX = 256
-"""Once so many of those collections wait, they are gathered in a branch of their own."""
+from multipaxos.machines.keyspace.revocation import survivors
+from multipaxos.machines.keyspace.search import KeySearch
+from multipaxos.machines.keyspace.work import ESCAPE_WORK, FOUND_WORK, KEY_WORK, work_to_copy
+from multipaxos.machines.state_machine import FailedError, State
+from multipaxos.machines.texts.escapes import has_escapes
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
-TOO_MANY_ELEMENTS = (
-    "REFUSED this command would read or change too many elements, while all other clients wait: "
-    "take them in parts"
-)
 
 _QUOTES = len('""')
 
@@ -84,39 +53,20 @@ Spared: TypeAlias = Callable[[int, Entries, Entries, Coding], Iterable[tuple[str
 """Gets a time, the entries and their notable keys; returns what is left when all are deleted."""
 
 
-class TooCostlyError(Exception):
-    """The commands need more work than they may spend. Their keyspace must be dropped."""
-
-
-class Keyspace:
+class Keyspace(PageStore, KeySearch):
     """
-    A private copy of the entries at one *time* of the chain. Expired keys are missing in it.
+    The keys and their values at one time of the chain. Expired keys are missing in it.
 
-    It records the work that was *spent*, and the state's *growth* in bytes: the highest so far is
-    its *peak*, and the *exempt* part does not count against the quota. All servers record the same,
-    so they refuse the same commands.
-
-    The *command* that is running can store no value above *size_max*, unless it was given or has
+    The command that is running can store no value above *size_max*, unless it was given or has
     found one as large: that passed the limit of some server. If it fails, :meth:`undo` takes back
-    what it has written since it set up a *journal*. Its work on collections is *charged* to it.
+    what it has written since it set up a journal.
 
-    State, beside that: the entries, and their copy once one has changed; the *notable* keys,
-    if they are known; the value that was measured last, with the most that its size can be;
-    the command whose characters were counted last; how many pages were added; and the *order* of
-    the keys, if there is one.
+    State, beside that: the part of the growth that is *exempt* from the quota; the *notable* keys,
+    if they are known; and the value that was measured last, with the most that its size can be.
     """
 
-    spent = charged = growth = peak = exempt = _pages_added = 0
-    work_max: float = inf
-    order: ScanOrder | None = None
-    new_era: object = None
-    """Set by each write that is not routine: see :class:`Tally`."""
-    command: Command = ()
-    journal: list[tuple[str, Entry]] | None = None
-    _entries: Any
-    _changed: Any = None
+    exempt = 0
     _measured = "", 0
-    _given: tuple[Command, int] = (), 0
 
     def __init__(self, state: State, time: int, coding: Coding, tally: Tally | None = None) -> None:
         """Begin with a *state*, which is never changed. Its *tally* spares FLUSHDB a search."""
@@ -128,22 +78,6 @@ class Keyspace:
         self.notable = tally.notable if tally else None
         self._tally = tally
         self._before = self._entries = state
-
-    def spend(self, work: int) -> None:
-        """Record *work*; raise TooCostlyError once there is more than *work_max* in all."""
-        self.spent += work
-        if self.spent > self.work_max:
-            raise TooCostlyError
-
-    def charge(self, work: int) -> None:
-        """Spend *work* on collections; raise FailedError if that is too much for one command."""
-        self.charged += work
-        if self.charged > CHARGE_MAX:
-            if self._given[0] is not self.command:
-                self._given = self.command, sum(map(len, self.command))
-            if self.charged > CHARGE_MAX + GIVEN_WORK * self._given[1]:
-                raise FailedError(TOO_MANY_ELEMENTS)
-        self.spend(work)
 
     def finish(self) -> Entries | None:
         """Return the entries as they are now; None if they have not changed."""
@@ -165,11 +99,6 @@ class Keyspace:
         if value and value.startswith(self.coding.heads):
             raise FailedError(WRONG_TYPE)
         return value
-
-    def stored(self, key: str) -> str | None:
-        """Return the value of *key*, or the head of its collection; None if it is missing."""
-        entry = self._entries.get(key)
-        return text_at(self.time, entry) if type(entry) is tuple else entry
 
     def exists(self, key: str) -> bool:
         """Tell whether *key* holds anything."""
@@ -235,28 +164,6 @@ class Keyspace:
         """Return how many keys there are. As in Redis, expired ones count until removed."""
         return key_count(self._all())
 
-    def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
-        """Yield the keys that match *pattern* and are in *part* of a scan, a few at a time."""
-        pattern = self.coding.spelled(pattern)
-        per_key, per_character = work_to_match(pattern)
-        self.spend(work_to_compile(pattern) + (KEY_WORK + per_key) * len(self._entries))
-        matches = matcher(pattern)
-        for some in self._groups(part, max(1, KEYS_TOGETHER // (1 + per_character // 8))):
-            self.spend(per_character and per_character * sum(map(len, some)))
-            named = [*within(part, some)]
-            matched = compress(named, map(matches, self.spelled(named)))
-            found = [key for key in matched if self.stored(key) is not None]
-            self.spend(FOUND_WORK * len(found))
-            yield found
-
-    def spelled(self, keys: list[str]) -> list[str]:
-        """Return *keys* with a character for each byte; the same list if they are all plain."""
-        if not self.coding.is_bytewise or _are_plain(keys):
-            return keys
-        # Plain keys count nothing: which of them come together differs from server to server.
-        self.spend(ESCAPE_WORK * sum(map(len, filterfalse(texts.is_plain, keys))))
-        return [*map(self.coding.spelled, keys)]
-
     # -- writing -----------------------------------------------------------------------------------
 
     def ending(self, span: Span) -> Expiry:
@@ -292,6 +199,11 @@ class Keyspace:
             self._measured = value, size
         expiry = self.expiry(key)
         self._store(key, (value, *expiry) if expiry else value)
+
+    def put_head(self, key: str, head: str | None, expiry: Expiry) -> None:
+        """Store the next *head* of the collection at *key*. It takes over the pages of the last."""
+        entry = (head, *expiry) if head and expiry else head
+        self._store(key, entry, frees=not self.exists(key))
 
     def expire(self, key: str, expiry: Expiry) -> None:
         """Give the existing *key* this *expiry*, and keep its value."""
@@ -369,96 +281,7 @@ class Keyspace:
             if size > self.size_max and size > max(map(self.coding.size_of, known), default=0):
                 raise _too_large(size, self.size_max)
 
-    # -- the pages of collections ------------------------------------------------------------------
-
-    def put_head(self, key: str, head: str | None, expiry: Expiry) -> None:
-        """Store the next *head* of the collection at *key*. It takes over the pages of the last."""
-        entry = (head, *expiry) if head and expiry else head
-        self._store(key, entry, frees=not self.exists(key))
-
-    def page(self, key: str) -> Any:
-        """Return the page *key*; None if there is none."""
-        entry = self._entries.get(key)
-        return entry and entry[0]
-
-    def put_page(self, key: str, page: Page | None) -> None:
-        """Replace the page *key*."""
-        self.new_era = object()
-        old = self._entries.get(key)
-        if page is None or old is None:
-            growth = _size_of(page) - _size_of(old and old[0])
-        elif isinstance(page, str):
-            growth = len(page) - len(old[0])
-        else:
-            growth = 0 if page[0] is old[0][0] else size_of_page(page) - size_of_page(old[0])
-        if page is not None or old is not None:
-            self._put(key, old, None if page is None else (page, HIDDEN), growth)
-
-    def add_page(self, page: Page) -> str:
-        """Store a new *page*, and return its key."""
-        return self._add_pages([page])[0]
-
-    def free_page(self, key: str) -> None:
-        """Remove the page *key*, but not its children. The empty key stands for none."""
-        if key:
-            self.put_page(key, None)
-            waiting, (number, count), _ = self.page(ROLL)
-            self._put_roll(waiting, number, count - 1)
-
-    def _add_pages(self, pages: list[Page]) -> tuple[str, ...]:
-        waiting, (number, count), _ = self.page(ROLL) or ((), (0, 0), ())
-        keys = tuple([f"{PAGE}{number + place}" for place in range(len(pages))])
-        self._put_new_pages(dict(zip(keys, pages, strict=True)))
-        self._put_roll(waiting, number + len(pages), count + len(pages))
-        self._pages_added += len(pages)
-        return keys
-
-    def _put_new_pages(self, pages: dict[str, Page]) -> None:
-        """Do as :meth:`put_page` for each, in a third of the time."""
-        if self.journal is not None:
-            self.journal += zip(pages, repeat(None))
-        if self._entries is not self._changed:
-            self._entries = self._changed = self._entries.mutate()
-        self._entries.update(zip(pages, zip(pages.values(), repeat(HIDDEN)), strict=True))
-        self.growth += ENTRY_BYTES * len(pages) + sum(map(size_of_page, pages.values()))
-        self.peak = max(self.peak, self.growth)
-
-    def _copy_pages(self, keys: Sequence[str]) -> tuple[str, ...]:
-        """Copy the pages *keys* and all under them. The copies share the texts of the leaves."""
-        self.charge(PAGE_WORK * len(keys))
-        return self._add_pages(
-            [
-                page if isinstance(page, str) else (self._copy_pages(page[0]), page[1], page[2])
-                for page in map(self.page, keys)
-            ]
-        )
-
-    def _let_go(self, root: str) -> None:
-        """Have the pages from *root* down freed, now or by later writes."""
-        waiting = self.page(ROLL)[0]
-        if len(waiting) >= WAITING_MAX:
-            waiting = (self.add_page((waiting, (), ())),)
-        self._put_roll((*waiting, root), *self.page(ROLL)[1])
-
-    def _free_waiting(self) -> None:
-        (*waiting,), (number, count), _ = self.page(ROLL)
-        freed = 0
-        while waiting and freed < FREED_TOGETHER + self._pages_added:
-            page = self.page(key := waiting.pop())
-            waiting += () if isinstance(page, str) else page[0]
-            self.put_page(key, None)
-            freed += 1
-        self._put_roll(tuple(waiting), number, count - freed)
-
-    def _put_roll(self, waiting: tuple[str, ...], number: int, count: int) -> None:
-        self.put_page(ROLL, (waiting, (number, count), ()) if count else None)
-
     # -- the entries themselves --------------------------------------------------------------------
-
-    def entry(self, key: str) -> Entry:
-        """Return what is stored for *key*, even if it has expired."""
-        entry: Entry = self._entries.get(key)
-        return entry
 
     def _store(self, key: str, entry: Entry, *, frees: bool = True) -> None:
         """Replace the entry of *key*. If that ends a collection, it *frees* its pages too."""
@@ -485,48 +308,10 @@ class Keyspace:
                 self.notable = notable.delete(key) if key in notable else notable.set(key, None)
         self._put(key, old, entry, growth)
 
-    def _put(self, key: str, old: Entry, entry: Entry, growth: int) -> None:
-        entries = self._entries
-        if self.journal is not None:
-            self.journal.append((key, old))
-        if entries is not self._changed:
-            entries = self._entries = self._changed = entries.mutate()
-        if entry is None:
-            del entries[key]
-        else:
-            entries[key] = entry
-        if growth:
-            self.growth += growth
-            self.peak = max(self.peak, self.growth)
-
     def _work_to_convert(self, text: str) -> int:
         # Version 3 may have left escaped values.
         is_slow = self.coding.is_bytewise and not text.isascii() and has_escapes(text)
         return ESCAPE_WORK * len(text) if is_slow else work_to_copy(text)
-
-    def _all(self) -> Entries:
-        if self._entries is self._changed:
-            self._entries = self._changed.finish()
-        return self._entries  # type: ignore[no-any-return]
-
-    def _groups(self, part: range | None, together: int) -> Iterator[tuple[str, ...]]:
-        groups: Iterable[Iterable[str]] = [self._all()]
-        if part is not None and self.order is not None:
-            yield from (() for _ in self.order.complete())
-            groups = self.order.between(part)
-        for group in map(iter, groups):
-            while some := tuple(islice(group, together)):
-                step = len(some) if _are_plain(some) else SPELLED_TOGETHER
-                yield from (some[begin : begin + step] for begin in range(0, len(some), step))
-
-
-def _size_of(page: Page | None) -> int:
-    return 0 if page is None else ENTRY_BYTES + size_of_page(page)
-
-
-def _are_plain(keys: Iterable[str]) -> bool:
-    joined = "".join(keys)
-    return joined.isascii() and texts.PACKED not in joined
 
 
 def _too_large(size: int, size_max: float) -> FailedError:
@@ -534,8 +319,3 @@ def _too_large(size: int, size_max: float) -> FailedError:
         f"ERR the text would be too large: it would take {size} bytes in a message, and "
         f"{size_max} is the most"
     )
-
-
-def work_to_copy(text: str) -> int:
-    """Return the work of turning *text* into bytes, or back."""
-    return len(text) // 4 if text.isascii() else WIDE_WORK * len(text)

@@ -4,7 +4,7 @@ How a collection lies among the entries of a state: a *head* under its key, and 
 A head is a short text, so it expires, is watched and is digested like any value. A page is an entry
 of a few kilobytes, so whatever saves or sends entries in slices does so with collections too. No
 client can spell either of them, because no bytes are packed like this. docs/explanation/
-collections.md gives the reasons, and :mod:`multipaxos.machines.tree` the use of pages.
+collections.md gives the reasons, and :mod:`multipaxos.machines.collections.tree` the use of pages.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeAlias
 
 from immutables import Map
 
-from multipaxos.machines.expiry import Entries, Entry, text_at
+from multipaxos.machines.keyspace.entries import Entries, Entry, text_at
 from multipaxos.machines.state_machine import State
 from multipaxos.machines.texts import PACKED
 

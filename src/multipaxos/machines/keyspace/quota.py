@@ -10,8 +10,8 @@ from itertools import starmap
 
 from immutables import Map
 
-from multipaxos.machines.expiry import Entries, Entry, is_held, text_at
-from multipaxos.machines.pages import is_page, size_of_page
+from multipaxos.machines.keyspace.entries import Entries, Entry, is_held, text_at
+from multipaxos.machines.keyspace.pages import is_page, size_of_page
 from multipaxos.machines.state_machine import Failure, State
 from multipaxos.machines.texts import PACKED
 

@@ -7,9 +7,9 @@ released it or its lease is over.
 
 from collections.abc import Iterator
 
-from multipaxos.machines.codings import TODAY, Coding
-from multipaxos.machines.expiry import TIED, Entries, Entry, due, is_held
-from multipaxos.machines.records import revoked
+from multipaxos.machines.keyspace.codings import TODAY, Coding
+from multipaxos.machines.keyspace.entries import TIED, Entries, Entry, due, is_held
+from multipaxos.machines.keyspace.lock_records import revoked
 
 READERS = "#readers/"
 """A reader holds a key that consists of the lock's key, this, and a name that the lock lists."""

@@ -6,7 +6,7 @@ from itertools import islice
 from typing import TypeAlias, TypeVar
 from zlib import crc32
 
-from multipaxos.machines.expiry import Entries
+from multipaxos.machines.keyspace.entries import Entries
 
 T = TypeVar("T")
 

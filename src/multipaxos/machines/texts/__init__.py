@@ -2,7 +2,7 @@
 Bytes as text: clients send bytes, but commands, states and messages hold text.
 
 There are two forms. Keys, patterns and all that a user's machine gets are *escaped*
-(:mod:`multipaxos.machines.escapes`), which people can read, but takes four bytes for one. So a
+(``escapes.py``), which people can read, but takes four bytes for one. So a
 built-in machine holds a binary value *packed*: :data:`PACKED`, then its bytes in base64. A key is
 packed only if it would look packed otherwise.
 
@@ -13,7 +13,7 @@ convert it first: :func:`as_escaped` to cut or join it, :func:`spelled` to match
 from collections.abc import Callable
 from typing import Any
 
-from multipaxos.machines import escapes
+from multipaxos.machines.texts import escapes
 
 try:
     from pybase64 import b64decode, b64encode

@@ -9,12 +9,19 @@ from collections.abc import Callable
 from itertools import repeat
 from typing import Any, TypeVar
 
-from multipaxos.machines import escapes
-from multipaxos.machines.earlier import FIFTH, NEWEST_VERSION, VERSIONS, without_limits
-from multipaxos.machines.expiry import Entries, Entry, expiry_of, text_at
-from multipaxos.machines.quota import Tally
+from multipaxos.machines.keyspace.entries import Entries, Entry, expiry_of, text_at
+from multipaxos.machines.keyspace.quota import Tally
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Failure, StateMachine
-from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, from_escaped, text_of, value_of
+from multipaxos.machines.texts import (
+    PACKED,
+    as_escaped,
+    bytes_of,
+    escapes,
+    from_escaped,
+    text_of,
+    value_of,
+)
+from multipaxos.machines.versions.earlier import FIFTH, NEWEST_VERSION, VERSIONS, without_limits
 
 T = TypeVar("T")
 

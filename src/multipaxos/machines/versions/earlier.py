@@ -12,42 +12,56 @@ from functools import partial
 from itertools import repeat
 from typing import NamedTuple, NoReturn
 
-from multipaxos.machines import (
-    blocking,
+from multipaxos.machines import pipelines
+from multipaxos.machines.commands import (
+    all_keys,
+    blocking_pops,
     hashes,
     lifetimes,
-    lines,
-    listing,
     lists,
-    messages,
-    pipelines,
-    ranges,
+    locks,
+    publishing,
     sets,
+    sorted_set_ranges,
     sorted_sets,
     strings,
 )
-from multipaxos.machines.codings import BY_CHARACTER, ESCAPED, STRINGS_ONLY, TODAY, VERBATIM, Coding
-from multipaxos.machines.declarations import Table
-from multipaxos.machines.expiry import MILLISECOND, TIED, TIME_MAX, Entries, Entry, Span, expiry_of
-from multipaxos.machines.holds import survivors
-from multipaxos.machines.keyspace import Keyspace, Spared
-from multipaxos.machines.numbers import FLOAT_CHARACTERS_MAX
-from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
-from multipaxos.machines.sizes import COMMAND_BYTES_MAX
-from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.syntax import (
+from multipaxos.machines.commands.numbers import FLOAT_CHARACTERS_MAX
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.syntax import (
     KEY_CHARACTERS_MAX,
     LIMIT,
     NO_TIME_OF_DAY,
     NOW,
     SYNTAX,
-    FailedError,
     Time,
     integer,
     short,
     without_limit,
 )
-from multipaxos.machines.walks import Steps
+from multipaxos.machines.keyspace.codings import (
+    BY_CHARACTER,
+    ESCAPED,
+    STRINGS_ONLY,
+    TODAY,
+    VERBATIM,
+    Coding,
+)
+from multipaxos.machines.keyspace.entries import (
+    MILLISECOND,
+    TIED,
+    TIME_MAX,
+    Entries,
+    Entry,
+    Span,
+    expiry_of,
+)
+from multipaxos.machines.keyspace.keyspace import Keyspace, Spared
+from multipaxos.machines.keyspace.revocation import survivors
+from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.machines.state_machine import Command, FailedError, Result
+from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
+from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
 
 
 class Version(NamedTuple):
@@ -60,15 +74,15 @@ class Version(NamedTuple):
 _MODULES = (
     strings,
     lifetimes,
-    listing,
-    lines,
+    all_keys,
+    locks,
     lists,
     hashes,
     sets,
     sorted_sets,
-    ranges,
-    blocking,
-    messages,
+    sorted_set_ranges,
+    blocking_pops,
+    publishing,
 )
 _TODAY = Table({name: one for module in _MODULES for name, one in module.COMMANDS.items()})
 VERSIONS = [Version(_TODAY, TODAY)]

@@ -41,7 +41,7 @@ from multipaxos.configuration.limits import (
     is_cluster_name,
     is_uid,
 )
-from multipaxos.machines.sizes import COMMAND_BYTES_MAX
+from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import envelopes, parts, wire
 from multipaxos.runtime.codec.parts import (
     MalformedDatagramError,

@@ -19,8 +19,8 @@ from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, P
 from multipaxos.chain import links
 from multipaxos.chain.fields import INTEGER_MAX, Limits, hints_of, without_none
 from multipaxos.chain.messages import ChainMessage, IAmAt, WhereAreYou, snake_name
+from multipaxos.machines.json_values import result_to_plain
 from multipaxos.machines.state_machine import Result
-from multipaxos.machines.values import result_to_plain
 from multipaxos.runtime.codec import parts, wire
 
 _ENVELOPE = {"type", *wire.Datagram.__struct_fields__, *wire.Datagram.__struct_encode_fields__}

@@ -18,8 +18,8 @@ from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain import links
 from multipaxos.chain.links import DurableState
 from multipaxos.machines import charter
+from multipaxos.machines.json_values import freeze, result_from_plain, result_to_plain, thaw
 from multipaxos.machines.state_machine import Result, State
-from multipaxos.machines.values import freeze, result_from_plain, result_to_plain, thaw
 from multipaxos.runtime.codec import wire
 from multipaxos.system.memory import MEASURE_BYTES, check_room
 

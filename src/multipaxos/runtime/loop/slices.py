@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from multipaxos.machines.walks import Steps
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.runtime.loop.reactor import Scheduler
 
 T = TypeVar("T")

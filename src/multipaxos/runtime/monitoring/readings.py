@@ -13,7 +13,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.quota import MIB
+from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.node.health import room_for
 from multipaxos.runtime.node.node import Node

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.quota import MIB
+from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health, Room, room_for
 from multipaxos.runtime.node.status import phase
 from multipaxos.runtime.peers.arrivals import Refusal

@@ -15,10 +15,10 @@ from immutables import Map
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.conversions import told_by
-from multipaxos.machines.quota import size_of
+from multipaxos.machines.keyspace.quota import size_of
 from multipaxos.machines.state_machine import State, changes_of
 from multipaxos.machines.texts import spelled
+from multipaxos.machines.versions.conversions import told_by
 
 CHANGES_MAX = 10_000
 """The maximum number of changes kept."""

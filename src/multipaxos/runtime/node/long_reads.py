@@ -6,12 +6,12 @@ from typing import Any
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
-from multipaxos.machines.conversions import asked_of, told_by
-from multipaxos.machines.expiry import by_key
+from multipaxos.machines.execution import inner, walk
 from multipaxos.machines.keyed import WALKING, KeyedMachine
+from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.state_machine import Command, apply_safely
-from multipaxos.machines.units import inner, walk
-from multipaxos.machines.walks import ScanOrder, Steps
+from multipaxos.machines.versions.conversions import asked_of, told_by
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog

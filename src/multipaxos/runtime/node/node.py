@@ -16,10 +16,10 @@ from multipaxos.composition import SHORTCUTS, own_messages
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.conversions import asked_of, told_by
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import TRANSACTION
 from multipaxos.machines.state_machine import Command, apply_safely
-from multipaxos.machines.walks import Steps
+from multipaxos.machines.versions.conversions import asked_of, told_by
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.loop.garbage_collection import free_gradually
 from multipaxos.runtime.loop.reactor import Timeout

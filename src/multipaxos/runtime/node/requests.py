@@ -10,20 +10,20 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.conversions import asked_of, is_unpacked, told_by
-from multipaxos.machines.earlier import (
+from multipaxos.machines.execution import TOO_COSTLY, inner, is_bounded, work_allowed
+from multipaxos.machines.keyed import HEAVY, TAKING
+from multipaxos.machines.pipelines import NAMES, knows_fingerprints
+from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
+from multipaxos.machines.texts import as_text
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.machines.versions.conversions import asked_of, is_unpacked, told_by
+from multipaxos.machines.versions.earlier import (
     NEWEST_VERSION,
     bounds_in,
     with_durations,
     without_bounds,
     without_limits,
 )
-from multipaxos.machines.keyed import HEAVY, TAKING
-from multipaxos.machines.pipelines import NAMES, knows_fingerprints
-from multipaxos.machines.sizes import VALUE_BYTES_DEFAULT
-from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
-from multipaxos.machines.texts import as_text
-from multipaxos.machines.units import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices

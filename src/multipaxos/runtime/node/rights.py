@@ -17,11 +17,10 @@ from typing import Self
 from multipaxos.configuration.users import DEFAULT_USER, User
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.declarations import Declaration
-from multipaxos.machines.holds import ANCHORS
+from multipaxos.machines.declaring.declarations import Declaration
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.syntax import FailedError
+from multipaxos.machines.keyspace.revocation import ANCHORS
+from multipaxos.machines.state_machine import Command, FailedError, StateMachine
 from multipaxos.machines.texts import bytes_of, text_from
 from multipaxos.trace import printable
 

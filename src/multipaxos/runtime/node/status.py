@@ -14,7 +14,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.pages import HEAD
+from multipaxos.machines.keyspace.pages import HEAD
 from multipaxos.runtime.node.majority import link_at
 from multipaxos.runtime.node.operator_log import release
 from multipaxos.runtime.peers.address_book import Position

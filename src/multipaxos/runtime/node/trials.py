@@ -11,11 +11,11 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.execution import inner, run
 from multipaxos.machines.keyed import HEAVY, KeyedMachine
-from multipaxos.machines.keyspace import TooCostlyError
+from multipaxos.machines.keyspace.work import TooCostlyError
 from multipaxos.machines.pipelines import EXPECT, NAMES, parts_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.units import inner, run
 
 FREE_WORK = 100_000
 """A request that spends no more than this never waits for others."""

@@ -9,9 +9,9 @@ from immutables import Map
 from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.succession import first_link_after
-from multipaxos.machines.quota import ENTRY_BYTES, MIB
+from multipaxos.machines.json_values import freeze
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.state_machine import THIRD_VERSION, State, StateMachine
-from multipaxos.machines.values import freeze
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.storage.backup_file import (
     BackupError,

@@ -17,8 +17,8 @@ from typing import Any
 import hiredis
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.machines.commands.publishing import PUBLISH
 from multipaxos.machines.keyed import COMMANDS, HEAVY
-from multipaxos.machines.messages import PUBLISH
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.node.logins import Login

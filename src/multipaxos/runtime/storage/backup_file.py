@@ -20,8 +20,8 @@ from typing import IO, Any
 import msgspec
 
 from multipaxos.machines import MACHINES
+from multipaxos.machines.json_values import thaw
 from multipaxos.machines.state_machine import State
-from multipaxos.machines.values import thaw
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.system.memory import check_room, memory_bytes

@@ -19,9 +19,9 @@ import msgspec
 from immutables import Map
 
 from multipaxos.chain.links import Link, Updates
+from multipaxos.machines.json_values import each_value, freeze, is_same, thaw
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import State, StateMachine
-from multipaxos.machines.values import each_value, freeze, is_same, thaw
-from multipaxos.machines.walks import Steps
 from multipaxos.runtime.codec import decode
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.link_rows import seal, texts_in

@@ -17,7 +17,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
-from multipaxos.machines.pages import ROLL, changed_pages
+from multipaxos.machines.keyspace.pages import ROLL, changed_pages
 from multipaxos.runtime.codec import (
     decode_link,
     decode_snapshot,

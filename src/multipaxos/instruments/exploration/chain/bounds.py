@@ -18,9 +18,9 @@ from multipaxos.instruments.simulation.workloads.commands import AnyCommands, No
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import inner
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.units import inner
 
 _LOG = getLogger("multipaxos")
 

@@ -11,10 +11,10 @@ from multipaxos.chain.links import Chosen, Link, Outcome, Refused, RequestID, Un
 from multipaxos.instruments.invariants.conformance.source import BadTracesError, Line
 from multipaxos.instruments.invariants.linearizability import Operation, Status
 from multipaxos.instruments.invariants.linearizability.operation import Result, operation_of
+from multipaxos.machines.execution import inner
 from multipaxos.machines.pipelines import NAMES, commands_of
 from multipaxos.machines.register import Register, is_bare
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.units import inner
 from multipaxos.trace import parse_outcome, parse_request
 
 BEFORE_ALL = -math.inf

@@ -26,8 +26,8 @@ from multipaxos.instruments.invariants.conformance.source import BadTracesError,
 from multipaxos.instruments.invariants.conformance.traced_steps import TracedSteps
 from multipaxos.instruments.invariants.promises import check_within_promise
 from multipaxos.machines.charter import Charter
+from multipaxos.machines.json_values import freeze
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.machines.values import freeze
 from multipaxos.trace import (
     parse_link,
     parse_message,

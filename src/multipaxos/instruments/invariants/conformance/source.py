@@ -8,9 +8,9 @@ from typing import Any
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines import MACHINES
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.machines.units import Pipelined
 from multipaxos.text_file import TextFileError, read_lines, with_name
 from multipaxos.trace import TraceError, TraceEvent
 from multipaxos.trace.file import numbered_events

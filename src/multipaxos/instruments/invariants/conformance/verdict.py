@@ -41,9 +41,9 @@ from multipaxos.instruments.invariants.names import (
 )
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.machines.execution import inner
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.machines.units import inner
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.words.events import sentence
 from multipaxos.trace.words.values import counted

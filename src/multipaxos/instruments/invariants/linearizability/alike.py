@@ -12,10 +12,10 @@ from dataclasses import replace
 from multipaxos.instruments.invariants.linearizability.interchange import asked
 from multipaxos.instruments.invariants.linearizability.operation import Operation
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import inner
 from multipaxos.machines.pipelines import EXPECT
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.machines.units import inner
 
 SEPARATOR = "\n"
 SCANNED_MAX = 5_000_000_000

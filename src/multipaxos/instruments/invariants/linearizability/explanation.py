@@ -15,10 +15,10 @@ from multipaxos.instruments.invariants.names import LINEARIZABLE
 from multipaxos.instruments.invariants.shown import shown_result, shown_state
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import inner
 from multipaxos.machines.pipelines import READS
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, StateMachine
-from multipaxos.machines.units import inner
 
 
 def check_linearizable(history: History, machine: StateMachine | None = None) -> None:

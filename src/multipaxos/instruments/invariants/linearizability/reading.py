@@ -25,9 +25,9 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     Status,
 )
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
-from multipaxos.machines.units import Pipelined
 
 COMMANDS = {function: name for (name, _), function in FUNCTIONS.items()}
 """What the functions of one key are called here."""

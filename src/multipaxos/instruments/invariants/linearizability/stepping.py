@@ -4,7 +4,7 @@ from typing import cast
 
 from multipaxos.instruments.invariants.linearizability.operation import UNTOLD, Operation
 from multipaxos.instruments.invariants.results import same
-from multipaxos.machines.quota import is_over_quota
+from multipaxos.machines.keyspace.quota import is_over_quota
 from multipaxos.machines.state_machine import Failure, Result, State, StateMachine, apply_safely
 
 

@@ -10,8 +10,8 @@ from immutables import Map
 from multipaxos.chain.links import Updates
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.machines.expiry import text_at
-from multipaxos.machines.lines import rings
+from multipaxos.machines.commands.locks import rings
+from multipaxos.machines.keyspace.entries import text_at
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, State
 

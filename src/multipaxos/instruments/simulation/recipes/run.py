@@ -36,7 +36,7 @@ from multipaxos.instruments.simulation.recipes.workloads import (
     World,
 )
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.keyspace.quota import MIB, size_of
 from multipaxos.recipes.calls import log
 from multipaxos.recipes.lock_record import holder_in
 from multipaxos.recipes.periods import BEGUN, PERIOD

@@ -7,9 +7,9 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.instruments.simulation.workloads.commands import Commands
+from multipaxos.machines.collections.tree import LEAF_CHARACTERS_MAX
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine
-from multipaxos.machines.tree import LEAF_CHARACTERS_MAX
 
 LISTS = ("l", "m")
 SORTED_SET = "z"

@@ -9,13 +9,13 @@ from typing import ClassVar
 
 from typing_extensions import override
 
-from multipaxos.machines import listing, strings
+from multipaxos.machines.commands import all_keys, strings
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
+from multipaxos.machines.execution import inner
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.units import inner
 
-STRINGS = [name for name in strings.COMMANDS | listing.COMMANDS if not name.endswith("SETEX")]
+STRINGS = [name for name in strings.COMMANDS | all_keys.COMMANDS if not name.endswith("SETEX")]
 """The commands that need no time."""
 RECENT = 3
 """The number of recent writes to draw from when guessing the current value."""

@@ -22,9 +22,9 @@ from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.instruments.simulation.workloads.scripts import play
 from multipaxos.instruments.simulation.workloads.timed_history import Seen, Unit
 from multipaxos.machines import pipelines
-from multipaxos.machines.expiry import SECOND
+from multipaxos.machines.execution import inner
+from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.units import inner
 from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.redis.commands import script_messages as messages
 from multipaxos.runtime.redis.commands.script_sources import SourceCache

@@ -7,13 +7,13 @@ from typing import NamedTuple, TypeAlias
 from immutables import Map
 
 from multipaxos.chain.links import RequestID
-from multipaxos.machines.blocking import COMMANDS as BLOCKING
-from multipaxos.machines.declarations import Commands
+from multipaxos.machines.commands.blocking_pops import COMMANDS as BLOCKING
+from multipaxos.machines.declaring.declarations import Commands
+from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
+from multipaxos.machines.declaring.syntax import VALUES
+from multipaxos.machines.execution import is_bounded
 from multipaxos.machines.keyed import COMMANDS, declared_in
-from multipaxos.machines.shapes import PLAIN, Shape
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.syntax import VALUES
-from multipaxos.machines.units import is_bounded
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.node.logins import ANYBODY, Login
 from multipaxos.runtime.node.rights import NO_RIGHTS

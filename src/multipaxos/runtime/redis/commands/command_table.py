@@ -8,10 +8,10 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from multipaxos.machines.escapes import readable
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
+from multipaxos.machines.texts.escapes import readable
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
 from multipaxos.runtime.node.rights import ALL_RIGHTS, LOGIN, Rights
 from multipaxos.runtime.redis.commands.actions import (

@@ -8,13 +8,13 @@ Connection and server commands follow Redis. The state machine defines its own c
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.execution import command_from
 from multipaxos.machines.keyed import WALKING
-from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.texts import spelled, text_of, value_of
-from multipaxos.machines.units import command_from
+from multipaxos.machines.texts.patterns import matcher
 from multipaxos.runtime.node.rights import ALL_RIGHTS, LOGIN, Rights
 from multipaxos.runtime.redis.commands import (
     own_commands,

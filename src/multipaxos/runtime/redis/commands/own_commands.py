@@ -9,8 +9,9 @@ import msgspec
 from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import ConfigError, parse_address
-from multipaxos.machines import escapes, pipelines
+from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.execution import TOO_COSTLY, Pipelined, command_from, inner
 from multipaxos.machines.keyed import COMMANDS as DECLARED
 from multipaxos.machines.keyed import DRAWN
 from multipaxos.machines.pipelines import (
@@ -22,10 +23,9 @@ from multipaxos.machines.pipelines import (
     TRANSACTION,
     knows_transactions,
 )
-from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, Result, StateMachine
-from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.units import TOO_COSTLY, Pipelined, command_from, inner
+from multipaxos.machines.texts import bytes_of, escapes
+from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.codec import is_client_id
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.node.rights import ADMIN, LOGIN, READING_ALL

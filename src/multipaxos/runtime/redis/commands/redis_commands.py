@@ -4,7 +4,7 @@ import re
 import time
 
 from multipaxos.configuration.users import DEFAULT_USER
-from multipaxos.machines.syntax import NO_INTEGER, integer
+from multipaxos.machines.declaring.syntax import NO_INTEGER, integer
 from multipaxos.runtime.node.logins import NO_PROOF
 from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp

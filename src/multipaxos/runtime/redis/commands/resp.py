@@ -13,11 +13,11 @@ from typing import TypeAlias, assert_never
 import msgspec
 from typing_extensions import override
 
-from multipaxos.machines.shapes import PLAIN, Shape, Type
-from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE, characters_of
+from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape, Type
+from multipaxos.machines.json_values import result_to_plain
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, each_text
-from multipaxos.machines.values import result_to_plain
+from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE, characters_of
 
 Reply: TypeAlias = bytes
 Pieces: TypeAlias = Iterator[bytes]

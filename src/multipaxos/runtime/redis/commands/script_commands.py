@@ -1,7 +1,7 @@
 """The syntax of EVAL, EVALSHA and SCRIPT. ``port.evaluation`` submits the scripts."""
 
+from multipaxos.machines.declaring.syntax import NO_INTEGER, integer
 from multipaxos.machines.pipelines import knows_transactions
-from multipaxos.machines.syntax import NO_INTEGER, integer
 from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Evaluate, RefusedError

@@ -1,9 +1,9 @@
 """The commands of subscribers. PUBLISH is a command of the state machine."""
 
-from multipaxos.machines.patterns import work_to_compile
-from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.execution import WORK_MAX
 from multipaxos.machines.texts import spelled, text_of
-from multipaxos.machines.units import WORK_MAX
+from multipaxos.machines.texts.patterns import work_to_compile
 from multipaxos.runtime.node.rights import LOGIN
 from multipaxos.runtime.redis.commands.actions import Action, Ask, RefusedError, Subscribe
 from multipaxos.runtime.redis.commands.command_table import Request, Table

@@ -9,9 +9,9 @@ from immutables import Map
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.pages import key_count
+from multipaxos.machines.declaring.syntax import SYNTAX
+from multipaxos.machines.keyspace.pages import key_count
 from multipaxos.machines.state_machine import State
-from multipaxos.machines.syntax import SYNTAX
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.redis.commands import resp

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from multipaxos.machines.quota import ITEM_BYTES
+from multipaxos.machines.keyspace.quota import ITEM_BYTES
 from multipaxos.machines.state_machine import Result
 
 K = TypeVar("K")

@@ -10,9 +10,9 @@ from functools import cache
 from typing import TypeAlias
 
 from multipaxos.configuration.address import Address
-from multipaxos.machines.messages import OF_SENTINEL, REPLICA, SWITCH
-from multipaxos.machines.patterns import matcher
+from multipaxos.machines.commands.publishing import OF_SENTINEL, REPLICA, SWITCH
 from multipaxos.machines.texts import spelled
+from multipaxos.machines.texts.patterns import matcher
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import Rights

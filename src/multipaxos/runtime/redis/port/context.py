@@ -7,11 +7,11 @@ from typing import Any, TypeAlias
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Outcome
-from multipaxos.machines.messages import can_publish, messages_in
+from multipaxos.machines.commands.publishing import can_publish, messages_in
+from multipaxos.machines.execution import inner
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.units import inner
-from multipaxos.machines.walks import Steps
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node

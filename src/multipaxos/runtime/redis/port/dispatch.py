@@ -5,8 +5,8 @@ from dataclasses import replace
 from functools import partial
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
-from multipaxos.machines.blocking import wait_of
-from multipaxos.machines.syntax import SYNTAX
+from multipaxos.machines.commands.blocking_pops import wait_of
+from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.logins import Attempt, Login
 from multipaxos.runtime.node.long_reads import MAY_WALK

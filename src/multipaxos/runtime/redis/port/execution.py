@@ -6,7 +6,8 @@ from typing import cast
 from immutables import Map
 
 from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.machines import lines, pipelines
+from multipaxos.machines import pipelines
+from multipaxos.machines.commands import locks
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -23,7 +24,7 @@ from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
 from multipaxos.runtime.redis.port.replies import not_done, reply_at_once
 from multipaxos.system.clock import wall_milliseconds
 
-_SEEING_MORE = frozenset({*lines.COMMANDS, *pipelines.NAMES})
+_SEEING_MORE = frozenset({*locks.COMMANDS, *pipelines.NAMES})
 """The commands that name keys, but may read others too."""
 
 # ------------------------------------------------------------------------------------- watched keys

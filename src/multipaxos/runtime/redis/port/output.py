@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from multipaxos.machines.walks import Steps
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.runtime.loop.reactor import TcpTransport, send
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.redis.commands import resp

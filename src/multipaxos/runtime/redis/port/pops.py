@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
-from multipaxos.machines.blocking import undoing
+from multipaxos.machines.commands.blocking_pops import undoing
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.node.coalescing import next_request_id

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.machines import pipelines
-from multipaxos.machines.messages import PUBLISH, is_message
+from multipaxos.machines.commands.publishing import PUBLISH, is_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.redis.commands import resp

@@ -11,12 +11,12 @@ from pathlib import Path
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.configuration.address import ConfigError
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.escapes import readable
+from multipaxos.machines.commands.publishing import touched_by
 from multipaxos.machines.keyed import CLEARING
-from multipaxos.machines.messages import touched_by
 from multipaxos.machines.pipelines import NAMES, TRANSACTION, commands_of
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.texts.escapes import readable
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.redis.commands.actions import ConnectionState
 

@@ -15,10 +15,10 @@ from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines import syntax
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.pages import key_count
-from multipaxos.machines.quota import MIB
+from multipaxos.machines.declaring import syntax
+from multipaxos.machines.keyspace.pages import key_count
+from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.majority import CannotGoOnError

@@ -16,9 +16,9 @@ from functools import partial
 from itertools import islice
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
-from multipaxos.machines.blocking import Wait
-from multipaxos.machines.expiry import by_key
-from multipaxos.machines.pages import elements_at
+from multipaxos.machines.commands.blocking_pops import Wait
+from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyspace.pages import elements_at
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.long_reads import LOOK

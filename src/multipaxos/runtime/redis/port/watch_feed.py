@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from multipaxos.machines.values import thaw
+from multipaxos.machines.json_values import thaw
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.change_log import (
     ChangeLog,

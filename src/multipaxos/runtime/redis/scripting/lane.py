@@ -9,11 +9,18 @@ from typing import TypeAlias, TypeGuard
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
-from multipaxos.machines.expiry import MILLISECOND, SECOND, Entries, Entry, by_key, text_at
-from multipaxos.machines.pages import key_count
-from multipaxos.machines.quota import Tally
-from multipaxos.machines.sizes import TOO_LARGE
+from multipaxos.machines.keyspace.entries import (
+    MILLISECOND,
+    SECOND,
+    Entries,
+    Entry,
+    by_key,
+    text_at,
+)
+from multipaxos.machines.keyspace.pages import key_count
+from multipaxos.machines.keyspace.quota import Tally
 from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.machines.workspace import is_unchanged, keys_in
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.long_reads import LOOK

@@ -13,7 +13,7 @@ from typing import Any, NoReturn, TypeAlias
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 from msgspec import msgpack
 
-from multipaxos.machines.shapes import DOUBLE, PLAIN, STATUS, Shape, Type
+from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.runtime.redis.commands import resp

@@ -4,16 +4,16 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, NoReturn, Protocol
 
-from multipaxos.machines.conversions import asked_of
+from multipaxos.machines.commands.publishing import is_message, touched_by
+from multipaxos.machines.declaring.reply_shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.earlier import with_durations
+from multipaxos.machines.execution import holds
 from multipaxos.machines.keyed import CLEARING, KeyedMachine
-from multipaxos.machines.messages import is_message, touched_by
 from multipaxos.machines.pipelines import knows_fingerprints
-from multipaxos.machines.shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import value_of
-from multipaxos.machines.units import holds
+from multipaxos.machines.versions.conversions import asked_of
+from multipaxos.machines.versions.earlier import with_durations
 from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp

@@ -1,0 +1,1 @@
+"""How a command is declared: its usage line, its function, and the shape of its reply."""

@@ -1,0 +1,6 @@
+"""
+The keyspace, which is all that a command sees of the state, and how it is stored.
+
+Begin with ``keyspace.py``. It is built from ``work.py``, ``draft.py``, ``page_store.py`` and
+``search.py``. ``entries.py`` and ``pages.py`` give the stored forms.
+"""

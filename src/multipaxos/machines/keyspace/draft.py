@@ -1,0 +1,60 @@
+"""The entries of a state, while commands change them."""
+
+from typing import Any
+
+from multipaxos.machines.keyspace.codings import Coding
+from multipaxos.machines.keyspace.entries import (
+    Entries,
+    Entry,
+    text_at,
+)
+from multipaxos.machines.keyspace.work import Meter
+
+
+class Draft(Meter):
+    """
+    A private copy of the entries at one *time* of the chain, whose values are in one *coding*.
+
+    It records the state's *growth* in bytes, and the highest so far as its *peak*. While there is a
+    *journal*, each write adds the entry that it replaces.
+
+    State, beside that: the entries, and their copy once one has changed.
+    """
+
+    time: int
+    coding: Coding
+    growth = peak = 0
+    new_era: object = None
+    """Set by each write that is not routine: see :class:`Tally`."""
+    journal: list[tuple[str, Entry]] | None = None
+    _entries: Any
+    _changed: Any = None
+
+    def entry(self, key: str) -> Entry:
+        """Return what is stored for *key*, even if it has expired."""
+        entry: Entry = self._entries.get(key)
+        return entry
+
+    def stored(self, key: str) -> str | None:
+        """Return the value of *key*, or the head of its collection; None if it is missing."""
+        entry = self._entries.get(key)
+        return text_at(self.time, entry) if type(entry) is tuple else entry
+
+    def _put(self, key: str, old: Entry, entry: Entry, growth: int) -> None:
+        entries = self._entries
+        if self.journal is not None:
+            self.journal.append((key, old))
+        if entries is not self._changed:
+            entries = self._entries = self._changed = entries.mutate()
+        if entry is None:
+            del entries[key]
+        else:
+            entries[key] = entry
+        if growth:
+            self.growth += growth
+            self.peak = max(self.peak, self.growth)
+
+    def _all(self) -> Entries:
+        if self._entries is self._changed:
+            self._entries = self._changed.finish()
+        return self._entries  # type: ignore[no-any-return]

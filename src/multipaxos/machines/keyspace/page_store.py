@@ -1,0 +1,110 @@
+"""Numbers, stores and frees the pages of collections."""
+
+from collections.abc import Sequence
+from itertools import repeat
+from typing import Any
+
+from multipaxos.machines.keyspace.draft import Draft
+from multipaxos.machines.keyspace.pages import (
+    HIDDEN,
+    PAGE,
+    ROLL,
+    Page,
+    size_of_page,
+)
+from multipaxos.machines.keyspace.quota import (
+    ENTRY_BYTES,
+)
+from multipaxos.machines.keyspace.work import PAGE_WORK
+
+FREED_TOGETHER = 2000
+"""A write frees so many pages of deleted collections, beside one for each that it adds."""
+WAITING_MAX = 256
+"""Once so many of those collections wait, they are gathered in a branch of their own."""
+
+
+class PageStore(Draft):
+    """The pages among the entries. State: how many were added."""
+
+    _pages_added = 0
+
+    def page(self, key: str) -> Any:
+        """Return the page *key*; None if there is none."""
+        entry = self._entries.get(key)
+        return entry and entry[0]
+
+    def put_page(self, key: str, page: Page | None) -> None:
+        """Replace the page *key*."""
+        self.new_era = object()
+        old = self._entries.get(key)
+        if page is None or old is None:
+            growth = _size_of(page) - _size_of(old and old[0])
+        elif isinstance(page, str):
+            growth = len(page) - len(old[0])
+        else:
+            growth = 0 if page[0] is old[0][0] else size_of_page(page) - size_of_page(old[0])
+        if page is not None or old is not None:
+            self._put(key, old, None if page is None else (page, HIDDEN), growth)
+
+    def add_page(self, page: Page) -> str:
+        """Store a new *page*, and return its key."""
+        return self._add_pages([page])[0]
+
+    def free_page(self, key: str) -> None:
+        """Remove the page *key*, but not its children. The empty key stands for none."""
+        if key:
+            self.put_page(key, None)
+            waiting, (number, count), _ = self.page(ROLL)
+            self._put_roll(waiting, number, count - 1)
+
+    def _add_pages(self, pages: list[Page]) -> tuple[str, ...]:
+        waiting, (number, count), _ = self.page(ROLL) or ((), (0, 0), ())
+        keys = tuple([f"{PAGE}{number + place}" for place in range(len(pages))])
+        self._put_new_pages(dict(zip(keys, pages, strict=True)))
+        self._put_roll(waiting, number + len(pages), count + len(pages))
+        self._pages_added += len(pages)
+        return keys
+
+    def _put_new_pages(self, pages: dict[str, Page]) -> None:
+        """Do as :meth:`put_page` for each, in a third of the time."""
+        if self.journal is not None:
+            self.journal += zip(pages, repeat(None))
+        if self._entries is not self._changed:
+            self._entries = self._changed = self._entries.mutate()
+        self._entries.update(zip(pages, zip(pages.values(), repeat(HIDDEN)), strict=True))
+        self.growth += ENTRY_BYTES * len(pages) + sum(map(size_of_page, pages.values()))
+        self.peak = max(self.peak, self.growth)
+
+    def _copy_pages(self, keys: Sequence[str]) -> tuple[str, ...]:
+        """Copy the pages *keys* and all under them. The copies share the texts of the leaves."""
+        self.charge(PAGE_WORK * len(keys))
+        return self._add_pages(
+            [
+                page if isinstance(page, str) else (self._copy_pages(page[0]), page[1], page[2])
+                for page in map(self.page, keys)
+            ]
+        )
+
+    def _let_go(self, root: str) -> None:
+        """Have the pages from *root* down freed, now or by later writes."""
+        waiting = self.page(ROLL)[0]
+        if len(waiting) >= WAITING_MAX:
+            waiting = (self.add_page((waiting, (), ())),)
+        self._put_roll((*waiting, root), *self.page(ROLL)[1])
+
+    def _free_waiting(self) -> None:
+        (*waiting,), (number, count), _ = self.page(ROLL)
+        freed = 0
+        while waiting and freed < FREED_TOGETHER + self._pages_added:
+            page = self.page(key := waiting.pop())
+            waiting += () if isinstance(page, str) else page[0]
+            self.put_page(key, None)
+            freed += 1
+        self._put_roll(tuple(waiting), number, count - freed)
+
+    def _put_roll(self, waiting: tuple[str, ...], number: int, count: int) -> None:
+        self.put_page(ROLL, (waiting, (number, count), ()) if count else None)
+
+
+def _size_of(page: Page | None) -> int:
+    return 0 if page is None else ENTRY_BYTES + size_of_page(page)
