@@ -31,7 +31,9 @@ from multipaxos.machines.declaring.reply_shapes import MAP, SET
 from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.texts import text_of
+from multipaxos.runtime.redis.commands.interpreter import TABLE
 from multipaxos.runtime.redis.commands.left_out import reason_for
+from multipaxos.testing import temporary_store
 
 pytestmark = [
     pytest.mark.live,
@@ -42,8 +44,8 @@ pytestmark = [
 ]
 
 DAY = 86_400_000
-OWN_REPLIES = (b"DBSIZE", b"MEMORY", b"RANDOMKEY", b"SCAN")
-"""Their replies depend on how a server holds its keys, or when it removes expired ones."""
+OWN_REPLIES = (b"DBSIZE", b"MEMORY", b"RANDOMKEY")
+"""Only the types of their replies are compared: the values depend on how a server holds keys."""
 LOOKING_FIRST = (b"GETEX", b"HSCAN", b"SSCAN", b"ZSCAN")
 """Redis looks for their key before it checks their options."""
 NEWER = (b"ZRANK", b"ZREVRANK")
@@ -95,9 +97,10 @@ class Reader:
         sign, line, end = self._buffer[begin : begin + 1], self._buffer[begin + 1 : end], end + 2
         if sign in b"$*" and line == b"-1":
             return None if sign == b"$" else Typed(sign, None), end
-        if sign == b"$":
-            return self._buffer[end : end + int(line)], self._line_end(end + int(line)) + 2
-        if sign in b"*~%":
+        if sign in b"$=":
+            text, end = self._buffer[end : end + int(line)], self._line_end(end + int(line)) + 2
+            return text if sign == b"$" else Typed(sign, text), end
+        if sign in b"*~%>":
             items = []
             for _ in range(int(line) * (2 if sign == b"%" else 1)):
                 item, end = self._reply_at(end)
@@ -109,7 +112,7 @@ class Reader:
 
 
 class Redis:
-    """A connection to a real Redis."""
+    """A connection to a real server."""
 
     def __init__(self, connection: socket.socket) -> None:
         """Use the open *connection*."""
@@ -168,23 +171,28 @@ def waits_long(command: Words) -> bool:
     return command[0].decode() in BLOCKING and wait_of((*map(text_of, command),)).seconds != 0.001
 
 
-def for_both(command: Words) -> list[Words]:
+def for_both(command: Words) -> list[Words]:  # noqa: PLR0911 - a case for each kind
     """Return what to send for *command* so that Redis should agree, which may be nothing."""
     declared = SERVED[command[0].decode()]
     syntax, key = declared.syntax, command[1 + (command[0] == b"ZRANGESTORE") :][:1]
     command = command[: command.index(b"DRAW")] if b"DRAW" in command else command
     has_supplied = syntax.supplied is not None and len(command) > 1 + len(syntax.needed)
     # FLUSHDB spares held locks.
-    if has_wrong_number(command) or has_supplied or HELD in command or command[0] in OWN_REPLIES:
+    if has_wrong_number(command) or has_supplied or HELD in command:
         return []
     is_beyond_our_limit = command[0] == b"PEXPIRE" and b"-9223372036854775808" in command
     if is_beyond_our_limit or (command[0] in NEWER and len(command) > 1 + len(syntax.needed)):
         return []
     if command[0] in LOOKING_FIRST if fault_of(command) else waits_long(command):
         return []
-    if command[0].endswith(b"SCAN"):  # Cursors differ, so all is asked for at once.
-        options = dict(zip(command[3::2], command[4::2], strict=True)) | {b"COUNT": b"1000"}
-        return [(*command[:2], b"0", *chain.from_iterable(options.items()))]
+    if command[0].endswith(b"SCAN") and not fault_of(command):
+        # Cursors differ, so all is asked for at once.
+        cursor = 1 if command[0] == b"SCAN" else 2
+        options = dict(zip(command[cursor + 1 :: 2], command[cursor + 2 :: 2], strict=True))
+        words = chain.from_iterable((options | {b"COUNT": b"1000"}).items())
+        return [(*command[:cursor], b"0", *words)]
+    if command[0] == b"MEMORY":  # Nothing is sampled, so the option is ignored.
+        return [command[:3]] * (not fault_of(command))
     if b"LEX" in b"".join(command):  # Only members with the same score have an order by bytes.
         return [(b"ZUNIONSTORE", *key, b"1", *key, b"WEIGHTS", b"0"), command]
     return [command, (b"DEL", *key)] if syntax.draws and not declared.reads else [command]
@@ -199,12 +207,12 @@ def comparable(command: Words, reply: Any) -> Any:
         return reply if is_exact else "WRONGTYPE or ERR" if fault_of(command) else reply.split()[0]
     if declared.tells_time and reply >= 0:
         return round((reply if name.startswith("P") else 1000 * reply) / DAY)
-    if declared.syntax.draws:
+    if declared.syntax.draws or command[0] in OWN_REPLIES:
         return each_leaf(type, reply)
     if name.startswith(("Z", "BZ")):
         reply = each_leaf(as_score, reply)
     if name.endswith("SCAN"):
-        return reply[0], unordered(reply[1], together=1 if name == "SSCAN" else 2)
+        return reply[0], unordered(reply[1], together=1 if name in ("SCAN", "SSCAN") else 2)
     is_unordered = declared.shape in (SET, MAP) or name in ("KEYS", "HKEYS", "HVALS")
     return unordered(reply, together=1 + (declared.shape is MAP)) if is_unordered else reply
 
@@ -257,8 +265,13 @@ def in_newer_script(store: Any, commands: Sequence[Words]) -> list[Any]:
     return replies
 
 
+EVERY_WAY = WAYS | {"script in RESP3": in_newer_script}
+
+
 @pytest.mark.parametrize("version", [2, 3])
-@pytest.mark.parametrize("way", ["alone", "transaction", "script"])
+@pytest.mark.parametrize(
+    "way", ["alone", "transaction", "script", "script in RESP3", "beside a script"]
+)
 def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> None:
     """To every command that it has. Times are days apart, so that the clocks do not matter."""
     redis.send([(b"HELLO", b"2"), (b"FLUSHALL",)])
@@ -267,7 +280,7 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
         name: one
         for (name, one), info in zip(SERVED.items(), known, strict=True)
         # Before 7.2, Redis did not let scripts call these.
-        if info and (way != "script" or Typed(b"+", b"blocking") not in info[2])
+        if info and ("script" not in way or Typed(b"+", b"blocking") not in info[2])
     }
     drawing, ours = Drawing(Random(f"{way} {version}"), shared, milliseconds=DAY), Store()
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.
@@ -276,7 +289,6 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
     vars(ours.server).update(role=lambda: SimpleNamespace(master=None))  # HELLO asks for it.
     for store in (ours, redis):
         store.send([(b"HELLO", b"%d" % version)])
-    send = in_newer_script if (way, version) == ("script", 3) else WAYS[way]
     seen: Counter[str] = Counter()
 
     def draw(name: str | None) -> list[Words]:
@@ -289,7 +301,7 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
         drawn = [one for each in (name, name, None, None) for one in draw(each)]
         group = [*filling * (drawing.rng.random() < 0.7), *drawn, (b"KEYS", b"*")]
 
-        found, wanted = (send(store, group) for store in (ours, redis))
+        found, wanted = (EVERY_WAY[way](store, group) for store in (ours, redis))
 
         for command, one, other in zip(group, found, wanted, strict=True):
             assert comparable(command, one) == comparable(command, other), (command, group)
@@ -299,3 +311,71 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
 
     print(dict(seen))  # noqa: T201 - for long runs
     assert min(seen["found"] / 5, seen["nothing"], seen["WRONGTYPE"], seen["ERR"]) > 5, seen
+
+
+# ------------------------------------------------------------- commands of connections and servers
+
+DIGEST = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
+ARGUMENTS = {
+    "AUTH": ["secret"],
+    "CLIENT SETNAME": ["me"],
+    "COMMAND DOCS": ["nothing"],
+    "COMMAND GETKEYS": ["mset a 1 b 2"],
+    "COMMAND INFO": ["nothing", "get"],
+    "COMMAND LIST": ["FILTERBY PATTERN hget*"],
+    "CONFIG GET": ["databases", "nothing"],
+    "HELLO": ["", "2", "3", "3 SETNAME you", "4"],
+    "PING": ["", "a"],
+    "SCRIPT LOAD": ["return(1)"],
+    "SELECT": ["0", "x"],
+    **{name: ["return(nil) 0", "return({map={a=1.5}}) 0"] for name in ("EVAL", "EVAL_RO")},
+    **{name: [f"{DIGEST} 0"] for name in ("EVALSHA", "EVALSHA_RO")},
+    **{name: ["a"] for name in ("ECHO", "PUBSUB NUMSUB", "SCRIPT EXISTS", "WATCH")},
+    **{name: ["a"] for name in ("SUBSCRIBE", "PSUBSCRIBE")},
+}
+"""What each is tried with; any other is tried without arguments."""
+NOT_COMPARED = ("MULTIPAXOS", "SENTINEL", "QUIT", "CLIENT SETINFO")
+"""Ours, a Sentinel's, the connection's last, and one that came with Redis 7.2."""
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Redis]:
+    """Connect to a real server of ours."""
+    with temporary_store() as store:
+        host, _, port = store.addresses[0].rpartition(":")
+        with socket.create_connection((host, int(port))) as connection:
+            yield Redis(connection)
+
+
+def types_in(reply: Any, depth: int) -> Any:
+    """Return the types of *reply* down to that *depth*; a list names each of its items' once."""
+    if isinstance(reply, Typed):
+        return reply.sign, types_in(reply.content, depth)
+    if isinstance(reply, list) and depth:
+        return tuple(dict.fromkeys(types_in(one, depth - 1) for one in reply))
+    return reply.split()[0] if isinstance(reply, str) else type(reply).__name__
+
+
+@pytest.mark.parametrize("version", [b"2", b"3"])
+@pytest.mark.parametrize("end", [None, b"EXEC", b"DISCARD"])
+def test_other_commands_reply_with_the_same_types(
+    redis: Redis, server: Redis, version: bytes, end: bytes | None
+) -> None:
+    """Alone and in a transaction. What follows shows the protocol and the name that they leave."""
+    names = [f"{name} {word}".strip() for name, words in TABLE.items() for word in words]
+    probes: list[Words] = [(b"GET", b"nothing"), (b"CLIENT", b"GETNAME")]
+    for name in (one for one in names if not one.startswith(NOT_COMPARED)):
+        if end and ("SUBSCRIBE" in name or name == "AUTH"):
+            continue  # The manual lists these differences.
+        # The table of commands leaves out categories and tips, and has rows for subcommands.
+        depth = {"COMMAND": 1, "COMMAND INFO": 2}.get(name, 9) + bool(end)
+        for arguments in ARGUMENTS.get(name, [""]):
+            command = tuple(f"{name} {arguments}".encode().split())
+            block = [(b"MULTI",), command, *probes, (end,)] if end else [command]
+            group = [(b"RESET",), (b"HELLO", version), *block, *probes, (b"RESET",)]
+
+            found, wanted = (
+                [types_in(reply, depth) for reply in one.send(group)] for one in (server, redis)
+            )
+
+            assert found == wanted, command

@@ -138,6 +138,7 @@ def test_a_transaction_goes_through_the_chain_alone() -> None:
     "words",
     [
         ("SUBSCRIBE", "+switch-master"),
+        ("AUTH", "ann", "secret"),
         ("MULTIPAXOS", "WATCH", "7", "0"),
         ("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"),
         ("MULTIPAXOS", "RULES", "SET", "5", "sessions-max", "9"),

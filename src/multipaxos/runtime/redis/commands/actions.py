@@ -29,10 +29,11 @@ class ConnectionState(NamedTuple):
     *number* counts connections from 1 since the server started; *peer* and *own* are the remote and
     local addresses. *login* says who the client is; it was *first_login* before any password.
     Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
-    *is_spoilt*. *watched* maps keys to the conditions that they are unchanged, and is None once one
-    has changed. *transaction_bytes* is the size of the conditions and the queue. The client is
-    subscribed to so many *channels* and *patterns*. If *is_packed* is true, it takes packed values
-    in JSON; if it *wants codes*, errors with codes.
+    *is_spoilt*. If some of them change the session, as HELLO does, *at_exec* is what it will be.
+    *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
+    *transaction_bytes* is the size of the conditions and the queue. The client is subscribed to so
+    many *channels* and *patterns*. If *is_packed* is true, it takes packed values in JSON; if it
+    *wants codes*, errors with codes.
     """
 
     number: int = 0
@@ -43,6 +44,7 @@ class ConnectionState(NamedTuple):
     encoding: Encoding = Encoding()
     queued: "Queued | None" = None
     is_spoilt: bool = False
+    at_exec: "ConnectionState | None" = None
     watched: Map[str, Command] | None = Map()
     transaction_bytes: int = 0
     channels: int = 0
@@ -75,7 +77,9 @@ class ConnectionState(NamedTuple):
 
     def without_transaction(self) -> "ConnectionState":
         """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
-        return self._replace(queued=None, is_spoilt=False, watched=Map(), transaction_bytes=0)
+        return self._replace(
+            queued=None, is_spoilt=False, at_exec=None, watched=Map(), transaction_bytes=0
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -152,17 +152,17 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
     """
     rights = session.login.rights
     command = None if session.is_only_listening else plain_command(request, rules, rights)
-    if command is not None:
+    if command is not None and session.at_exec is None:
         propose = Propose(None, command, rules.encoding_of(command, session.encoding))
         return propose if session.queued is None else queue(propose, session)
     known = shown(request[0]).upper()
+    is_queued = session.queued is not None and known not in AT_ONCE
+    as_of = session.at_exec if is_queued and session.at_exec else session
     try:
-        action = permitted(_interpret(known, request, session, rules), rights, rules.machine)
+        action = permitted(_interpret(known, request, as_of, rules), rights, rules.machine)
     except RefusedError as refused:
         action = resp.error(str(refused))
-    if session.queued is None or known in AT_ONCE:
-        return action
-    return queue(action, session)
+    return queue(action, session) if is_queued else action
 
 
 def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Command | None:
@@ -227,14 +227,9 @@ def _forms(rules: Rules) -> Mapping[str, CommandForm]:
 
 @TABLE.serves("COMMAND", "COMMAND INFO [command ...]", needs=LOGIN)
 def _command_info(request: Request) -> Action:
-    forms = _forms(request.rules)
+    forms, encoding = _forms(request.rules), request.session.encoding
     names = [shown(name).upper() for name in request.arguments] or list(forms)
-    rows = [
-        _row(name, forms[name], is_of_state=name not in TABLE)
-        if name in forms
-        else request.session.encoding.null
-        for name in names
-    ]
+    rows = [_row(name, forms[name], encoding) if name in forms else encoding.null for name in names]
     return resp.array(rows)
 
 
@@ -282,11 +277,11 @@ def _command_count(request: Request) -> Action:
     return resp.integer(len(_forms(request.rules)))
 
 
-def _row(name: str, form: CommandForm, *, is_of_state: bool) -> resp.Reply:
+def _row(name: str, form: CommandForm, encoding: resp.Encoding) -> resp.Reply:
     """Return a row of Redis' table of commands: name, arity, flags, which arguments are keys."""
     least = 1 + form.arguments_min
     arity = least if form.arguments_max == form.arguments_min else -least
-    if is_of_state:
+    if name not in TABLE:
         flags = ["readonly"] if form.reads else ["write", "denyoom"]
     else:
         flags = ["loading", "stale", "fast"]
@@ -298,10 +293,10 @@ def _row(name: str, form: CommandForm, *, is_of_state: bool) -> resp.Reply:
         [
             resp.bulk(name.lower()),
             resp.integer(arity),
-            resp.array([resp.simple(flag) for flag in flags]),
+            encoding.set([resp.simple(flag) for flag in flags]),
             *map(resp.integer, (first, last, step)),
             # Categories, tips, key specifications and subcommands are left empty.
-            *[resp.array([])] * 4,
+            *[encoding.set([])] * 4,
         ]
     )
 

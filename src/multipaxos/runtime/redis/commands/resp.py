@@ -107,6 +107,10 @@ class Encoding:
             return b"%%%d\r\n%b" % (len(replies), items)
         return b"*%d\r\n%b" % (2 * len(replies), items)
 
+    def set(self, replies: Sequence[Reply]) -> Reply:
+        """Encode *replies* as a set, or in RESP2 as an array."""
+        return b"~" + array(replies)[1:] if self.version >= NEWER_VERSION else array(replies)
+
     def verbatim(self, text: str) -> Reply:
         """Encode *text* as a verbatim string, for display."""
         if self.version < NEWER_VERSION:

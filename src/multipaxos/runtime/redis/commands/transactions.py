@@ -7,6 +7,8 @@ the client that can see it, so the transaction fails if the client could have se
 value, however briefly.
 """
 
+from dataclasses import replace
+
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX
@@ -47,8 +49,8 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = Become, LogIn, Subscribe, Watch, Quit
-"""Actions not allowed in a transaction: they change the connection or use the protocol directly."""
+_ALONE = LogIn, Subscribe, Watch, Quit
+"""Actions not allowed in a transaction: they change its rights, or use the protocol directly."""
 _ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
 
 COMMANDS = Table()
@@ -56,6 +58,9 @@ COMMANDS = Table()
 
 def queue(action: Action, session: ConnectionState) -> Action:
     """Return the action that queues *action* in the transaction of *session*, or rejects it."""
+    if isinstance(action, Become):
+        at_exec = action.session.without_transaction()._replace(queued=())
+        action, session = replace(action, session=at_exec), session._replace(at_exec=at_exec)
     fault = _fault_of(action)
     size = session.transaction_bytes + _size_of(action)
     if size > COMMAND_BYTES_MAX:
@@ -123,10 +128,22 @@ def _exec(request: Request) -> Action:
     session = request.session
     if session.queued is None:
         raise RefusedError("ERR EXEC without MULTI")
-    if not session.is_spoilt:
+    if session.is_spoilt:
+        why = "previous errors."
+    elif session.at_exec and _mixes_protocols_with_scripts(session):
+        why = "a script beside a HELLO that switches the protocol."
+    else:
         return ask(request)
-    reply = resp.error("EXECABORT Transaction discarded because of previous errors.")
+    reply = resp.error(f"EXECABORT Transaction discarded because of {why}")
     return Become(session=session.without_transaction(), reply=reply)
+
+
+def _mixes_protocols_with_scripts(session: ConnectionState) -> bool:
+    # Beside a script, all replies are encoded at once, in one version.
+    actions = in_order(session.queued)
+    return any(isinstance(one, Evaluate) for one in actions) and any(
+        isinstance(one, Become) and one.session.encoding != session.encoding for one in actions
+    )
 
 
 @COMMANDS.serves("DISCARD", needs=LOGIN)

@@ -1,7 +1,7 @@
 """Takes WATCH and EXEC through the chain. :mod:`transactions` reads and queues the commands."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import cast
+from typing import TypeAlias, cast
 
 from immutables import Map
 
@@ -12,6 +12,7 @@ from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Become,
     ConnectionState,
     Evaluate,
     Propose,
@@ -23,6 +24,9 @@ from multipaxos.runtime.redis.port.evaluation import error_of, job_of
 from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
 from multipaxos.runtime.redis.port.replies import not_done, reply_at_once
 from multipaxos.system.clock import wall_milliseconds
+
+NextReply: TypeAlias = Callable[[Propose | Evaluate], Iterable[bytes]]
+"""Returns the reply to the next action of a transaction that went through the chain."""
 
 _SEEING_MORE = frozenset({*locks.COMMANDS, *pipelines.NAMES})
 """The commands that name keys, but may read others too."""
@@ -120,7 +124,7 @@ def execute(proposals: Proposals) -> None:
     def reply_with(result: Result) -> resp.Reply | resp.Pieces:
         if isinstance(result, tuple):
             results = iter(result)
-            return _replies(actions, lambda one: _pieces_of(one, next(results)), port, session)
+            return _executed(proposals, session, lambda one: _pieces_of(one, next(results)))
         return no_array(session) if result is None else session.encoding.result(result)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
@@ -153,7 +157,7 @@ def _execute_scripts(
         if error is not None or job.replies is None:
             return error or no_array(session)
         replies = iter(job.replies)
-        return _replies(actions, lambda _: [next(replies)], proposals.port, session)
+        return _executed(proposals, session, lambda _: [next(replies)])
 
     proposals.run(job, reply_to)
 
@@ -163,16 +167,22 @@ def no_array(session: ConnectionState) -> resp.Reply:
     return resp.NO_ARRAY if session.encoding.version < resp.NEWER_VERSION else resp.NOTHING
 
 
-def _replies(
-    actions: Sequence[Action],
-    next_reply: Callable[[Propose | Evaluate], Iterable[bytes]],
-    port: PortContext,
-    session: ConnectionState,
-) -> resp.Pieces:
+def _executed(proposals: Proposals, session: ConnectionState, next_reply: NextReply) -> resp.Pieces:
+    """Let the transaction of *session* take effect on the connection, and return its replies."""
+    if session.at_exec is not None:
+        proposals.intake.become(session.at_exec.without_transaction())
+    return _replies(proposals.port, session, next_reply)
+
+
+def _replies(port: PortContext, session: ConnectionState, next_reply: NextReply) -> resp.Pieces:
+    actions = in_order(session.queued)
     yield resp.array_header(len(actions))
     for action in actions:
         if isinstance(action, Propose | Evaluate):
             yield from next_reply(action)
+        elif isinstance(action, Become):
+            session = action.session
+            yield cast("resp.Reply", reply_at_once(action.reply, port, session))
         else:
             reply = reply_at_once(cast("Question", action), port, session)
             yield from [reply] if isinstance(reply, bytes) else reply
