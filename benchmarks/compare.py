@@ -31,7 +31,6 @@ from benchmarks.rivals.one_program import OneAsyncValue, OneValue
 from benchmarks.rivals.one_redis import OneRedis
 from benchmarks.rivals.options import Options, read_options
 from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.pysyncobj_nodes import PySyncObjNodes, UnbatchedPySyncObjNodes
 from benchmarks.rivals.system import RivalError, System
 
 from multipaxos.instruments.bench.machine import Machine, is_in_memory, this_machine
@@ -49,8 +48,6 @@ SYSTEMS: tuple[type[System], ...] = (
     PythonEtcd,
     Floor,
     OneRedis,
-    PySyncObjNodes,
-    UnbatchedPySyncObjNodes,
 )
 FAILURES = (RivalError, BenchError, click.ClickException)
 ROOT = Path(__file__).parents[1]
@@ -293,20 +290,10 @@ def _method(
     versions: dict[str, str] = {}
     for kind in systems:
         versions.setdefault(kind.name.partition(",")[0], kind.version())
-    others = "".join(f", {name} {version}" for name, version in versions.items() if name != OURS)
-    turns = "once" if options.repeat == 1 else f"{options.repeat} times, and medians count"
-    sentences = [
-        (
-            f"Measured on {machine.processors} x {machine.processor}, "
-            f"{machine.memory_bytes / 1e9:.0f} GB, "
-            f"{machine.file_system or 'an unknown file system'}, "
-            f"{machine.system}, Python {machine.python}, multipaxos {machine.multipaxos}{others}."
-        ),
-        f"Each load ran for {options.seconds:g} s, {turns}.",
-        f"The machine's load average was {load_before:.1f} before the run.",
-        _set_up(options),
-    ]
-    return "\n".join(filter(None, sentences))
+    method = report.method(
+        machine, versions, seconds=options.seconds, repeat=options.repeat, load_before=load_before
+    )
+    return f"{method}\n{_set_up(options)}".rstrip()
 
 
 def _set_up(options: Options) -> str:

@@ -4,8 +4,7 @@ from dataclasses import dataclass, replace
 
 from multipaxos.instruments.bench.plan import Content, Load
 
-OURS, ETCD, REDIS, PYSYNCOBJ = "multipaxos", "etcd", "Redis", "PySyncObj"
-UNBATCHED = "PySyncObj, unbatched"
+OURS, ETCD, REDIS = "multipaxos", "etcd", "Redis"
 FLOOR = "the floor"
 SHARED, AETCD = "etcd, 4 connections", "etcd, one Python client"
 TASKS, THREADS = "multipaxos, one AsyncValue", "multipaxos, one Value"
@@ -47,7 +46,7 @@ CASES: tuple[Case, ...] = (
         title="1 client writes",
         load=Load(clients=1),
         figures=("p50", "p99"),
-        systems=(FLOOR, REDIS, PYSYNCOBJ),
+        systems=(FLOOR, REDIS),
     ),
     Case(
         name="resting",
@@ -84,19 +83,19 @@ CASES: tuple[Case, ...] = (
         name="some",
         title="64 clients write",
         load=Load(clients=64),
-        systems=(TASKS, THREADS, ETCD, REDIS, PYSYNCOBJ, UNBATCHED),
+        systems=(TASKS, THREADS, ETCD, REDIS),
     ),
     Case(
         name="many",
         title="256 clients write",
         load=Load(clients=256),
-        systems=(TASKS, THREADS, ETCD, AETCD, REDIS, PYSYNCOBJ, UNBATCHED),
+        systems=(TASKS, THREADS, ETCD, AETCD, REDIS),
     ),
     Case(
         name="most",
         title="1,000 clients write",
         load=Load(clients=1000),
-        systems=(ETCD, PYSYNCOBJ, UNBATCHED),
+        systems=(ETCD,),
     ),
     Case(
         name="reads",

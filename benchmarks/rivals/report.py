@@ -1,7 +1,7 @@
 """The comparison's results as Markdown tables, and their place in the documents."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -83,6 +83,26 @@ def other_phases(findings: Findings, writes: int) -> str:
         for servers, costs in findings.costs.items()
     ]
     return _table((f"measured, {findings.distance}", "system", "result"), rows)
+
+
+def method(
+    machine: Machine,
+    versions: Mapping[str, str],
+    *,
+    seconds: float,
+    repeat: int,
+    load_before: float,
+) -> str:
+    """Return where and how figures were measured, with the *versions* of the systems, by name."""
+    others = "".join(f", {name} {version}" for name, version in versions.items() if name != OURS)
+    turns = "once" if repeat == 1 else f"{repeat} times, and medians count"
+    return (
+        f"Measured on {machine.processors} x {machine.processor}, "
+        f"{machine.memory_bytes / 1e9:.0f} GB, {machine.file_system or 'an unknown file system'}, "
+        f"{machine.system}, Python {machine.python}, multipaxos {machine.multipaxos}{others}.\n"
+        f"Each load ran for {seconds:g} s, {turns}.\n"
+        f"The machine's load average was {load_before:.1f} before the run."
+    )
 
 
 def notes(found: Sequence[Findings]) -> str:
