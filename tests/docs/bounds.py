@@ -119,7 +119,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "A request's wait for a majority: <runtime.redis.port.connection.ANSWER_SECONDS_MAX> "
-            "s. The majority counts as missing after <runtime.node.majority.VAIN_LOOKS_MAX> "
+            "s. The majority counts as missing after <runtime.node.contact.VAIN_QUESTIONS_MAX> "
             "unanswered "
             "probes, `retransmit_seconds` apart."
         ),

@@ -17,6 +17,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.contact import NO_MAJORITY
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.node.status import Role
@@ -133,7 +134,8 @@ class Service:
     config = built_in_config()
     uptime_seconds = 0.0
     change_log = ChangeLog(7)
-    replica: Any = SimpleNamespace(machine=machine, is_outsider=False)
+    phase = "serving"
+    replica: Any = SimpleNamespace(machine=machine)
     """Has the machine in the chain's version; a test of backups sets a real one."""
 
     def __init__(
@@ -162,7 +164,7 @@ class Service:
         self.master: Address | None = None
         self.asked: list[tuple[RequestID, Command]] = []
         self.waiting: dict[RequestID, list[OnOutcome]] = {}
-        self.lacks_majority = False
+        self.contact = SimpleNamespace(why_cut_off=None, cut_off_seconds=0)
         self.withdrawn: list[RequestID] = []
         self.at_once: Callable[[RequestID], Outcome] | None = None
         self.served: list[tuple[list[Command], type[Outcome], float]] = []
@@ -180,8 +182,8 @@ class Service:
 
     def lose_majority(self) -> None:
         """Find that too few others answer."""
-        self.lacks_majority = True
-        self.port.majority_lost()
+        self.contact.why_cut_off = NO_MAJORITY
+        self.port.found_cut_off(NO_MAJORITY)
 
     def submit(
         self,

@@ -289,7 +289,7 @@ def test_without_a_majority_a_request_is_refused_at_once() -> None:
 
     assert transport.take() == DOWN * 2 + b"+PONG\r\n" + DOWN
     assert service.asked == []
-    service.lacks_majority = False
+    service.contact.why_cut_off = None
     connection.dataReceived(request("GET"))
     service.answer(CHOSEN)
     assert transport.take() == b"$5\r\nvalue\r\n"

@@ -6,7 +6,7 @@ from tests.runtime.watched import Watched
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network import ROUGH
-from multipaxos.runtime.node.clock_rates import ASK_SECONDS, ClockRates
+from multipaxos.runtime.node.clock_rates import ClockRates
 
 
 class Comparing:
@@ -35,7 +35,7 @@ def test_servers_find_out_which_clock_runs_too_fast() -> None:
     comparing.rates = ClockRates(server.clock.peek)
 
     for _ in range(40):
-        cluster.run_for(ASK_SECONDS)
+        cluster.run_for(30)
         assert server.driver is not None
         server.driver.run(server.replica.ask_around)
 
@@ -65,16 +65,3 @@ def test_a_restarted_clock_does_not_count_as_slow() -> None:
 
     assert soon == {}
     assert server.health.clocks.differences() == {"B": 0.0}
-
-
-def test_peers_are_polled_at_intervals() -> None:
-    """Not at every check."""
-    now = 0.0
-    rates = ClockRates(lambda: now)
-    asked = []
-    for second in range(95):
-        now = float(second)
-        if rates.is_time_to_ask():
-            asked.append(second)
-
-    assert asked == [30, 60, 90]

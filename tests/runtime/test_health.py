@@ -3,13 +3,11 @@
 from collections.abc import Sequence
 from random import Random
 
-import pytest
-
 from composable_paxos import AcceptorState, ProposalID
 from multipaxos.chain.links import DurableState, Founding
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.composition import compose, strategy_names, with_quorums
+from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.register import Register
 from multipaxos.runtime.node.status import why_not_ready
 
@@ -36,19 +34,19 @@ def server(
 
 def test_a_voting_member_in_touch_with_all_peers_is_ready() -> None:
     """It can decide with the others."""
-    assert why_not_ready(server(), (), {}) is None
+    assert why_not_ready(server(), None, {}) is None
 
 
 def test_a_server_without_memory_names_the_peers_that_have_not_replied() -> None:
     """It votes on nothing yet."""
-    why = why_not_ready(server(None), ("C",), {})
+    why = why_not_ready(server(None), "too few", {})
 
     assert why == "it has no memory yet, and is waiting for B, C"
 
 
 def test_a_server_without_memory_that_waits_for_nobody_says_so() -> None:
     """Alone, it founds a chain as soon as it starts."""
-    why = why_not_ready(server(None, servers=("A",)), (), {})
+    why = why_not_ready(server(None, servers=("A",)), None, {})
 
     assert why == "it has no memory yet, and is waiting for the others"
 
@@ -56,7 +54,7 @@ def test_a_server_without_memory_that_waits_for_nobody_says_so() -> None:
 def test_a_founder_waits_for_link_0() -> None:
     """Before that there is no chain."""
     promised = AcceptorState(promised_id=ProposalID(2, "B"))
-    why = why_not_ready(server(DurableState(birth="b", acceptor=promised)), (), {})
+    why = why_not_ready(server(DurableState(birth="b", acceptor=promised)), None, {})
 
     assert why == "it does not know the chain yet, and is waiting for link 0"
 
@@ -65,45 +63,21 @@ def test_a_server_that_may_not_vote_yet_names_its_first_voting_link() -> None:
     """Until then a majority must do without it."""
     sitting_out = DurableState(birth="b", founding=FOUNDING, instance=5, votes_from=7)
 
-    why = why_not_ready(server(sitting_out), (), {})
+    why = why_not_ready(server(sitting_out), None, {})
 
     assert why is not None
     assert "does not vote on the links below 7" in why
     assert "link 5 is in progress" in why
 
 
-@pytest.mark.parametrize(
-    "servers, silent, missing", [("ABC", "BC", 1), ("ABCD", "CD", 1), ("ABCDE", "BCDE", 2)]
-)
-def test_a_server_without_a_quorum_names_the_silent_peers(
-    servers: str, silent: str, missing: int
-) -> None:
-    """It may be the one that is cut off."""
-    why = why_not_ready(server(servers=tuple(servers)), tuple(silent), {})
-
-    assert why == (
-        f"too few servers answer to decide anything: it needs {missing} more of {', '.join(silent)}"
-    )
-
-
-def test_a_server_with_flexible_quorums_waits_for_one_of_each_phase() -> None:
-    """Where four must promise, three in touch with each other can begin no round."""
-    flexible = with_quorums(PLAIN, promise_size=4, accept_size=2)
-
-    why = why_not_ready(server(servers="ABCDE", replica_class=flexible), ("D", "E"), {})
-
-    assert why is not None
-    assert why.endswith("it needs 1 more of D, E")
-
-
 def test_a_server_that_was_away_waits_until_it_has_caught_up() -> None:
     """A rolling restart must not stop the next server before that."""
-    behind = why_not_ready(server(), (), {"B": ("chain-1", 5), "C": ("chain-1", 900)})
+    behind = why_not_ready(server(), None, {"B": ("chain-1", 5), "C": ("chain-1", 900)})
 
     assert behind == "it is at link 5, and the others were at 900 already"
-    assert why_not_ready(server(), (), {"C": ("chain-1", 5)}) is None
+    assert why_not_ready(server(), None, {"C": ("chain-1", 5)}) is None
 
 
 def test_a_server_need_not_reach_a_link_of_another_chain() -> None:
     """That peer's position is irrelevant here."""
-    assert why_not_ready(server(), (), {"C": ("chain-0", 900)}) is None
+    assert why_not_ready(server(), None, {"C": ("chain-0", 900)}) is None

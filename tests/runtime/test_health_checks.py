@@ -3,11 +3,9 @@
 from collections import Counter
 from pathlib import Path
 
-from tests.runtime.test_health import server as server_that_knows
 from tests.runtime.watched import Watched
 
 from multipaxos.chain.messages import Envelope, Sync
-from multipaxos.runtime.monitoring.readings import failures_tolerated
 from multipaxos.runtime.node.health import WINDOW_SECONDS, Lately, room_for
 
 
@@ -99,16 +97,3 @@ def test_the_size_of_a_state_includes_all_its_files(tmp_path: Path) -> None:
     assert room.state_bytes == 1500
     assert 0 < room.free_bytes <= room.size_bytes
     assert room_for(tmp_path / "nowhere" / "A.sqlite3") is None
-
-
-def test_a_cluster_tolerates_as_many_failures_as_leave_a_majority() -> None:
-    """Peers that have been silent for a while do not count."""
-    replica = server_that_knows(servers="ABCDE")
-
-    def tolerated(**silence: float | None) -> int:
-        return failures_tolerated(replica, silence)
-
-    assert tolerated(B=1, C=5, D=9, E=2) == 2
-    assert tolerated(B=1, C=5, D=9, E=None) == 1
-    assert tolerated(B=1, C=5, D=99, E=None) == 0
-    assert tolerated(B=1, C=50, D=99, E=None) == 0

@@ -11,7 +11,6 @@ from twisted.internet.task import Clock
 from multipaxos.chain.links import Snapshot
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.charter import Member
-from multipaxos.runtime.node.majority import Majority
 from multipaxos.runtime.node.operator_log import SLOW_SAVES_SECONDS, OperatorLog
 
 
@@ -24,11 +23,6 @@ class Logged:
         self.clock = Clock()
         self.replica = Hand(state=stored(snapshot=Snapshot(value="secret", charter=CHARTER))).value
         self.log = OperatorLog(self.replica, self.clock.seconds)
-        self.heard: dict[str, float] = {}
-        self.asked: list[str] = []
-        self.majority = Majority(
-            self.replica, self.heard, self.clock.seconds, ask=self.asked.append, log=self.log
-        )
         self.log.started()
         self.at_start = self.news()
 
@@ -50,14 +44,6 @@ class Logged:
         self.replica.snapshot = replace(self.replica.snapshot, charter=new)
         self.log.look_at_chain()
         return self.news()
-
-    def look(self, *talking: str) -> list[str]:
-        """Let a second pass in which these peers talk; return the peers to ask."""
-        self.clock.advance(1)
-        self.heard.update(dict.fromkeys(talking, self.clock.seconds()))
-        self.asked.clear()
-        self.majority.look()
-        return self.asked.copy()
 
 
 @pytest.fixture
@@ -89,41 +75,6 @@ def test_each_change_of_members_and_rules_is_one_line(server: Logged) -> None:
         "B votes again, without its earlier votes; the members are A, B, D (link 7)"
     ]
     assert server.amend(promise_size=3) == ["the rule promise_size changed from 0 to 3 (link 7)"]
-
-
-def test_a_silent_peer_is_asked_before_it_counts_as_gone(server: Logged) -> None:
-    """It is logged once when it goes, and once when it returns."""
-    server.look("B", "C")
-
-    asked = [server.look("B") for _ in range(4)]
-    assert (asked, server.news()) == ([[], ["C"], ["C"], ["C"]], [])
-    for _ in range(9):
-        server.look("B")
-    assert server.majority.waits_for() == ()
-    server.look("B", "C")
-
-    assert server.news() == ["!C does not answer, last heard 5 s ago", "C answers again"]
-
-
-def test_a_paused_server_blames_nobody(server: Logged) -> None:
-    """It has asked nobody meanwhile."""
-    server.look("B", "C")
-
-    server.clock.advance(600)
-    server.look()
-
-    assert server.news() == []
-
-
-def test_an_idle_server_notices_that_the_majority_is_gone(server: Logged) -> None:
-    """The first message of a peer ends that."""
-    for _ in range(5):
-        server.look()
-    assert server.majority.waits_for() == ("B", "C")
-
-    server.heard["B"] = server.clock.seconds() + 0.1
-
-    assert server.majority.waits_for() == ()
 
 
 def test_readiness_is_logged_when_its_reason_changes(server: Logged) -> None:

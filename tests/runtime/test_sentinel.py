@@ -20,7 +20,7 @@ class Source:
     """Server A of a cluster whose master the test names."""
 
     cluster = "main"
-    lacks_majority = False
+    is_cut_off = False
 
     def __init__(self, master: Address | None = None, *, is_followed: bool = True) -> None:
         """Follow *master*, None: be it."""
@@ -29,7 +29,9 @@ class Source:
 
     def role(self) -> Role:
         """Return the part that A plays."""
-        return Role(link=7, master=self.master, is_followed=self.is_followed)
+        return Role(
+            link=7, master=self.master, is_followed=self.is_followed, is_cut_off=self.is_cut_off
+        )
 
     def client_addresses(self) -> dict[str, Address]:
         """Return where all servers are."""
@@ -63,7 +65,7 @@ def test_the_master_is_the_server_that_takes_writes(source: Source, address: Add
 def test_a_server_that_is_cut_off_names_no_master() -> None:
     """Otherwise, clients that ask it first would never find the master of the majority."""
     source = Source()
-    source.lacks_majority = True
+    source.is_cut_off = True
 
     (master,) = told("MASTERS", source=source, session=CLIENT._replace(encoding=Encoding(3)))
 

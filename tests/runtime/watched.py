@@ -19,6 +19,7 @@ from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.monitoring.readings import Readings
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.contact import Contact
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.node import Node
@@ -80,6 +81,7 @@ class Watched:
         self.watching = Observers(self.metrics)
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
         self.log = OperatorLog(self.replica, clock.seconds)
+        self.contact = Contact(self.replica, clock.seconds, ask=lambda _: None, log=self.log)
         self.health = Health(self.replica, self.messenger, clock.seconds)
         self._saves = self.health.saves.counts
         server: Any = self
@@ -117,7 +119,7 @@ class Watched:
 
     def why_not_ready(self) -> str | None:
         """Miss nobody."""
-        return why_not_ready(self.replica, (), {})
+        return why_not_ready(self.replica, None, {})
 
     def refused_files(self) -> tuple[str, ...]:
         """Return what the test wants."""

@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import hiredis
@@ -111,7 +112,7 @@ class LocalWorker:
 class Server:
     """What the client port and the scripts use of a server."""
 
-    value_bytes_max, lacks_majority = 2**21, False
+    value_bytes_max, contact = 2**21, SimpleNamespace(why_cut_off=None)
     read_stale, stale_steps = Node.read_stale, Node.stale_steps
     link_learned: Any = Node.link_learned
 

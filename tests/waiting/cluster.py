@@ -59,6 +59,7 @@ class Cluster:
     The *servers*, and the *links* that each has applied.
 
     The network loses all messages of those that are *cut_off*, and all to those that are *deaf*.
+    It also loses those on the *blocked* routes, each a sender and a receiver.
     """
 
     def __init__(self, directory: Path, *, has_master: bool, seed: int, is_traced: bool) -> None:
@@ -67,6 +68,7 @@ class Cluster:
         self._is_traced = is_traced
         self.cut_off: set[str] = set()
         self.deaf: set[str] = set()
+        self.blocked: set[tuple[str, str]] = set()
         self.links: dict[str, list[Link]] = {uid: [] for uid in UIDS}
         self.servers = {uid: self._start(uid, directory, has_master, seed) for uid in UIDS}
         self.run_until(lambda: all(one.why_not_ready() is None for one in self.servers.values()))
@@ -112,7 +114,8 @@ class Cluster:
 
     def send(self, envelope: Envelope) -> None:
         """Deliver *envelope* a moment later."""
-        is_lost = self.cut_off & {envelope.sender, envelope.receiver}
+        route = envelope.sender, envelope.receiver
+        is_lost = self.cut_off.intersection(route) or route in self.blocked
         if not is_lost and envelope.receiver not in self.deaf:
             self.reactor.callLater(HOP_SECONDS, self._arrive, envelope)
 

@@ -9,7 +9,7 @@ from rich.text import Text
 
 from multipaxos.cli.entry import sentence
 from multipaxos.cli.failures import ABOUT_TLS
-from multipaxos.cli.statuses import Found, answered, voters_of
+from multipaxos.cli.statuses import Found, answered, has_vote, voters_of
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
@@ -61,7 +61,7 @@ def turnout_of(found: Found) -> Turnout | None:
     unheard = [uid for uid in voters if uid not in statuses and not witnesses_of(uid, found)]
     unknown = [uid for uid in unheard if is_refusal(found[uid])]
     missing = {*unheard} - {*unknown}
-    missing |= {uid for uid in voters if uid in statuses and statuses[uid]["phase"] != "serving"}
+    missing |= {uid for uid in voters if uid in statuses and not has_vote(statuses[uid])}
     if len(voters) - len(missing) >= needed:
         # Otherwise the survivors are not to blame for being cut off.
         missing |= {uid for uid in voters if uid in statuses and _is_cut_off(statuses[uid])}
@@ -104,7 +104,7 @@ def can_decide(found: Found) -> bool | None:
 def split_of(found: Found) -> str:
     """Describe which serving servers keep which chain; empty if all keep the same."""
     statuses = answered(found).items()
-    kept = who_has({uid: each["chain"] for uid, each in statuses if each["phase"] == "serving"})
+    kept = who_has({uid: each["chain"] for uid, each in statuses if has_vote(each)})
     return f"the servers keep different chains: {'; '.join(kept)}" if len(kept) > 1 else ""
 
 

@@ -98,7 +98,7 @@ def _refuse_if_enough(
     there = [
         uid
         for uid, status in found.items()
-        if uid in voters and status["phase"].startswith(("serving", "sitting out"))
+        if uid in voters and status["phase"].startswith(("serving", "cut off", "sitting out"))
     ]
     if quorums.can_decide(there):
         raise FailedError(

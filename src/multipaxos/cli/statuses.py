@@ -70,6 +70,11 @@ def ask_all(targets: Targets) -> Found:
         return dict(zip(targets.servers, threads.map(ask, clients), strict=True))
 
 
+def has_vote(status: Mapping[str, Any]) -> bool:
+    """Tell whether the server with this *status* votes on the link in progress."""
+    return status["phase"] in ("serving", "cut off")
+
+
 def ask_everybody(targets: Targets) -> tuple[Targets, Found]:
     """Return the statuses of all servers by uid, also of members that the configuration lacks."""
     first = ask_all(targets)
@@ -113,6 +118,6 @@ def survey(targets: Targets) -> tuple[Targets, Found]:
 
     if unasked:
         with ThreadPoolExecutor(max_workers=len(told)) as threads:
-            list(threads.map(ask, [uid for uid in told if told[uid]["phase"] == "serving"]))
+            list(threads.map(ask, [uid for uid in told if has_vote(told[uid])]))
     unlisted = NotReachableError("no configuration has its address")
     return targets, {**found, **{uid: unlisted for uid in unasked if uid not in found}}

@@ -22,8 +22,8 @@ class Member:
 
     *votes* is false while it is only expected; *replaces* names the member whose vote it will take.
     *peer* and *client* are its addresses, as ``host:port``. *link* is the link in progress there,
-    and *silent_seconds* the time since it was last heard from; None if the reporting server does
-    not know.
+    and *silent_seconds* the time since it last answered; None if the reporting server does not
+    know.
     """
 
     uid: str

@@ -17,7 +17,7 @@ REMINDER_SECONDS = 30.0
 @dataclass(eq=False)
 class Keeper:
     """
-    Warns for as long as a server has no vote, and starts it again after a halt that can pass.
+    Warns while a server has no vote or is cut off, and restarts it after a halt that can pass.
 
     It serves for one run of the *server*, and has at most one call pending. Without *restart*, a
     server that halts stays down.
@@ -52,6 +52,8 @@ class Keeper:
         self._call = self._later(REMINDER_SECONDS, self._check_vote)
         if phase(server.replica) != "serving":
             self.warn(f"it has no vote: {server.why_not_ready()}. {_how_to_get_a_vote(server)}")
+        elif server.contact.why_cut_off:
+            self.warn(f"it is cut off: {server.why_not_ready()}. See 'multipaxos status'")
 
     def _try(self, restart: Callable[[], object]) -> None:
         try:

@@ -54,7 +54,8 @@ def _examine(store: Value, key: str, ended: Event, *, listed: Collection[str]) -
     for _ in range(PROBES):
         _ask_members(store, asks_around=True)
         ended.wait(PROBE_SECONDS)
-    members = _ask_members(store)
+    # Servers of earlier releases count mere messages as answers, unless they are told to ask.
+    members = _ask_members(store, asks_around=True)
     return why_fragile(members, boot_seconds() - began, listed=listed, decided_before=decided)
 
 

@@ -131,8 +131,8 @@ class Server(Node):
         self.port.scripts.learn(update)
 
     @override
-    def majority_lost(self) -> None:
-        self.port.majority_lost()
+    def found_cut_off(self, reason: str) -> None:
+        self.port.found_cut_off(reason)
 
     @override
     def close_ports(self) -> None:

@@ -11,7 +11,6 @@ from prometheus_client.registry import Collector
 from typing_extensions import override
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.monitoring.metrics import Metrics
@@ -20,9 +19,6 @@ from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.strategies.comparison import differing_peers
-
-SILENCE_SECONDS_MAX = 15.0
-"""A member that has not answered for longer than this counts as down."""
 
 
 class Readings(Collector):
@@ -78,9 +74,8 @@ class Readings(Collector):
         yield _gauge("members", "Servers that vote.", len(replica.voters))
         yield _gauge(
             "failures_tolerated",
-            "How many more members may fail before nothing can be decided. A member counts as "
-            f"failed once this server has not heard it for {SILENCE_SECONDS_MAX:g} seconds.",
-            failures_tolerated(replica, server.silence_seconds()),
+            "How many more members may fail before nothing can be decided, of those that answer.",
+            max(0, len(server.contact.present_voters()) - replica.quorums.size),
         )
         yield _gauge(
             "behind_seconds",
@@ -164,16 +159,6 @@ class Readings(Collector):
 
     def _seconds_left(self, timer: Timer) -> float:
         return max(0.0, self._server.driver.seconds_left(timer))
-
-
-def failures_tolerated(
-    replica: BaseReplicatedValue, silence_seconds: Mapping[str, float | None]
-) -> int:
-    """Return how many more reachable members may fail before *replica* loses its quorum."""
-    silent = {
-        uid for uid, ago in silence_seconds.items() if ago is None or ago > SILENCE_SECONDS_MAX
-    }
-    return max(0, len(replica.quorums.acceptors - silent) - replica.quorums.size)
 
 
 def _gauge(name: str, text: str, value: float | None) -> Metric:

@@ -9,8 +9,6 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-ASK_SECONDS = 30.0
-"""How often a server asks its peers for their clock readings."""
 WINDOW_SECONDS = 150.0
 """The length of a window. Only its fastest reply counts, because that is the most accurate."""
 WINDOWS_MIN = 4
@@ -39,24 +37,14 @@ class ClockRates:
     negligible. If the offset has grown by a second in five minutes, the peer's clock is 0.3 %
     slower than ours.
 
-    State: when the peers were last asked; for each, the marks of the recent windows and its last
-    clock reading.
+    State: for each peer, the marks of the recent windows and its last clock reading.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         """Compare with the clock *seconds*."""
         self._seconds = seconds
-        self._asked_at = seconds()
         self._marks: dict[str, deque[Mark]] = {}
         self._last_reading: dict[str, float] = {}
-
-    def is_time_to_ask(self) -> bool:
-        """Return whether it is time to ask the peers; if so, assume that the caller does."""
-        now = self._seconds()
-        is_time = now - self._asked_at >= ASK_SECONDS
-        if is_time:
-            self._asked_at = now
-        return is_time
 
     def heard(self, uid: str, shown: float) -> None:
         """Record the clock reading in a reply from *uid*."""

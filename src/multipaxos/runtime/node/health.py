@@ -1,8 +1,4 @@
-"""
-A server's own health checks, which run even if it is not monitored.
-
-They cost almost nothing: two clock readings per save, and an occasional message to the peers.
-"""
+"""What a server measures for its alarms, even if it is not monitored."""
 
 import shutil
 from collections import Counter
@@ -76,7 +72,7 @@ class Health:
         self._marked_at = seconds()
 
     def heard(self, envelope: Envelope, clock: float | None = None) -> None:
-        """Record the position of *envelope*'s sender, and its *clock*; twice a minute is enough."""
+        """Record the position of *envelope*'s sender, and its *clock*."""
         if envelope.instance > self._newest and envelope.chain_id == self._chain_id:
             self._newest = envelope.instance
         if clock is not None:

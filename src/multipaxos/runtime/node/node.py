@@ -29,10 +29,11 @@ from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.alarms import alarms_of
 from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.contact import Contact
 from multipaxos.runtime.node.file_watch import KeyWatch, UsersWatch
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.logins import Logins
-from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, Majority
+from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, MajorityCheck
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.status import Addresses, Role
@@ -69,8 +70,7 @@ class Node:
     Wires the protocol to its disk, clock and peers, and answers questions about them.
 
     State: *last_heard*, the time of each peer's last message; *first_heard_at*, each peer's
-    position at its first one; and when each *last answered* a probe. A server that was stopped
-    cannot be started again.
+    position at its first one. A server that was stopped cannot be started again.
     """
 
     def __init__(  # noqa: PLR0913 - its parts and callbacks
@@ -104,7 +104,6 @@ class Node:
         self.clock = clock
         self.reactor = reactor
         self.first_heard_at: dict[str, Position] = {}
-        self._last_answered: dict[str, float] = {}
         self.tell = tell
         self.is_plain = SHORTCUTS in options.without
         self._saves_seen, self._saved_at = storage.saves, clock.seconds()
@@ -124,6 +123,7 @@ class Node:
             seconds=clock.seconds,
         )
         self.last_heard = self.messenger.last_heard
+        self.contact = Contact(replica, clock.seconds, ask=self._ask_where, log=self.log)
         self.health = Health(replica, self.messenger, clock.seconds)
         self._saves = self.health.saves.counts
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
@@ -184,13 +184,7 @@ class Node:
         )
         self.messenger.on_envelopes = self.driver.receive
         observer.began = lambda: self.driver.event_began
-        self._majority = Majority(
-            self.replica,
-            self.last_heard,
-            clock.seconds,
-            ask=self._ask_where,
-            log=self.log,
-        )
+        self._majority = MajorityCheck(replica, self.last_heard, clock.seconds)
         self._look = Timeout()
         self._looks = 0
         self._started_at: float | None = None
@@ -267,8 +261,8 @@ class Node:
     def transaction_learned(self, update: Update) -> None:
         """React to a decided transaction, which may carry a note. Does nothing by default."""
 
-    def majority_lost(self) -> None:
-        """React when nothing can be decided any more. Does nothing by default."""
+    def found_cut_off(self, reason: str) -> None:
+        """React to each look that finds this server cut off. Does nothing by default."""
 
     def close_ports(self) -> None:
         """Disconnect all clients: the server is stopping. Does nothing by default."""
@@ -281,9 +275,10 @@ class Node:
         return self.replica.instance
 
     @property
-    def lacks_majority(self) -> bool:
-        """Whether nothing can be decided now, as far as this server knows."""
-        return self._majority.is_missing
+    def phase(self) -> str:
+        """The server's progress towards serving, or that it is cut off."""
+        phase = status.phase(self.replica)
+        return "cut off" if phase == "serving" and self.contact.why_cut_off else phase
 
     @property
     def uptime_seconds(self) -> float:
@@ -311,6 +306,7 @@ class Node:
         return json.dumps(
             {
                 **status.of_replica(self.replica, self.driver.seconds_left),
+                "phase": self.phase,
                 "peers": self.silence_seconds(),
                 "refused_datagrams": refused.total(),
                 "refused_by_reason": refused,
@@ -337,16 +333,12 @@ class Node:
         )
 
     def members(self, *, asks_around: bool) -> str:
-        """
-        Return the members as JSON; *asks_around* also probes them, for later calls.
-
-        In that case only an answer ends a member's silence: one that receives nothing still sends.
-        """
+        """Return the members as JSON; *asks_around* also probes them, for later calls."""
         if asks_around:
             self._ask_around()
         return status.members(
             self.replica,
-            silence_seconds=self._ages(self._last_answered if asks_around else self.last_heard),
+            silence_seconds=self._ages(self.contact.answered_at()),
             addresses=self.addresses(),
         )
 
@@ -398,6 +390,7 @@ class Node:
             # The configuration may have changed since the chain named its master.
             master=None if master in (None, self.uid) else self.client_addresses().get(master),
             is_followed=self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0,
+            is_cut_off=self.contact.why_cut_off is not None,
         )
 
     def client_addresses(self) -> dict[PeerID, Address]:
@@ -422,7 +415,8 @@ class Node:
 
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
-        return status.why_not_ready(self.replica, self._majority.waits_for(), self.first_heard_at)
+        why_not_in_touch = self.contact.why_not_in_touch()
+        return status.why_not_ready(self.replica, why_not_in_touch, self.first_heard_at)
 
     def take_faults(self, line: bytes) -> None:
         """Inject the network faults in *line*, or raise FaultLineError. Needs *takes_faults*."""
@@ -440,7 +434,7 @@ class Node:
     def _plan_look(self) -> None:
         busy_seconds = self.messenger.long_messages.seconds_left()
         seconds = max(self.config.settings.retransmit_seconds, busy_seconds)
-        self._look.set(self.reactor, seconds, self._look_for_majority)
+        self._look.set(self.reactor, seconds, self._look_around)
 
     def _check_disk(self) -> None:
         """Do what saves do on the side, for an idle server: notice lost files and a dead disk."""
@@ -456,14 +450,13 @@ class Node:
         if has_work or self.clock.seconds() - self._saved_at >= PROBE_SECONDS:
             self.driver.probe_disk()
 
-    def _look_for_majority(self) -> None:
+    def _look_around(self) -> None:
         self._plan_look()
         self._check_disk()
         self.health.look()
-        if self._majority.look():
-            self.majority_lost()
-        elif self.health.clocks.is_time_to_ask():
-            self._ask_around()
+        self.contact.look()
+        if self.contact.why_cut_off:
+            self.found_cut_off(self.contact.why_cut_off)
         self._log_changes()
 
     def _log_changes(self) -> None:
@@ -475,6 +468,7 @@ class Node:
 
     def _charter_changed(self, charter: Charter) -> None:
         self.messenger.follow(charter)
+        self.contact.charter_changed()
         self.log.look_at_chain()
 
     def _greeted(self, envelope: Envelope) -> None:
@@ -482,7 +476,7 @@ class Node:
         sender, message = envelope.sender, envelope.message
         self.first_heard_at.setdefault(sender, (envelope.chain_id, envelope.instance))
         if isinstance(message, IAmAt):
-            self._last_answered[sender] = self.clock.seconds()
+            self.contact.hear(envelope)
             self.health.heard(envelope, message.clock)
         elif isinstance(message, WhereAreYou):
             # Only questions tell the true release: a holding peer answers with an older one.

@@ -1,7 +1,7 @@
 """What a server tells of itself: its status, role, readiness and history."""
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -46,12 +46,24 @@ class Role:
     A server's role: it either proposes requests itself or forwards them to a master.
 
     *master* is the master's client address, or None if no other server is master. *is_followed*
-    holds while its lease is respected. *link* is the newest link that the server knows.
+    holds while its lease is respected. *link* is the newest link that the server knows. A server
+    that *is_cut_off* is no master, and has none.
     """
 
     link: int
     master: Address | None = None
     is_followed: bool = False
+    is_cut_off: bool = False
+
+    @property
+    def is_master(self) -> bool:
+        """Whether clients should write to this server."""
+        return self.master is None and not self.is_cut_off
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether this server works with its master."""
+        return self.is_followed and not self.is_cut_off
 
 
 def addresses(
@@ -75,7 +87,6 @@ def of_replica(
         "uid": replica.uid,
         "cluster": replica.membership.cluster,
         "chain": replica.chain_id,
-        "phase": phase(replica),
         "link": replica.instance - 1,
         "state": replica.machine.kind,
         "release": release(),
@@ -100,7 +111,7 @@ def members(
     """
     Return the members and their last known status, as JSON.
 
-    *silence_seconds* has the time since each peer was last heard from, or None if it never was.
+    *silence_seconds* has the time since each peer last answered, or None if it never did.
     """
     told = of_charter(replica.snapshot.charter, addresses)
     silence = {**silence_seconds, replica.uid: 0.0}
@@ -157,25 +168,17 @@ def phase(replica: BaseReplicatedValue) -> str:
 
 def why_not_ready(
     replica: BaseReplicatedValue,
-    silent: Collection[PeerID],
+    why_not_in_touch: str | None,
     first_heard_at: Mapping[PeerID, Position],
 ) -> str | None:
     """
     Describe what the server is waiting for; return None if it is ready.
 
-    *silent* lists the unresponsive peers while a majority is missing, and is otherwise empty.
     *first_heard_at* has each peer's position at first contact since this server started.
     """
-    why_not = _why_not_voting(replica)
+    why_not = _why_not_voting(replica) or why_not_in_touch
     if why_not is not None:
         return why_not
-    if silent:
-        quorums = replica.quorums
-        missing = quorums.size - len(quorums.acceptors.difference(silent))
-        return (
-            f"too few servers answer to decide anything: it needs {missing} more of "
-            f"{', '.join(silent)}"
-        )
     others_at = _link_of_others(replica, first_heard_at)
     if replica.instance < others_at:
         return f"it is at link {replica.instance}, and the others were at {others_at} already"

@@ -23,7 +23,6 @@ from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.node.logins import Login
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
 from multipaxos.runtime.redis.commands.interpreter import plain_command
 from multipaxos.runtime.redis.port.connection import GIVEN_UP_SECONDS, ClientConnection
 from multipaxos.runtime.redis.port.context import PortContext
@@ -111,12 +110,12 @@ class IoWorker:
                 self._on_served([command], Unknown, 0.0)
             self._answer({client: command}, Unknown(reason="the connection closed"))
 
-    def majority_lost(self) -> None:
+    def fail_all(self, reason: str) -> None:
         """Answer all who wait, as their connections would."""
         for client in tuple(self.waiting):
             command = self._withdraw(client)
             kind = Refused if self._is_read(command) else Unknown
-            self._answer({client: command}, kind(reason=NO_MAJORITY))
+            self._answer({client: command}, kind(reason=reason))
 
     def close(self) -> None:
         """Serve no more."""
@@ -172,8 +171,8 @@ class IoWorker:
         server = self._server
         self._port.requests += len(commands)
         self.waiting.update(dict.fromkeys(commands, server.clock.seconds()))
-        if self._port.has_lost_majority and server.lacks_majority:
-            self._answer(commands, Refused(reason=NO_MAJORITY))
+        if server.contact.why_cut_off:
+            self._answer(commands, Refused(reason=server.contact.why_cut_off))
             return
         reads = dict(compress(commands.items(), map(self._is_read, commands.values())))
         if reads and (found := server.requests.read_at_once(reads)):

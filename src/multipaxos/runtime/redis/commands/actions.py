@@ -249,9 +249,5 @@ Queued: TypeAlias = tuple[()] | tuple["Queued", Action]
 """Queued actions as a linked list, newest first, so that adding one takes constant time."""
 
 
-NO_MAJORITY = "too few servers answer to decide anything"
-"""The reason given for a CLUSTERDOWN error, or for an unknown outcome."""
-
-
 class RefusedError(Exception):
     """The request is invalid; the message is the error reply."""

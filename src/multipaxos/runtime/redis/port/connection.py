@@ -212,6 +212,12 @@ class ClientConnection(Protocol):
         elif self._simple_in_a_row >= SIMPLE_IN_A_ROW:
             self._hand_off()
 
+    @property
+    def awaits_pushes(self) -> bool:
+        """Whether the client is a subscriber or a watcher, and is not on its way out."""
+        is_listening = bool(self.intake.session.subscriptions) or self._dispatcher.feed is not None
+        return is_listening and not self._is_closing
+
     def finish(self) -> None:
         """Close as soon as all of the client's requests are answered."""
         # Requests that arrive meanwhile are served too: closing with unread input resets the

@@ -12,7 +12,7 @@ from multipaxos.machines.execution import inner
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.loop.reactor import Scheduler, Timeout
+from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
@@ -24,8 +24,6 @@ from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
 CONNECTIONS_MAX = 10_000
-CUT_OFF_SECONDS_MAX = 5
-"""Once a server has known for this long that it is cut off, its waiters and subscribers must go."""
 
 OnServed: TypeAlias = Callable[[Collection[Command], type[Outcome], float], None]
 """Is told of commands that have ended together: how, and after how many seconds."""
@@ -36,9 +34,8 @@ class PortContext:
     The client port, as its connections see it. :class:`ClientPort` opens and ends them.
 
     State: the open *connections*; the *budget* for their memory; the *backups* in progress; the
-    queue of watchers to notify; the subscribers' *channels*; the *waiters* of blocking pops; the
-    timer of :meth:`watch_contact`; counters for INFO; and *has_lost_majority*: true if that ever
-    happened, so that requests must check.
+    queue of watchers to notify; the subscribers' *channels*; the *waiters* of blocking pops;
+    and counters for INFO.
     """
 
     def __init__(
@@ -75,8 +72,6 @@ class PortContext:
         self.io_worker: Any = None
         """The IoWorker, if there is one. Like the connections, it imports this module."""
         self.requests = self.opened = self.turned_away = 0
-        self.has_lost_majority = False
-        self._contact: Timeout | None = None
 
     def sessions(self) -> Iterable[ConnectionState]:
         """Return the session of each connection."""
@@ -113,12 +108,11 @@ class PortContext:
             tell()
             yield
 
-    def watch_contact(self) -> None:
-        """From now on, tell waiters and subscribers of links; end them if the server is cut off."""
-        if self._contact is None:
-            self._contact = Timeout()
-            self.service.change_log.followers += (self._hear,)
-            self._check_contact(self._contact, 0)
+    def follow_links(self) -> None:
+        """From now on, tell waiters and subscribers of links."""
+        change_log = self.service.change_log
+        if self._hear not in change_log.followers:
+            change_log.followers += (self._hear,)
 
     def _hear(self, news: Changes | Applied, keys: Collection[str] | None) -> None:
         """Tell waiters and subscribers of a link that names *keys*, or of a jump past some."""
@@ -129,11 +123,3 @@ class PortContext:
         elif self.channels:
             for channel, text in messages_in(news.machine, news.commands):
                 self.channels.publish(channel, text)
-
-    def _check_contact(self, timer: Timeout, seconds_without: int) -> None:
-        if seconds_without > CUT_OFF_SECONDS_MAX:
-            self.waiters.interrupt()
-            self.channels.interrupt()
-        is_cut_off = self.service.lacks_majority or self.service.replica.is_outsider
-        seconds_without = seconds_without + 1 if is_cut_off else 0
-        timer.set(self.clock, 1, lambda: self._check_contact(timer, seconds_without))

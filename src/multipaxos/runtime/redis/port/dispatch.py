@@ -12,7 +12,6 @@ from multipaxos.runtime.node.logins import Attempt, Login
 from multipaxos.runtime.node.long_reads import MAY_WALK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
-    NO_MAJORITY,
     Action,
     Ask,
     Become,
@@ -88,7 +87,7 @@ class Dispatcher:
                 self._block(propose)
             case Subscribe():
                 self._output.send(self._subscriber.change(action))
-                self._port.watch_contact()
+                self._port.follow_links()
             case LogIn():
                 self._log_in(action)
             case WatchKeys(keys=keys):
@@ -199,13 +198,13 @@ class Dispatcher:
             reply = no_array(session) if outcome is None else replies_to([propose], outcome)
             self._proposals.on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
-        if port.has_lost_majority and port.service.lacks_majority:
-            ended(Refused(reason=NO_MAJORITY))
+        if port.service.contact.why_cut_off:
+            ended(Refused(reason=port.service.contact.why_cut_off))
             return
         self.waiter = Waiter(command, wait, ended, partial(port.record, session, command))
         self.end_waiting = partial(port.waiters.remove, self.waiter)
         port.waiters.add(self.waiter)
-        port.watch_contact()
+        port.follow_links()
 
     def _watch(self, watch: Watch) -> None:
         service = self._port.service

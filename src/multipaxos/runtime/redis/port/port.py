@@ -12,6 +12,8 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.context import PortContext
 
+CUT_OFF_SECONDS_MAX = 4.5
+"""Once a server has known for this long that it is cut off, those who wait there must go."""
 REVOKED_SECONDS = 1.0
 """A client whose login is revoked has this long to get the replies that it waits for."""
 
@@ -35,14 +37,18 @@ class ClientPort(PortContext, Factory):
             return _OneTooMany()
         return ClientConnection(self)
 
-    def majority_lost(self) -> None:
-        """Fail all pending requests that have no client-supplied id."""
-        self.has_lost_majority = True
+    def found_cut_off(self, reason: str) -> None:
+        """Fail the requests that have no client-supplied id; later, send away all who wait."""
+        is_lasting = self.service.contact.cut_off_seconds >= CUT_OFF_SECONDS_MAX
         for connection in tuple(self.connections):
-            connection.proposals.majority_lost()
-        self.waiters.majority_lost()
+            connection.proposals.fail(reason)
+        self.waiters.refuse_unread(reason)
         if self.io_worker is not None:
-            self.io_worker.majority_lost()
+            self.io_worker.fail_all(reason)
+        if is_lasting:
+            self.waiters.interrupt(reason)
+            for connection in [each for each in self.connections if each.awaits_pushes]:
+                connection.close()
 
     def finish(self) -> None:
         """Close each connection as soon as its requests are answered."""
@@ -55,8 +61,6 @@ class ClientPort(PortContext, Factory):
             connection.abort()
         if self.io_worker is not None:
             self.io_worker.close()
-        if self._contact is not None:
-            self._contact.cancel()
 
     def _end_revoked(self) -> None:
         revoked = {each for each in self.connections if each.intake.session.is_revoked}

@@ -13,7 +13,7 @@ from multipaxos.machines.commands.publishing import PUBLISH, is_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import NO_MAJORITY, Propose
+from multipaxos.runtime.redis.commands.actions import Propose
 from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.commands.own_commands import within_bounds
 from multipaxos.runtime.redis.port.context import PortContext
@@ -89,7 +89,7 @@ class Proposals:
         job.receivers = self.port.channels.receivers
         self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
 
-    def majority_lost(self) -> None:
+    def fail(self, reason: str) -> None:
         """
         Fail a pending request without a client-supplied id, which could otherwise wait forever.
 
@@ -101,7 +101,7 @@ class Proposals:
             self._withdraw(asked)
             commands = pipelines.commands_of(asked.command)
             is_read = all(map(self.port.rules.machine.is_read, commands))
-            self._answer(Refused(reason=NO_MAJORITY) if is_read else Unknown(reason=NO_MAJORITY))
+            self._answer(Refused(reason=reason) if is_read else Unknown(reason=reason))
 
     def give_up(self) -> None:
         """Stop waiting. A request that is already proposed continues: it may be chosen."""
@@ -130,8 +130,8 @@ class Proposals:
         self.pending = Asked(request_id, command, proposes, reply_to, job, record)
         if command[0] in MAY_ACT and not ACTS.isdisjoint(command):
             port.recorder.acts_in(self.intake.session, pipelines.commands_of(command))
-        if not is_named and port.has_lost_majority and port.service.lacks_majority:
-            self._answer(Refused(reason=NO_MAJORITY))
+        if not is_named and port.service.contact.why_cut_off:
+            self._answer(Refused(reason=port.service.contact.why_cut_off))
         elif job is not None:
             port.scripts.run(job, self._answer)
         else:

@@ -15,12 +15,13 @@ from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.configuration.address import Address
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.declaring import syntax
 from multipaxos.machines.keyspace.pages import key_count
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.node import status
+from multipaxos.runtime.node import contact
 from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import EVERY_KEY, Rights
@@ -28,7 +29,6 @@ from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
-    NO_MAJORITY,
     Ask,
     ConnectionState,
     Question,
@@ -44,6 +44,8 @@ from multipaxos.strategies.expiry import Expiring
 HISTORY_COUNT_MAX = 100_000
 ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})
 """The questions that are logged as administrative acts."""
+NO_MASTER = Address(host="?", port=0)
+"""The master of a server that is cut off and knows no other."""
 
 Info: TypeAlias = Mapping[str, Mapping[str, object]]
 """The content of an INFO reply: sections by title, each with its fields."""
@@ -187,7 +189,7 @@ def info_of(port: PortContext) -> Info:
             "uid": replica.uid,
             "chain": replica.chain_id or "",
             "state_machine": replica.machine.kind,
-            "phase": status.phase(replica),
+            "phase": server.phase,
             "link": role.link,
             "master": replica.master or "",
             "lease": _lease(replica, role),
@@ -241,7 +243,7 @@ def welcome(session: ConnectionState, role: Role) -> resp.Reply:
             "proto": resp.integer(session.encoding.version),
             "id": resp.integer(session.number),
             "mode": resp.bulk("standalone"),
-            "role": resp.bulk("master" if role.master is None else "replica"),
+            "role": resp.bulk("master" if role.is_master else "replica"),
             "modules": resp.array([]),
         }
     )
@@ -249,35 +251,33 @@ def welcome(session: ConnectionState, role: Role) -> resp.Reply:
 
 def role_reply(role: Role) -> resp.Reply:
     """Return the reply to ROLE, with the link number as the replication offset."""
-    if role.master is None:
+    if role.is_master:
         return resp.array([resp.bulk("master"), resp.integer(role.link), resp.array([])])
+    master = role.master or NO_MASTER
     return resp.array(
         [
             resp.bulk("slave"),
-            resp.bulk(role.master.host),
-            resp.integer(role.master.port),
-            resp.bulk(_state(role)),
+            resp.bulk(master.host),
+            resp.integer(master.port),
+            resp.bulk("connected" if role.is_connected else "connect"),
             resp.integer(role.link),
         ]
     )
 
 
 def _replication(role: Role) -> dict[str, object]:
-    if role.master is None:
+    if role.is_master:
         return {"role": "master", "connected_slaves": 0, "master_repl_offset": role.link}
+    master = role.master or NO_MASTER
     return {
         "role": "slave",
         "slave_read_only": 0,
-        "master_host": role.master.host,
-        "master_port": role.master.port,
-        "master_link_status": "up" if role.is_followed else "down",
+        "master_host": master.host,
+        "master_port": master.port,
+        "master_link_status": "up" if role.is_connected else "down",
         "slave_repl_offset": role.link,
         "master_repl_offset": role.link,
     }
-
-
-def _state(role: Role) -> str:
-    return "connected" if role.is_followed else "connect"
 
 
 def _lease(replica: BaseReplicatedValue, role: Role) -> str:
@@ -291,6 +291,6 @@ def not_done(outcome: Refused | Unknown, *, with_code: bool = False) -> resp.Rep
     code = f":{outcome.code}" if with_code and outcome.code else ""
     if isinstance(outcome, Unknown):
         return resp.error(f"UNKNOWN{code} {outcome.reason}")
-    if outcome.reason == NO_MAJORITY:
+    if outcome.reason in contact.REASONS:
         return resp.error(f"CLUSTERDOWN not done: {outcome.reason}")
     return resp.error(f"REFUSED{code} {outcome.reason}")

@@ -25,11 +25,12 @@ def sentinel_reply(asked: Ask, server: Node, session: ConnectionState) -> resp.R
     replicas = [address for address in (own, *others) if address != master]
     state = partial(_state, encoding=encoding, server=server, others=len(others))
     # A server that is cut off sends clients on to the next one, which may know a working master.
-    flags = "s_down,master" if server.lacks_majority else "master"
+    is_cut_off = server.role().is_cut_off
+    flags = "s_down,master" if is_cut_off else "master"
     match question:
         case "GET-MASTER-ADDR-BY-NAME":
             place = resp.array([resp.bulk(master.host), resp.bulk(str(master.port))])
-            return encoding.null if server.lacks_majority else place
+            return encoding.null if is_cut_off else place
         case "MASTER":
             return state(master, flags=flags)
         case "MASTERS":

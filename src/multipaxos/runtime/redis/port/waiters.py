@@ -24,7 +24,6 @@ from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Submitter
-from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
 from multipaxos.runtime.redis.port.pops import OnOutcome, Pop, Pops
 
 POPS_TOGETHER = 128
@@ -112,15 +111,15 @@ class Waiters:
                 self._is_planned = True
                 self._clock.callLater(0, self._step)
 
-    def majority_lost(self) -> None:
+    def refuse_unread(self, reason: str) -> None:
         """Refuse those who have not had their read, like any other reader."""
         unread = [one for one in self._all if not one.is_current and one.pop is None]
-        self._end_each(unread, Refused(reason=NO_MAJORITY))
+        self._end_each(unread, Refused(reason=reason))
 
-    def interrupt(self) -> None:
+    def interrupt(self, reason: str) -> None:
         """End all waits, because this server does not learn of pushes."""
-        self._end_each(self._popping, Unknown(reason=NO_MAJORITY))
-        self._end_each(self._all, Refused(reason=NO_MAJORITY))
+        self._end_each(self._popping, Unknown(reason=reason))
+        self._end_each(self._all, Refused(reason=reason))
 
     # -- whose turn it is --------------------------------------------------------------------------
 

@@ -1,0 +1,187 @@
+"""
+The one definition of a server's health: a majority answers it, and it advances.
+
+Otherwise it is *cut off*. Whatever reports health or acts on it asks :class:`Contact`.
+
+Hearing a peer proves nothing, because a route may be cut in one direction only. Nor does silence,
+because an idle cluster is silent too. So a server keeps asking its peers where they are, which
+every release understands, and counts only their answers.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from composable_paxos import PeerID
+from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.runtime.node.operator_log import OperatorLog
+
+QUIET_LOOKS = 2
+"""
+A peer is asked again at this look after its answer, and at each further one.
+
+Looks are *retransmit_seconds* apart. We count them rather than seconds, because a paused server
+asks nobody.
+"""
+VAIN_QUESTIONS_MAX = 3
+"""A peer is gone once it has left this many questions unanswered."""
+PATIENCE_LOOKS = QUIET_LOOKS + VAIN_QUESTIONS_MAX
+
+NO_MAJORITY = "too few servers answer to decide anything"
+STALLED = "this server does not catch up with the others"
+OUTSIDER = "this server is not a member of the cluster"
+REASONS = frozenset({NO_MAJORITY, STALLED, OUTSIDER})
+"""Why a server may be cut off."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answer:
+    """A peer's answer: when it came, the peer's life and chain, and its link in progress."""
+
+    at: float
+    birth: str
+    chain_id: str
+    instance: int
+
+
+class Contact:
+    """
+    Asks the peers, and judges whether this server is cut off.
+
+    A renewal of the master's lease stands for the answers of a majority. The master has one, and
+    asks only those servers to renew that it has just heard from.
+
+    State: *why_cut_off*, one of the REASONS or None, and when it was last None; each peer's newest
+    answer; the peers that were logged as *gone*; whether a majority has answered since the start;
+    and the number of looks since each answer, since the last renewal, and since it fell behind.
+    """
+
+    def __init__(
+        self,
+        replica: BaseReplicatedValue,
+        seconds: Callable[[], float],
+        *,
+        ask: Callable[[PeerID], None],
+        log: OperatorLog,
+    ) -> None:
+        """Watch *replica* on the clock *seconds*; *ask* has it ask a peer where it is."""
+        self.why_cut_off: str | None = None
+        self._replica, self._seconds, self._ask, self._log = replica, seconds, ask, log
+        self._in_touch_at = seconds()
+        self._answers: dict[PeerID, Answer] = {}
+        self._gone: set[PeerID] = set()
+        self._has_had_majority = False
+        self._silent_looks: Counter[PeerID] = Counter()
+        self._unrenewed_looks = self._stalled_looks = 0
+        self._renewed_at, self._instance = replica.renewed_at, replica.instance
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def hear(self, envelope: Envelope) -> None:
+        """Take note of an incoming *envelope*, if it is an answer."""
+        if isinstance(envelope.message, IAmAt):
+            self._answers[envelope.sender] = Answer(
+                at=self._seconds(),
+                birth=envelope.message.birth,
+                chain_id=envelope.chain_id,
+                instance=envelope.instance,
+            )
+            self._silent_looks[envelope.sender] = 0
+            self._judge()
+
+    def charter_changed(self) -> None:
+        """Give new members as much time to answer as after a renewal."""
+        if self.why_cut_off != NO_MAJORITY:
+            self._unrenewed_looks = 0
+        self._judge()
+
+    def look(self) -> None:
+        """Judge, and ask the peers that are due. To be called every *retransmit_seconds*."""
+        replica = self._replica
+        self._silent_looks = Counter({uid: self._silent_looks[uid] + 1 for uid in replica.peers})
+        is_renewed = replica.renewed_at != self._renewed_at
+        self._unrenewed_looks = 1 if is_renewed else self._unrenewed_looks + 1
+        self._has_had_majority |= is_renewed
+        self._stalled_looks = self._stalled_looks + 1 if self._stands_behind() else 0
+        self._renewed_at, self._instance = replica.renewed_at, replica.instance
+        self._judge()
+        if replica.chain_id:
+            self._log_peers()
+        for uid, looks in tuple(self._silent_looks.items()):
+            if looks >= QUIET_LOOKS or uid not in self._answers:
+                self._ask(uid)
+
+    # -- findings ----------------------------------------------------------------------------------
+
+    @property
+    def cut_off_seconds(self) -> float:
+        """For how long this server has known that it is cut off."""
+        return self._seconds() - self._in_touch_at if self.why_cut_off else 0.0
+
+    def why_not_in_touch(self) -> str | None:
+        """Say in detail why it is cut off, or that no majority has answered yet; else None."""
+        replica, present = self._replica, self.present_voters()
+        is_proved = self._has_had_majority or replica.quorums.can_decide(present)
+        reason = self.why_cut_off or (None if is_proved else NO_MAJORITY)
+        if reason != NO_MAJORITY:
+            return reason
+        absent = ", ".join(uid for uid in replica.voters if uid not in present)
+        return f"{reason}: it needs {replica.quorums.size - len(present)} more of {absent}"
+
+    def present_voters(self) -> list[PeerID]:
+        """Return the voters that answer in the life that has the vote; this server may be one."""
+        replica, charter = self._replica, self._replica.snapshot.charter
+        present = [
+            uid
+            for uid, answer in self._current_answers().items()
+            if uid in replica.voters and (charter is None or charter.names(uid, answer.birth))
+        ]
+        return [*present, replica.uid] if replica.is_member else present
+
+    def answered_at(self) -> dict[PeerID, float]:
+        """Return the time of each peer's newest answer."""
+        return {uid: answer.at for uid, answer in self._answers.items()}
+
+    # -- internals ---------------------------------------------------------------------------------
+
+    def _judge(self) -> None:
+        if self.why_cut_off is None:
+            self._in_touch_at = self._seconds()
+        has_majority = self._replica.quorums.can_decide(self.present_voters())
+        self._has_had_majority |= has_majority
+        if self._replica.is_outsider:
+            self.why_cut_off = OUTSIDER
+        elif not has_majority and self._unrenewed_looks >= PATIENCE_LOOKS:
+            self.why_cut_off = NO_MAJORITY
+        elif self._stalled_looks >= PATIENCE_LOOKS and self._stands_behind():
+            self.why_cut_off = STALLED
+        else:
+            self.why_cut_off = None
+
+    def _stands_behind(self) -> bool:
+        """Tell whether a peer is ahead, and this server has not moved since the last look."""
+        instance = self._replica.instance
+        is_behind = any(each.instance > instance for each in self._current_answers().values())
+        return is_behind and instance == self._instance
+
+    def _current_answers(self) -> dict[PeerID, Answer]:
+        """Return the answers of the peers that are not gone, and keep no other chain."""
+        replica = self._replica
+        return {
+            uid: answer
+            for uid in replica.peers
+            if (answer := self._answers.get(uid)) is not None
+            and self._silent_looks[uid] < PATIENCE_LOOKS
+            and (answer.chain_id in ("", replica.chain_id) or not replica.chain_id)
+        }
+
+    def _log_peers(self) -> None:
+        gone = {uid for uid, looks in self._silent_looks.items() if looks >= PATIENCE_LOOKS}
+        for uid in sorted(gone - self._gone):
+            answer = self._answers.get(uid)
+            last = f"last did {self._seconds() - answer.at:.0f} s ago" if answer else "never has"
+            self._log.alert("peer gone", f"{uid} does not answer, and {last}", peer=uid)
+        for uid in sorted(self._gone.intersection(self._silent_looks) - gone):
+            self._log.note("peer back", f"{uid} answers again", peer=uid)
+        self._gone = gone

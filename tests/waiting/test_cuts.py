@@ -1,0 +1,167 @@
+"""Under every cut of three servers, all that reports or acts on health agrees, and is right."""
+
+import json
+from collections.abc import Iterator
+from itertools import combinations, permutations
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from tests.scripting.servers import UIDS
+from tests.waiting.cluster import Cluster, running
+
+from multipaxos.client.member_list import read_member_list
+from multipaxos.embedding.keeper import Keeper
+from multipaxos.patroni.health import why_fragile
+from multipaxos.runtime.monitoring.metrics import Metrics
+from multipaxos.runtime.monitoring.readings import Readings
+from multipaxos.runtime.operations.service_manager import ServiceManager
+
+NOTICE_SECONDS = 6
+LEAVE_SECONDS = 5
+"""A server notices a cut in the first time, and sends away those who wait in the second."""
+
+
+def cuts(*, has_master: bool) -> Iterator[str]:
+    """Yield each set of one-way cuts, but only one of those that are alike. A is the master."""
+    routes = list(permutations(UIDS, 2))
+    orders = [order for order in permutations(UIDS) if order[0] == "A" or not has_master]
+    renamings = [str.maketrans("ABC", "".join(order)) for order in orders]
+    for count in range(len(routes) + 1):
+        for cut in combinations(map(">".join, routes), count):
+            if all([*cut] <= sorted(one.translate(each) for one in cut) for each in renamings):
+                yield ",".join(cut)
+
+
+class Observed:
+    """One server, with a waiter, a subscriber, a watcher and its monitors."""
+
+    def __init__(self, cluster: Cluster, uid: str) -> None:
+        """Connect to the server *uid*."""
+        self.cluster, self.uid, self.server = cluster, uid, cluster.servers[uid]
+        self.waiter = cluster.connect(uid, f"BLPOP jobs-{uid} 0")
+        self.subscriber = cluster.connect(uid, "SUBSCRIBE news")
+        watch = f"MULTIPAXOS WATCH {self.server.instance} 0 watched"
+        self.watcher = cluster.connect(uid, watch)
+        self.warnings: list[str] = []
+        event_loop: Any = SimpleNamespace(later=cluster.reactor.callLater)
+        Keeper(self.server, event_loop, self.warnings.append, restart=None)
+
+    def reports(self) -> dict[str, bool]:
+        """Return whether each report says that the server is healthy."""
+        server, ask = self.server, self.cluster.connect(self.uid).ask
+        readings = Readings(server, server.port, Metrics(server.machine))
+        gauges = {each.name: each.samples for each in readings.collect()}
+        status, info, role = json.loads(ask("MULTIPAXOS", "STATUS")), ask("INFO"), ask("ROLE")
+        return {
+            "readyz": readings.why_not_ready() is None,
+            "metrics": gauges["multipaxos_ready"][0].value == 1,
+            "status": status["phase"] == "serving",
+            "alarms": "MultipaxosServerMissing" not in status["alarms"]
+            and server.phase != "removed",
+            "INFO": "phase:serving" in info,
+            "Sentinel": ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", server.cluster) is not None,
+            "Sentinel's flags": "master" in ask("SENTINEL", "MASTER", server.cluster),
+            "systemd": self._service_status().startswith("Serving"),
+        } | (
+            # A healthy follower too has no link to a master that it does not hear.
+            {}
+            if server.why_not_ready() is None
+            else {
+                "ROLE": role[0] == "master" or "connected" in role,
+                "INFO's role": "role:master" in info or "master_link_status:up" in info,
+            }
+        )
+
+    def deeds(self) -> dict[str, bool]:
+        """Return whether each client was served (True) or sent away (False); none may wait on."""
+        popped, pushes = self.waiter.read(), self.watcher.read()
+        is_told = any(push[0] == "change" for push in pushes)
+        has_message = ["message", "news", "hello"] in self.subscriber.read()
+        assert popped, "the waiter waits"
+        assert has_message or not self.subscriber.transport.is_open(), "the subscriber waits"
+        assert is_told or not self.watcher.transport.is_open(), f"the watcher waits: {pushes[:3]}"
+        return {
+            "waiter": popped == [[f"jobs-{self.uid}", "job"]],
+            "subscriber": self.subscriber.transport.is_open(),
+            "watcher": self.watcher.transport.is_open(),
+            "embedded": not self.warnings,
+        }
+
+    def is_fragile_to_patroni(self) -> bool:
+        """Tell whether a Patroni at this server warns."""
+        members = read_member_list(self.cluster.ask("MULTIPAXOS MEMBERS CHECK", self.uid))
+        return bool(why_fragile(members, 3.0, listed=UIDS))
+
+    def _service_status(self) -> str:
+        said: list[str] = []
+        manager: Any = ServiceManager({"NOTIFY_SOCKET": "unused"}, 1, pytest.fail)
+        manager._notify = said.append  # noqa: SLF001
+        manager.say = said.append
+        manager.follow(self.server, SimpleNamespace(callLater=lambda *_: None))
+        return said[-1]
+
+
+def assert_healthy(cluster: Cluster, observed: list[Observed], healthy: set[str]) -> None:
+    """Assert that the *healthy* servers say so and serve, and that the others do neither."""
+
+    def assert_all(uid: str, findings: dict[str, bool]) -> None:
+        assert findings == dict.fromkeys(findings, uid in healthy), f"at {uid}"
+
+    cluster.run(NOTICE_SECONDS)
+    for one in observed:
+        assert_all(one.uid, one.reports())
+    for uid in sorted(healthy)[:1]:
+        pushes = (f"RPUSH jobs-{each} job" for each in UIDS)
+        for command in ("PUBLISH news hello", "SET watched 1", *pushes):
+            cluster.ask(command, uid)
+    cluster.run(LEAVE_SECONDS)
+    for one in observed:
+        assert_all(one.uid, one.deeds())
+    for uid in UIDS:
+        replies = cluster.ask(f"SET k {uid}", uid), cluster.ask("GET k", uid)
+        if uid in healthy:
+            assert replies == ("OK", uid)
+        else:
+            assert all(reply.startswith("-CLUSTERDOWN") for reply in replies)
+
+
+@pytest.mark.parametrize(
+    "has_master, cut",
+    [(master, cut) for master in (True, False) for cut in cuts(has_master=master)],
+)
+def test_a_server_is_healthy_if_a_peer_answers_it(
+    tmp_path: Path, has_master: bool, cut: str
+) -> None:
+    """That takes both directions of a route. When the cut heals, all are healthy again."""
+    with running(tmp_path, has_master=has_master) as cluster:
+        names = "".join([cluster.master, *cluster.followers])
+        routes = cut.translate(str.maketrans("ABC", names)).split(",") if cut else []
+        observed = [Observed(cluster, uid) for uid in UIDS]
+        cluster.run()
+        blocked = cluster.blocked = {(route[0], route[-1]) for route in routes}
+        answered = [a for a, b in permutations(UIDS, 2) if not blocked & {(a, b), (b, a)}]
+
+        assert_healthy(cluster, observed, set(answered))
+
+        for one in observed:
+            assert one.is_fragile_to_patroni() == (answered.count(one.uid) < 2)
+        blocked.clear()
+        cluster.run(1.5)
+        assert all(all(one.reports().values()) for one in observed)
+
+
+@pytest.mark.parametrize("has_master, is_master", [(True, True), (True, False), (False, False)])
+def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_master: bool) -> None:
+    """However well it is connected, no link reaches it any more."""
+    with running(tmp_path, has_master=has_master) as cluster:
+        removed = cluster.master if is_master else cluster.followers[0]
+        observed = [Observed(cluster, uid) for uid in UIDS]
+        cluster.run()
+
+        charter = cluster.servers[removed].replica.snapshot.charter
+        assert charter is not None
+        cluster.ask(f"MULTIPAXOS MEMBERS REMOVE {charter.since} {removed}")
+
+        assert_healthy(cluster, observed, {*UIDS} - {removed})
