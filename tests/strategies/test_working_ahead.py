@@ -6,7 +6,7 @@ import pytest
 from tests.simulation.machines import Bids
 from tests.strategies.support import MASTER, master_of, others, result_of
 
-from multipaxos.chain import replicated_value
+from multipaxos.chain import evaluation
 from multipaxos.chain.ledger import Effect, apply_link
 from multipaxos.chain.links import Link, Updates
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -44,7 +44,7 @@ def test_each_server_applies_a_link_once_and_only_a_built_in_machine_before_the_
         applied.extend(each for each in arguments if isinstance(each, Updates))
         return apply_link(*arguments, **options)
 
-    monkeypatch.setattr(replicated_value, "apply_link", counting)
+    monkeypatch.setattr(evaluation, "apply_link", counting)
     call = cluster.submit(master, command)
     cluster.run_for(1.5 * DELAY_SECONDS)
 

@@ -1,6 +1,6 @@
 """Applying links: the state that the chain leads to, as pure functions."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from multipaxos.chain.effects import Applied
@@ -20,9 +20,9 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
-from multipaxos.machines.execution import apply_within
+from multipaxos.machines.execution import Application, apply_within
 from multipaxos.machines.keyed import TAKING
-from multipaxos.machines.pipelines import PIPELINE, TRANSACTION, commands_of
+from multipaxos.machines.pipelines import PIPELINE, TRANSACTION, commands_of, is_effects
 from multipaxos.machines.state_machine import (
     SIXTH_VERSION,
     Command,
@@ -53,7 +53,13 @@ class Effect(NamedTuple):
 
 
 def apply_link(
-    snapshot: Snapshot, number: int, link: Link, *, machine: StateMachine, sessions_max: int
+    snapshot: Snapshot,
+    number: int,
+    link: Link,
+    *,
+    machine: StateMachine,
+    sessions_max: int,
+    known: Sequence[Application] = (),
 ) -> Effect:
     """
     Return what *link*, the chain's *number*-th, does to *snapshot*.
@@ -63,9 +69,11 @@ def apply_link(
     may have forgotten is skipped. Its rules say how many clients these are, and which version of
     *machine* applies; *sessions_max* counts only while it has no rules. Raises UnknownVersionError
     if *machine* lacks that version.
+
+    The proposer of scripts has applied the first updates already, with the *known* outcome.
     """
     if isinstance(link, Updates):
-        return _apply_updates(snapshot, number, link, machine, sessions_max)
+        return _apply_updates(snapshot, number, link, machine, sessions_max, known)
     if isinstance(link, Founding):
         return Effect(snapshot.replaced(charter=charter_of(link)))
     return Effect(snapshot.replaced(master=link) if isinstance(link, NewMaster) else snapshot)
@@ -101,12 +109,17 @@ def outcome_so_far(
 
 
 def _apply_updates(
-    snapshot: Snapshot, number: int, link: Updates, newest: StateMachine, sessions_max: int
+    snapshot: Snapshot,
+    number: int,
+    link: Updates,
+    newest: StateMachine,
+    sessions_max: int,
+    known: Sequence[Application],
 ) -> Effect:
     tally, charter, forgotten_before = snapshot.tally(), snapshot.charter, snapshot.forgotten_before
-    era, known = tally.era, snapshot.sessions
+    era, kept, foreseen = tally.era, snapshot.sessions, iter(known)
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
-    sessions = known.copy() if type(known) is dict else dict(known)
+    sessions = kept.copy() if type(kept) is dict else dict(kept)
     time = snapshot.time + link.passed
     rules = Rules(sessions_max=sessions_max) if charter is None else charter.rules
     machine, quota_mib = newest.of_version(rules.machine_version), rules.quota_mib
@@ -128,7 +141,9 @@ def _apply_updates(
             elif is_read:
                 _, result = apply_safely(machine.at(time), tally.state, command)
             else:
-                tally, result, changing = apply_within(quota_mib, machine, tally, command, time)
+                tally, result, changing = next(foreseen, None) or apply_within(
+                    quota_mib, machine, tally, command, time
+                )
                 applied += changing
             outcome = Chosen(link=number, result=result)
             # A read needs no session: repeating it is harmless, and its result may be large.
@@ -188,7 +203,7 @@ def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) ->
     return (
         machine.is_built_in
         and machine.version >= SIXTH_VERSION
-        and any(one[0] in TAKING for one in commands_of(command))
+        and (is_effects(command) or any(one[0] in TAKING for one in commands_of(command)))
         and fits_message(result, TAKEN_BYTES_MAX)
     )
 

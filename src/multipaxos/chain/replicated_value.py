@@ -5,8 +5,8 @@ This class answers messages and never takes the initiative; strategies add that.
 mixin over it: it overrides hooks, calls ``super()``, and knows no other mixin.
 
 The methods are in the order in which a write meets them. What a first reading can skip is in the
-base classes: the state and the effects (``position``), clients' requests (``request_queue``), and
-the hooks for catching up, joining and leading.
+base classes: the state and the effects (``position``), clients' requests (``request_queue``),
+their scripts (``evaluation``), and the hooks for catching up, joining and leading.
 """
 
 from typing import Any, ClassVar, assert_never
@@ -26,10 +26,11 @@ from composable_paxos import (
 )
 from multipaxos.chain.catch_up_hooks import CatchUpHooks
 from multipaxos.chain.effects import Changes, Outbox, Timer, timer_method
+from multipaxos.chain.evaluation import ScriptEvaluation
 from multipaxos.chain.events import EventKind, Reason, Refusal, literally
 from multipaxos.chain.joining_hooks import JoiningHooks
 from multipaxos.chain.leader_hooks import LeaderHooks
-from multipaxos.chain.ledger import Effect, apply_link
+from multipaxos.chain.ledger import Effect
 from multipaxos.chain.links import (
     NO_VOTES,
     DecidedLink,
@@ -48,7 +49,7 @@ MASTERS_NUMBER = 1
 """The proposal number that only the master named by the chain may use, in every instance."""
 
 
-class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
+class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, ScriptEvaluation):
     """
     One server's part in keeping the chain: proposes, votes, learns and applies.
 
@@ -144,7 +145,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         # During a replay this instance is about to close. A Prepare for it would be sent, but
         # this server's own promise of that number would never be saved.
         if self.paxos.wish is None and not self.is_replaying and self.may_propose():
-            link = self.next_link()
+            link = self.evaluated(self.next_link())
             if link is not None:
                 # It returns no Accept: a round begins only once there is a value.
                 self.paxos.propose_value(link)
@@ -310,15 +311,6 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
             self.founding, self.chain_id = link, link.chain_id
         self._report_link(link, effect)
         self.advance_instance(number + 1, effect.snapshot, learned=link)
-
-    def _effect_of(self, link: Link) -> Effect:
-        return apply_link(
-            self.snapshot,
-            self.instance,
-            link,
-            machine=self.newest_machine,
-            sessions_max=self.sessions_max,
-        )
 
     def _report_link(self, link: Link, effect: Effect) -> None:
         """Pass the decided *link* on to the disk, and its *effect* to watchers and clients."""

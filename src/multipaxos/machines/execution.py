@@ -13,6 +13,7 @@ from functools import partial
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
+from typing import TypeAlias
 
 from typing_extensions import override
 
@@ -33,10 +34,13 @@ from multipaxos.machines.pipelines import (
     PIPELINE,
     PIPELINE_COMMANDS_MAX,
     READS,
+    REPLY,
     TRANSACTION,
     WATCHED,
     commands_of,
     each_in,
+    is_effects,
+    knows_effects,
     knows_fingerprints,
     knows_transactions,
     pack,
@@ -73,6 +77,9 @@ TOO_COSTLY = Failure(
     "wait: send fewer together"
 )
 NO_READS = Failure("ERR a pipeline of reads holds something else")
+
+Application: TypeAlias = tuple[Tally, Result, tuple[Command, ...]]
+"""The tally after a request, its result, and those of its commands that were applied."""
 
 _UNCHANGED = (
     "kind",
@@ -113,6 +120,11 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
         if not all(holds(machine, keys, condition) for condition in conditions):
             return None
         keys.time = _time_of(conditions, keys.time)
+        if conditions[0][0] == REPLY:
+            # The script's proposer has held it to the limits of scripts.
+            keys.work_max = keys.allowance = inf
+            machine.results_in(keys, commands)
+            return conditions[0][1:]
     return _results(machine, command[0], commands, partial(machine.results_in, keys))
 
 
@@ -237,22 +249,29 @@ def _applied(
     if command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
         result = keyed.result_in(keys, command)
     else:
-        is_checked = keyed is not machine and CONDITIONS.isdisjoint(command[2:3])
+        is_checked = keyed is not machine and (
+            CONDITIONS.isdisjoint(command[2:3]) or (is_effects(command) and knows_effects(keyed))
+        )
         may_run = is_checked or not machine.refusal(command)
         result = _run_unit(keyed, keys, command) if may_run else None
         if not _has_succeeded(result) and (fault := machine.refusal(command)):
             return before, Failure(fault), None
         if result is TOO_COSTLY:
             return before, result, keys
+    return tally_after(keyed, before, keys), result, keys
+
+
+def tally_after(keyed: KeyedMachine, before: Tally, keys: Keyspace) -> Tally:
+    """Return what has become of the state *before* in *keys*."""
     entries = keys.finish()
     if entries is None:
-        return before, result, keys
+        return before
     after = keyed.state_of(entries)
     if keys.notable is None or after is not entries:
         # A register has, or had, only one value.
-        return before if after is state else tally_of(after), result, keys
+        return before if after is before.state else tally_of(after)
     era = keys.new_era or before.era
-    return Tally(after, before.bytes + keys.growth, keys.notable, era), result, keys
+    return Tally(after, before.bytes + keys.growth, keys.notable, era)
 
 
 def _has_succeeded(result: Result) -> bool:
@@ -262,12 +281,11 @@ def _has_succeeded(result: Result) -> bool:
 
 def apply_within(
     quota_mib: int, machine: StateMachine, before: Tally, command: Command, time: int
-) -> tuple[Tally, Result, tuple[Command, ...]]:
+) -> Application:
     """
     Apply *command* at *time* to the state *before*, unless that grows beyond *quota_mib*, if any.
 
-    Return the tally after it, its result, and those of its commands that were applied. A
-    transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
+    A transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
     """
     room = quota_mib * MIB - before.bytes if quota_mib else inf
     if command[0] not in NAMES or not _exceeds_by_guess(machine, command, room):
@@ -377,6 +395,8 @@ class Pipelined(StateMachine):
     def _is_condition(self, condition: Command) -> bool:
         if condition[0] == WATCHED:
             return len(condition) in (2, 3)
+        if condition[0] == REPLY:
+            return knows_effects(self.machine)
         if condition[0] == AT:
             is_time = len(condition) == len((AT, "time")) and _TIME.fullmatch(condition[1])
             return bool(is_time) and is_bounded(self.machine)

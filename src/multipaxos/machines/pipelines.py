@@ -8,7 +8,14 @@ pipeline. Its commands share the overhead of an update: a place in the queue, an
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from multipaxos.machines.json_values import fingerprint
-from multipaxos.machines.state_machine import THIRD_VERSION, Command, Failure, Result, StateMachine
+from multipaxos.machines.state_machine import (
+    SEVENTH_VERSION,
+    THIRD_VERSION,
+    Command,
+    Failure,
+    Result,
+    StateMachine,
+)
 
 PIPELINE = "PIPELINE"
 READS = "READS"
@@ -21,7 +28,11 @@ WATCHED = "WATCHED"
 """The condition that a key has a certain value; the key and its value, if any, follow."""
 AT = "AT"
 """Stands among the conditions: the commands run as at this time of the chain, as a script did."""
-CONDITIONS = frozenset({EXPECT, WATCHED, AT})
+REPLY = "REPLY"
+"""Stands first among the conditions: the commands are a script's writes, and this is its result."""
+CONDITIONS = frozenset({EXPECT, WATCHED, AT, REPLY})
+SCRIPT = "SCRIPT"
+"""A request that its proposer replaces by a transaction with a REPLY. No machine runs it."""
 NAMES = frozenset({PIPELINE, READS, TRANSACTION})
 """No built-in state machine has commands of these names."""
 
@@ -136,6 +147,16 @@ def each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
     if commands == (pipeline,):
         return pipeline
     return (pipeline[0], *pack((*conditions, *map(change, commands)), reads=False)[1:])
+
+
+def is_effects(command: Command) -> bool:
+    """Tell whether *command* is a transaction with a :data:`REPLY`."""
+    return command[0] == TRANSACTION and command[2:3] == (REPLY,)
+
+
+def knows_effects(machine: StateMachine) -> bool:
+    """Tell whether *machine* takes a transaction with a :data:`REPLY`."""
+    return machine.is_built_in and machine.version >= SEVENTH_VERSION
 
 
 def knows_fingerprints(machine: StateMachine) -> bool:

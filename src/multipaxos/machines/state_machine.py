@@ -56,6 +56,8 @@ FOURTH_VERSION = 4
 """The version that packs binary values, and bounds the work of a request."""
 SIXTH_VERSION = 6
 """The version that added collections, and remembers more of what a command takes away."""
+SEVENTH_VERSION = 7
+"""The version that takes the effects of a script together with its reply."""
 
 NOTHING = "\1"
 """Marks a missing entry in a digest."""

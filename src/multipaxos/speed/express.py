@@ -21,6 +21,7 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST, Accept, Accepted, PaxosInstance, ProposalID, Resolution
 from multipaxos.chain.effects import Outbox, Save, Timer
+from multipaxos.chain.evaluation import has_scripts
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.ledger import Effect, outcome_so_far
 from multipaxos.chain.links import (
@@ -356,7 +357,8 @@ class Express(
         # A read may have made the strategies propose the removal of expired keys.
         has_proposed = self._to_self or self.window
         may_go_early = self.driving and self.has_open_window
-        if has_proposed or may_go_early or not (self.driving or keep_charter(self.queue.values())):
+        queued = () if self.driving else self.queue.values()
+        if has_proposed or may_go_early or (queued and not _are_routine(queued)):
             self._step_aside()
             self.propose_next()
         elif self.queue and not (self.driving or self._lingers()):
@@ -451,6 +453,11 @@ Express.strategy = replace(Express.strategy, needs=_REPLACED)
 def _is_routine(link: Link | None) -> bool:
     """Return whether *link* holds updates that leave the members and rules as they are."""
     return type(link) is Updates and keep_charter(link.updates)
+
+
+def _are_routine(queued: Iterable[Update]) -> bool:
+    """Return whether the *queued* updates can be proposed as they are, in a routine link."""
+    return keep_charter(queued) and not has_scripts(queued)
 
 
 def _do_nothing() -> None:

@@ -163,7 +163,10 @@ class Pipelining(SpeedHooks):
         if self.window and self.paxos.wish is None and not self.is_replaying:
             self.paxos.propose_value(self.window[0].value)
         super().propose_next()
-        while self.may_propose_early() and (link := self.next_link()) is not None and tag_of(link):
+        while self.may_propose_early():
+            link = self.evaluated(self.next_link(), after=self.links_in_flight())
+            if link is None or not tag_of(link):
+                break
             self._propose_early(link)
 
     def may_propose_early(self) -> bool:

@@ -108,5 +108,5 @@ class Resolving(BaseReplicatedValue):
             accepted_id=self.paxos.state.accepted_id,
         )
         if self.paxos.wish is None:
-            self.paxos.propose_value(self.next_link() or Nothing())
+            self.paxos.propose_value(self.evaluated(self.next_link()) or Nothing())
         self._begin_round()

@@ -38,6 +38,8 @@ class Meter:
 
     spent = charged = 0
     work_max: float = inf
+    allowance: float = 0
+    """What a script's command may be charged beyond the usual limit."""
     command: Command = ()
     _given: tuple[Command, int] = (), 0
 
@@ -53,7 +55,7 @@ class Meter:
         if self.charged > CHARGE_MAX:
             if self._given[0] is not self.command:
                 self._given = self.command, sum(map(len, self.command))
-            if self.charged > CHARGE_MAX + GIVEN_WORK * self._given[1]:
+            if self.charged > CHARGE_MAX + self.allowance + GIVEN_WORK * self._given[1]:
                 raise FailedError(TOO_MANY_ELEMENTS)
         self.spend(work)
 

@@ -11,7 +11,13 @@ from typing import Any, TypeVar
 
 from multipaxos.machines.keyspace.entries import Entries, Entry, expiry_of, text_at
 from multipaxos.machines.keyspace.quota import Tally
-from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Failure, StateMachine
+from multipaxos.machines.state_machine import (
+    FOURTH_VERSION,
+    SIXTH_VERSION,
+    Command,
+    Failure,
+    StateMachine,
+)
 from multipaxos.machines.texts import (
     PACKED,
     as_escaped,
@@ -34,7 +40,7 @@ SWITCHED = Failure("REFUSED the chain has just switched to a new version: send t
 
 _NOT_YET = {
     Failure(f"ERR unknown command '{name}'"): Failure(
-        f"ERR {name} is not available until the chain has switched to version {NEWEST_VERSION} of "
+        f"ERR {name} is not available until the chain has switched to version {SIXTH_VERSION} of "
         "its state machine: upgrade all servers, then run 'multipaxos upgrade finish'"
     )
     for name in VERSIONS[-1].commands.keys() - FIFTH.keys()

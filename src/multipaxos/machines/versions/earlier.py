@@ -142,6 +142,10 @@ def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *number
 
 # A new version begins here: the one that was the newest gets its line, above those of the others.
 
+# ---------------------------------------------------------------------------------------- version 6
+
+SIXTH = _before(" ".join(_TODAY), TODAY)
+
 # ---------------------------------------------------------------------------------------- version 5
 
 FIFTH = _before(_IN_FIFTH, STRINGS_ONLY)

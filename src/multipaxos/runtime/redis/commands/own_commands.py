@@ -74,6 +74,8 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
         raise unknown_command(name, arguments)
     command = command_from(rules.machine, known, arguments)
     within_limits(command[1:], rules.value_bytes_max)
+    if pipelines.is_effects(command):
+        raise RefusedError("ERR only a server can propose the effects of a script")
     command = _completed(command, machine)
     require(machine.refusal(command))
     return machine.bounded(command, rules.value_bytes_max)

@@ -1,0 +1,134 @@
+"""
+Scripts are run by the proposer. The chain holds only their effects: their writes and their replies.
+
+A script waits in the queue like any update, and is forwarded like one. When a server forms a link,
+it runs the scripts on the state and at the time that this link will meet, and puts them first. A
+value is only ever chosen for the link that it was proposed for, and an early one only behind the
+links that it names. So if this link is chosen, the scripts have seen just what they would have seen
+in it (Linearizable, I11). If another is chosen, they are still queued, and run again.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import cache, partial
+from itertools import filterfalse, takewhile
+from typing import Any, NamedTuple, Protocol
+
+from typing_extensions import override
+
+from multipaxos.chain.ledger import Effect, apply_link, outcome_so_far
+from multipaxos.chain.links import Link, Snapshot, Update, Updates
+from multipaxos.chain.request_queue import RequestQueue
+from multipaxos.machines.execution import Application
+from multipaxos.machines.pipelines import SCRIPT
+from multipaxos.machines.state_machine import Command
+
+
+class Evaluated(NamedTuple):
+    """The *effects* of a *script*, and their *application* if the proposer has it already."""
+
+    script: Update
+    effects: Command
+    application: Application | None = None
+
+
+class Evaluator(Protocol):
+    """Runs scripts. Lua is no part of the protocol, so the server provides this."""
+
+    def evaluate(self, scripts: Sequence[Update], before: Snapshot, time: int) -> list[Evaluated]:
+        """Run some of *scripts*, one after the other. Only the last may lack its application."""
+
+    def is_held(self, update: Update) -> bool:
+        """Tell whether *update* waits for a slow script. ``propose_next`` is called after that."""
+
+
+class ScriptEvaluation(RequestQueue):
+    """
+    Replaces the scripts in a link by their effects, if this server has an *evaluator*.
+
+    State: by number, each *foreseen* link with the snapshot before it, and a function that returns
+    its effect. That spares the proposer from running a script's commands again.
+    """
+
+    evaluator: Evaluator | None = None
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self._foreseen_links: dict[int, tuple[Snapshot, Link, Callable[[], Effect]]] = {}
+
+    @override
+    def waiting_updates(self) -> Iterable[Update]:
+        waiting = super().waiting_updates()
+        return waiting if self.evaluator is None else filterfalse(self.evaluator.is_held, waiting)
+
+    def evaluated(self, link: Link | None, after: Sequence[Link] = ()) -> Link | None:
+        """Return *link* as it is proposed *after* those in flight; None if nothing is left."""
+        evaluator = self.evaluator
+        if evaluator is None or not isinstance(link, Updates) or not has_scripts(link.updates):
+            return link
+        before, number = self.state_after(after), self.instance + len(after)
+        scripts, others = self._new_scripts(link.updates, before)
+        done = evaluator.evaluate(scripts, before, before.time + link.passed) if scripts else []
+        # No earlier link holds these requests. To say so keeps this link from forgetting them.
+        first = [Update(request_id=s.request_id, command=c, since=number) for s, c, _ in done]
+        link = replace(link, updates=(*first, *filterfalse(evaluator.is_held, others)))
+        known = [*takewhile(bool, (one.application for one in done))]
+        self._foresee(before, number, link, known)
+        return link if link.updates else None
+
+    def state_after(self, links: Sequence[Link]) -> Snapshot:
+        """Return the snapshot that follows if *links* are the next ones."""
+        snapshot = self.snapshot
+        for number, link in enumerate(links, self.instance):
+            effect = self._foreseen_for(snapshot, number, link)
+            snapshot = (effect or self._foresee(snapshot, number, link, ()))().snapshot
+        return snapshot
+
+    def _effect_of(self, link: Link) -> Effect:
+        """Return what *link* does if this instance chooses it."""
+        effect = self._foreseen_links and self._foreseen_for(self.snapshot, self.instance, link)
+        self._foreseen_links.pop(self.instance, None)
+        return effect() if effect else self._apply(self.snapshot, self.instance, link, ())
+
+    def _apply(self, before: Snapshot, number: int, link: Link, known: Sequence[Any]) -> Effect:
+        machine, sessions_max = self.newest_machine, self.sessions_max
+        return apply_link(
+            before, number, link, machine=machine, sessions_max=sessions_max, known=known
+        )
+
+    def _foresee(
+        self, before: Snapshot, number: int, link: Link, known: Sequence[Any]
+    ) -> Callable[[], Effect]:
+        effect = cache(partial(self._apply, before, number, link, known))
+        kept = {at: one for at, one in self._foreseen_links.items() if at >= self.instance}
+        self._foreseen_links = kept | {number: (before, link, effect)}
+        return effect
+
+    def _foreseen_for(
+        self, before: Snapshot, number: int, link: Link
+    ) -> Callable[[], Effect] | None:
+        met, foreseen, effect = self._foreseen_links.get(number, (None, None, None))
+        return effect if met is before and foreseen is link else None
+
+    def _new_scripts(
+        self, updates: Iterable[Update], before: Snapshot
+    ) -> tuple[list[Update], list[Update]]:
+        """
+        Return the scripts that the next link is sure to apply, and the updates that need no run.
+
+        A link could skip the second request of one client, or those beyond all its sessions.
+        """
+        scripts: dict[str, Update] = {}
+        others = []
+        for update in updates:
+            is_script = update.command[0] == SCRIPT
+            if is_script and not outcome_so_far(update, before.sessions, before.forgotten_before):
+                scripts.setdefault(update.request_id.client, update)
+            else:
+                others.append(update)
+        return [*scripts.values()][: self.sessions_max], others
+
+
+def has_scripts(updates: Iterable[Update]) -> bool:
+    """Tell whether any of *updates* is a script that has yet to run."""
+    return SCRIPT in [update.command[0] for update in updates]
