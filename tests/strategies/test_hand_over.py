@@ -198,3 +198,28 @@ def test_a_plain_server_can_be_named(*, elects: bool) -> None:
     cluster.run_for(2.0)
     assert (cluster.trusting() == ["C"]) == elects
     assert cluster.trusting()
+
+
+def test_a_master_that_is_deposed_in_a_hand_over_forgets_its_successor() -> None:
+    """Only a master knows that no lease runs, so a follower must not name another master."""
+    cluster, master = running_with_master()
+    successor, third = others(cluster, master)
+    replica = cluster.servers[master].replica
+    # The successor answers, but the link that would name it waits behind a write that is stuck.
+    cluster.block(master, third)
+    cluster.hand_over(master, successor)
+    assert cluster.run_until(
+        lambda: any(type(each.message) is IAmAt for each in cluster.network.under_way()),
+        limit_seconds=BRIEF_SECONDS,
+    )
+    cluster.block(master, successor)
+    cluster.submit(master, ("SET", "x"))
+    cluster.run_for(0.01)
+    cluster.partition([master], [successor, third])
+    assert cluster.run_until(lambda: cluster.trusting() not in ([], [master]), limit_seconds=5.0)
+    assert replica.is_handing_over
+
+    cluster.heal()
+
+    assert cluster.run_until(lambda: replica.master != master, limit_seconds=5.0)
+    assert not replica.is_handing_over
