@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from composable_paxos import ProposalID
 from multipaxos.chain.links import Founding, RequestID, Snapshot
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -17,6 +18,8 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.long_reads import LongReads
 from multipaxos.runtime.old_copies import OldCopyAlarm, SaveCount
 from multipaxos.runtime.peers.address_book import AddressBook
+from multipaxos.speed.brevity import DistinguishedLearner
+from multipaxos.speed.express import Express
 from multipaxos.speed.parts import ChunkedSnapshots, SnapshotPart
 from multipaxos.speed.transfer import OutgoingSnapshot
 from multipaxos.strategies.forwarding import Forwarding
@@ -100,7 +103,28 @@ def read_without_asking(
     vars(reads)["_slices"].begin(reads.steps(command), on_outcome)
 
 
+def believe_any_hint(
+    right: Method, server: Express, envelope: Envelope, number: ProposalID
+) -> object:
+    """Take a message from the next link as news that this server's own vote has won."""
+    return right(server, replace(envelope, decided_by=number), number)
+
+
+def take_promise_for_vote(right: Method, server: DistinguishedLearner, envelope: Envelope) -> None:
+    """Learn the accepted value if the round that decided was promised here, or accepted."""
+    state = server.paxos.state
+    if envelope.decided_by == state.promised_id and state.accepted_value is not None:
+        envelope = replace(envelope, decided_by=state.accepted_id)
+    right(server, envelope)
+
+
 MISTAKES = {
+    "lane learns a stale vote": Mistake(
+        planted=instead(Express, "_take_as_follower", believe_any_hint)
+    ),
+    "promise taken for a vote": Mistake(
+        planted=instead(DistinguishedLearner, "take_hint", take_promise_for_vote)
+    ),
     "read at once without the clock": Mistake(
         planted=instead(Driver, "read_at_once", trust_any_lease)
     ),

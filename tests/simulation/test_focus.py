@@ -12,6 +12,7 @@ from multipaxos.composition import strategy_names
 from multipaxos.instruments.diagram.matching import match_messages
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
+from multipaxos.instruments.simulation.campaigns.search import FIRST_GENERATION
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.fault_plan import PARTS, FaultKind
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
@@ -69,12 +70,25 @@ def test_a_mistake_does_harm(name: str, focus: str, invariant: str, first_seed: 
     assert breaks(replace(failing, bug=None)) is None
 
 
+@pytest.mark.uncounted
+@pytest.mark.parametrize("name", ["lane learns a stale vote", "promise taken for a vote"])
+def test_an_ordinary_campaign_finds_a_stale_vote_that_is_learned(name: str) -> None:
+    """Its first generation has the runs for that; without the mistake, the failing one passes."""
+    runs = all_runs(CampaignPlan(seed=1, runs=FIRST_GENERATION))
+    plans = [run.plan for run in runs if run.plan.fault_plan().stale_votes]
+
+    with MISTAKES[name].planted():
+        failing = next(plan for plan in plans if RandomRun(plan).violation())
+
+    assert RandomRun(failing).violation() is None
+
+
 def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:
     """Elections and windows need a master. A fixed length or level means no focus."""
-    plan = CampaignPlan(seed=1, runs=100)
+    plan = CampaignPlan(seed=1, runs=200)
     focused = [run.plan for run in all_runs(plan) if run.plan.focus is not None]
 
-    assert 30 < len(focused) < 50
+    assert 60 < len(focused) < 100
     assert {each.focus for each in focused} == set(FOCUSES)
     assert {each.faults for each in focused} == {"rough"}
     assert all("master" in each.strategies for each in focused if each.focus == "elections")

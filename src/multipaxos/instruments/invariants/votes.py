@@ -11,7 +11,12 @@ from typing import TypeVarTuple
 from composable_paxos import LOWEST, Accepted, PeerID, ProposalID
 from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import EarlyVote, Founding, Link, tag_of
-from multipaxos.instruments.invariants.names import AGREEMENT, ONE_VALUE_PER_NUMBER, PROMISE_KEPT
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    ONE_VALUE_PER_NUMBER,
+    PROMISE_KEPT,
+    RESOLVED_MEANS_CHOSEN,
+)
 from multipaxos.instruments.invariants.promises import check_binding, check_kept
 from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
 from multipaxos.instruments.invariants.records import Ballot, ChosenLink, LinkRecord
@@ -174,6 +179,16 @@ class Votes:
             f"{learner} counts {vote.acceptor}'s acceptance of {vote.proposal_id} as a vote for "
             f"{counted}, but that number stands for {proposed}",
         )
+
+    def announced(self, link: int, proposal_id: ProposalID, uid: PeerID) -> None:
+        """I7: a quorum has accepted the proposal that, as *uid* tells others, decided *link*."""
+        ballot = self.records.get(link, _NOTHING).ballots.get(proposal_id)
+        if ballot is None or not self.quorums_on(link, ballot.value).chosen[ballot.accepted_by]:
+            self._violate(
+                RESOLVED_MEANS_CHOSEN,
+                link,
+                f"{uid} announces that {proposal_id} has decided it, but no quorum accepted that",
+            )
 
     def _check_owner(self, link: int, proposal_id: ProposalID, record: LinkRecord) -> None:
         for other, ballot in record.ballots.items():

@@ -203,7 +203,7 @@ class RunPlan:
         swarm = self.swarm
         plan = replace(plan, network=swarm.network_model(plan.network))
         if swarm.servers and self.faults in HARD_LEVELS:
-            plan = replace(plan, hand_overs=swarm.hand_overs)
+            plan = replace(plan, hand_overs=swarm.hand_overs, stale_votes=swarm.stale_votes)
             # Replays do most harm when they speak for the dead. They may also confuse a chain with
             # its predecessor, so an operator who founds one changes the key.
             if swarm.replay_seconds and not self.operations:

@@ -29,6 +29,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.replays import Replays
 from multipaxos.instruments.simulation.nemesis.schedule import Fault
+from multipaxos.instruments.simulation.nemesis.stale_votes import StaleVotes
 from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
 from multipaxos.instruments.simulation.nemesis.triggers import TriggerWatcher
 from multipaxos.instruments.simulation.network import CALM, NONE
@@ -196,6 +197,8 @@ class RandomRun:
             self.cluster.watch(OnCall(self.cluster, is_strict=plan.operations))
         if late := swarm.straggler_seconds:
             self.cluster.watch(Stragglers(self.cluster, delay_seconds_max=late, until=plan.seconds))
+        if share := self.fault_plan.stale_votes:
+            self.cluster.watch(StaleVotes(self.nemesis, share=share))
         self.replays = None
         if every := self.fault_plan.replay_seconds:
             self.replays = Replays(self.cluster, every_seconds=every)

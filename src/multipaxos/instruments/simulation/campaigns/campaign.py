@@ -219,7 +219,11 @@ class CampaignPlan:
         present = set(plan.strategies)
         names = [name for name, focus in FOCUSES.items() if present.issuperset(focus.strategies)]
         names = [name for name in names for _ in range(FOCUSES[name].weight)]
-        return replace(plan, faults=hard[0], focus=source.choice("focus", names), founded=True)
+        focus = source.choice("focus", names)
+        complete = Combination(servers=plan.servers, master=True)
+        if FOCUSES[focus].is_complete and complete in self.combinations:
+            plan = replace(plan, without=())
+        return replace(plan, faults=hard[0], focus=focus, founded=True)
 
     def _is_free(self, name: str) -> bool:
         return name not in self.settled and getattr(self.pattern, name) == getattr(_USUAL, name)

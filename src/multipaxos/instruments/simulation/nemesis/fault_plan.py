@@ -18,7 +18,10 @@ LEVELS = ("none", "calm", "rough", "cruel")
 HARD_LEVELS = ("rough", "cruel")
 """Levels at which there are faults."""
 
-PARTS = ("loss", "duplication", "detour", "delay", "clocks", "gone", "replays", "hand-overs")
+PARTS = (
+    *("loss", "duplication", "detour", "delay", "clocks", "gone"),
+    *("replays", "hand-overs", "stale-votes"),
+)
 """The parts of a plan that can be switched off, besides individual faults."""
 
 
@@ -57,6 +60,7 @@ class FaultPlan:
     each fault lasts at most *outage_seconds_max*. *clock_error* is the largest drift, as a share of
     the allowed error. *gone* says whether a minority stays away when the faults end. Recorded
     messages are replayed every *replay_seconds*, and an operator asks for so many *hand_overs*.
+    A share *stale_votes* of the requests to accept reaches only a minority, which is then cut off.
     """
 
     network: NetworkModel = CALM
@@ -66,6 +70,7 @@ class FaultPlan:
     gone: Gone = Gone.NOBODY
     replay_seconds: float = 0.0
     hand_overs: int = 0
+    stale_votes: float = 0.0
 
     def without(self, *parts: str) -> "FaultPlan":
         """Return a copy with some of :data:`PARTS` switched off."""
@@ -88,6 +93,7 @@ class FaultPlan:
             gone=Gone.NOBODY if "gone" in parts else self.gone,
             replay_seconds=0.0 if "replays" in parts else self.replay_seconds,
             hand_overs=0 if "hand-overs" in parts else self.hand_overs,
+            stale_votes=0.0 if "stale-votes" in parts else self.stale_votes,
         )
 
     def describe(self) -> list[str]:
@@ -119,6 +125,8 @@ class FaultPlan:
             lines.append(f"clocks: up to {self.clock_error:.0%} of the allowed error")
         if self.hand_overs:
             lines.append(f"hand-overs: an operator asks for {self.hand_overs}")
+        if self.stale_votes:
+            lines.append(f"stale votes: after {self.stale_votes:.0%} of the requests to accept")
         if self.replay_seconds:
             lines.append(
                 f"replays: every {self.replay_seconds:g} s, also when the faults have ended"

@@ -34,9 +34,10 @@ class Focus:
     for up to *delay_seconds*. *triggers* are the events at which faults may strike repeatedly, and
     *aimed* is the share of them that do, and *hits* the share that strike the server whose event it
     is; *faults* and *outages* hold the kinds and lengths to draw from. *plan* holds the arguments
-    with which a campaign runs it, which draws it by its *weight*. The servers are *distance*
-    seconds apart. If it *is_complete*, they have all strategies and usual quorums, so the express
-    lane is open. If it *flushes*, many writes are FLUSHDB.
+    with which a campaign runs it, which draws it by its *weight*. The servers are one of
+    *distances* seconds apart. If it *is_complete*, they have all strategies and usual quorums,
+    so the express lane is open. If it *flushes*, many writes are FLUSHDB. A share *stale_votes* of
+    the requests to accept leaves such votes behind.
     """
 
     settings: Mapping[str, float]
@@ -46,12 +47,13 @@ class Focus:
     entries: int = 0
     messages: tuple[type, ...]
     delay_seconds: float
-    distance: float = 0.0
+    distances: tuple[float, ...] = (0.0,)
     aimed: float = 1.0
     hits: float = 0.7
     is_complete: bool = False
     weight: int = 1
     flushes: bool = False
+    stale_votes: float = 0.0
     triggers: tuple[Trigger, ...]
     faults: tuple[FaultKind, ...]
     outages: tuple[float, ...]
@@ -113,13 +115,28 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         outages=(0.001, 0.005, 0.05),
         plan={"seconds": 1.0, "rate": 20.0, "clients": 3},
     ),
+    "votes": Focus(
+        settings={**_BRISK, "catch_up_seconds": 0.02},
+        strategies=("master",),
+        is_complete=True,
+        weight=6,
+        stale_votes=0.3,
+        distances=(0.0001, 0.0001, 0.003),
+        limits={"decided_links_max": 3},
+        messages=(),
+        delay_seconds=0.02,
+        triggers=(),
+        faults=(),
+        outages=(),
+        plan={"seconds": 5.0, "rate": 25.0, "clients": 3},
+    ),
     "windows": Focus(
         settings={**_BRISK, "catch_up_seconds": 0.05},
         limits={"kept_links_max": 1},
         strategies=("pipelining",),
         messages=(Accept, AcceptEarly, AcceptedEarly),
         delay_seconds=0.3,
-        distance=0.003,
+        distances=(0.003,),
         aimed=0.6,
         triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.BIDS, Trigger.IS_MASTER),
         faults=(
@@ -171,7 +188,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         flushes=True,
         messages=(Accepted, AcceptedEarly),
         delay_seconds=0.02,
-        distance=0.003,
+        distances=(0.003,),
         triggers=(Trigger.IS_MASTER,),
         faults=(FaultKind.PAUSE,),
         outages=(0.25, 0.3),
@@ -214,9 +231,10 @@ def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConf
         entries=focus.entries,
         churns=focus.entries > 0,
         flushes=focus.flushes,
+        stale_votes=focus.stale_votes,
         patience=PATIENCE,
         are_loyal=True,
-        distance=focus.distance,
+        distance=source.choice("distance", focus.distances),
         are_hasty=False,
         tempo=1,
     )

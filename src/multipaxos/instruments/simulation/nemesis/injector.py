@@ -62,7 +62,7 @@ class Nemesis:
         self._lost_disks: set[PeerID] = set()
         self.gone: tuple[PeerID, ...] = ()
         self.happened = Counter[FaultKind]()
-        self._cuts: dict[int, tuple[Pair, ...]] = {}
+        self._cuts: dict[object, tuple[Pair, ...]] = {}
         self.old_copies = OldCopies(self.cluster)
 
     def start(self) -> None:
@@ -280,17 +280,16 @@ class Nemesis:
     _one_way = _bridge = _partition
 
     def _cut_for_a_while(self, fault: Fault, pairs: tuple[Pair, ...]) -> bool:
-        def mend() -> None:
-            # A repeating fault may have been repaired already.
-            self._cuts.pop(fault.number, None)
-            self._cut_wires()
-
         if not pairs:
             return False
-        self._cuts[fault.number] = pairs
-        self._cut_wires()
-        self._mend_after(fault, mend)
+        self.set_cut(fault.number, pairs)
+        self._mend_after(fault, partial(self.set_cut, fault.number, ()))
         return True
+
+    def set_cut(self, cause: object, pairs: tuple[Pair, ...]) -> None:
+        """Block these wires, instead of those that were blocked for the same *cause*."""
+        self._cuts[cause] = pairs
+        self._cut_wires()
 
     def _cut_wires(self) -> None:
         """Block every wire that an active partition cuts."""

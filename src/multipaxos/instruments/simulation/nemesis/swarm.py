@@ -150,7 +150,7 @@ class SwarmConfig:
 
     Only a focus sets the rest. *hindrances* affect some kinds of message. *are_loyal* is true if
     clients stay with a server that works, *churns* if every write changes the entries, and
-    *flushes* if many writes are FLUSHDB.
+    *flushes* if many writes are FLUSHDB. *stale_votes* goes into the :class:`FaultPlan`.
     """
 
     limits: Mapping[str, int] = field(default_factory=dict)
@@ -172,6 +172,7 @@ class SwarmConfig:
     are_loyal: bool = False
     churns: bool = False
     flushes: bool = False
+    stale_votes: float = 0.0
 
     def equipment(
         self, strategies: Sequence[str], settings: Settings, *, bug: str | None, inherited: bool
@@ -222,10 +223,11 @@ class SwarmConfig:
         usual = replace(usual, hindrances=self.hindrances) if self.hindrances else usual
         if not self.distance:
             return usual
+        is_near = self.distance < usual.delay_seconds_min
         return replace(
             usual,
             delay_seconds_min=self.distance,
-            delay_seconds_max=max(usual.delay_seconds_max, 3 * self.distance),
+            delay_seconds_max=max(0.0 if is_near else usual.delay_seconds_max, 3 * self.distance),
         )
 
     def describe(self, strategies: Sequence[str]) -> Iterator[str]:

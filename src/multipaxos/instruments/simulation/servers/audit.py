@@ -33,7 +33,7 @@ _FOREIGN_LEASE = Timer.FOREIGN_LEASE
 @dataclass(eq=False)
 class Audit:
     """
-    Compares the learners, transfers, lives and lease timers of *servers* with what is true.
+    Compares the learners, hints, transfers, lives and lease timers of *servers* with what is true.
 
     The truth comes from the checkers of *chains*. Clocks drift by *rate_error* from *now*.
     """
@@ -43,6 +43,7 @@ class Audit:
     now: Callable[[], float]
     rate_error: float
     _disks: dict[PeerID, tuple[int, DurableState | None]] = field(default_factory=dict)
+    _hint: object = None
     _audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = field(default_factory=dict)
 
     def steps_of(self, uid: PeerID, chain_id: str) -> CountedSteps:
@@ -104,7 +105,13 @@ class Audit:
         return type("Audited", (Checked, roles), {})
 
     def sent(self, envelope: Envelope) -> None:
-        """I7, I9, I14: check the request, the links or the state that *envelope* carries."""
+        """I7, I9, I14: check the hint, and the request, links or state, that *envelope* carries."""
+        if envelope.decided_by is not None:
+            hint = envelope.chain_id, envelope.instance, envelope.decided_by
+            if hint != self._hint:
+                self._hint = hint
+                votes = self.chains.of(envelope.sender, envelope.chain_id).invariants.votes
+                votes.announced(envelope.instance - 1, envelope.decided_by, envelope.sender)
         if type(envelope.message) in ServiceSteps.SAID:
             steps = self.steps_of(envelope.sender, envelope.chain_id)
             steps.take(steps.sent, envelope)

@@ -1,0 +1,137 @@
+"""
+Stale votes: a server holds a vote of a round that failed, and hears next of a later link.
+
+Whatever learns a link from a hint, or counts a vote without its value, must then notice that the
+numbers differ. Random faults hardly ever get there, because four things must coincide:
+
+1. A request to accept reaches too few servers to be chosen. These are the *holders*.
+2. Its round ends: the proposer dies before it has saved its own vote, or is cut off as a holder.
+3. The holders miss the next round, and cannot tell it of their votes.
+4. The first message that reaches a holder again is from beyond that link.
+"""
+
+from dataclasses import dataclass, field
+from functools import partial
+from random import Random
+
+from composable_paxos import Accept, PeerID
+from multipaxos.chain.messages import Envelope, Sync
+from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.nemesis.schedule import between
+from multipaxos.instruments.simulation.network import often_short
+from multipaxos.speed.pipelining import AcceptEarly
+
+DEATHS = 0.8
+"""The share of proposers that die. Most are back soon, while the holders respect their lease."""
+RESTARTS = 0.2
+"""The share of traps that end with a restart of a holder, which then respects the lease anew."""
+LINKS_BEYOND = (1, 1, 1, 2)
+"""How far beyond the link of their vote the first news for the holders is."""
+HINTS = (Accept, AcceptEarly, Sync)
+NEWS = (HINTS, HINTS, HINTS, (Sync,), (object,))
+"""The kinds of message that count as news. Most others only make a holder ask for help."""
+LATE = 0.3
+"""The share of missed messages that arrive after the news."""
+LEASES_MAX = 2.0
+"""After so many leases without news, a trap ends anyway."""
+
+
+@dataclass(kw_only=True, eq=False)
+class _Trap:
+    """
+    The servers *inside* are cut off until some kind of *news* comes from the link *news_at*.
+
+    *missed* holds all messages that were cut off.
+    """
+
+    inside: list[PeerID]
+    news_at: int
+    news: tuple[type, ...]
+    missed: list[Envelope] = field(default_factory=list)
+
+
+class StaleVotes:
+    """Watches the cluster of *nemesis*, and traps a *share* of its requests, one at a time."""
+
+    def __init__(self, nemesis: Nemesis, *, share: float) -> None:
+        """Begin without a trap."""
+        self._nemesis, self._cluster = nemesis, nemesis.cluster
+        self._share = share
+        self._rng = Random(f"{self._cluster.seed}/stale votes")
+        self._trap: _Trap | None = None
+        self._newest: object = None
+
+    def sent(self, envelope: Envelope) -> None:
+        """Set a trap for a new request, or let the news reach a holder."""
+        trap, message = self._trap, envelope.message
+        if self._nemesis.stopped:
+            self._trap = None
+        elif trap is not None:
+            self._intercept(trap, envelope)
+        elif isinstance(message, Accept | AcceptEarly) and message is not self._newest:
+            self._newest = message
+            if envelope.instance > 0 and self._rng.random() < self._share:
+                link = message.link if isinstance(message, AcceptEarly) else envelope.instance
+                self._set_trap(envelope.sender, link)
+
+    def _set_trap(self, proposer: PeerID, link: int) -> None:
+        cluster, rng = self._cluster, self._rng
+        replica = cluster.servers[proposer].replica
+        minority = len(replica.peers) // 2
+        if not minority:
+            return
+        dies = rng.random() < DEATHS
+        followers = rng.randint(1, minority) - (0 if dies else 1)
+        trap = self._trap = _Trap(
+            inside=[proposer, *rng.sample(replica.peers, followers)],
+            news_at=link + rng.choice(LINKS_BEYOND),
+            news=rng.choice(NEWS),
+        )
+        self._cut_off(trap.inside)
+        lease_seconds = replica.settings.lease_seconds
+        cluster.time.call_later(LEASES_MAX * lease_seconds, partial(self._end, trap))
+        if dies:
+            cluster.cut_at_save(proposer, Cut.BEFORE_SAVE)
+            arrival = cluster.network.weather.delay_seconds_max
+            seconds = arrival + often_short(rng.random() ** 2, lease_seconds)
+            cluster.time.call_later(seconds, partial(self._restart_outside, trap, proposer))
+
+    def _restart_outside(self, trap: _Trap, proposer: PeerID) -> None:
+        if self._trap is trap and not self._nemesis.stopped:
+            trap.inside.remove(proposer)
+            self._cut_off(trap.inside)
+        self._restart(proposer)
+
+    def _intercept(self, trap: _Trap, envelope: Envelope) -> None:
+        is_inbound = envelope.receiver in trap.inside
+        if is_inbound == (envelope.sender in trap.inside):
+            return
+        is_news = envelope.instance >= trap.news_at and isinstance(envelope.message, trap.news)
+        if not (is_inbound and is_news):
+            trap.missed.append(envelope)
+            return
+        self._end(trap)
+        if self._rng.random() < RESTARTS:
+            self._cluster.time.call_later(0.0, partial(self._restart, envelope.receiver))
+
+    def _end(self, trap: _Trap) -> None:
+        if self._trap is not trap or self._nemesis.stopped:
+            return
+        self._trap = None
+        self._cut_off([])
+        network = self._cluster.network
+        for envelope in trap.missed:
+            if self._rng.random() < LATE:
+                seconds = network.weather.delay_seconds_max * (1.0 + self._rng.random())
+                network.repeat(envelope, delay_seconds=seconds)
+
+    def _cut_off(self, inside: list[PeerID]) -> None:
+        outside = [uid for uid in self._cluster.uids if uid not in inside]
+        self._nemesis.set_cut(self, between(inside, outside))
+
+    def _restart(self, uid: PeerID) -> None:
+        if not self._nemesis.stopped:
+            self._cluster.crash(uid)
+            self._cluster.mend_disk(uid)
+            self._cluster.start(uid)
