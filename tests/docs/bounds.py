@@ -134,14 +134,15 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "in a client id: <chain.fields.CLIENT_LENGTH_MAX>."
         ),
         (
-            "Distinct patterns of a server's subscribers: "
+            "Distinct patterns of one user at a server: "
             "<runtime.redis.port.channels.PATTERNS_MAX>, each with "
             "<runtime.redis.commands.subscriptions.NAME_CHARACTERS_MAX> characters. A channel may "
             "be as long as a key."
         ),
         (
             "Messages that a subscriber has yet to read: "
-            "<runtime.redis.port.channels.BACKLOG_BYTES_MAX> bytes."
+            "<runtime.redis.port.channels.BACKLOG_BYTES_MAX> bytes; that a server has yet to "
+            "deliver: <runtime.redis.port.channels.UNDELIVERED_BYTES_MAX> bytes."
         ),
         "A sequence or link number: <chain.fields.INTEGER_MAX>.",
         (

@@ -267,3 +267,21 @@ def test_long_changes_are_not_written_together() -> None:
     watcher.feed.resume()
 
     assert len(watcher.told) == 1
+
+
+def test_costly_changes_wait_for_turns_of_their_own() -> None:
+    """Not even the only watcher holds up their link, and no heartbeat overtakes them."""
+    log, turns = ChangeLog(1), list[Callable[[], None]]()
+    watcher = Watcher(log, Position(0, END_OF_LINK), soon=turns.append)
+    wide = "é" * 500_000
+
+    for link, value in enumerate(("short", wide, wide, wide), 1):
+        change(log, link, ("k", value))
+    assert (len(watcher.told), len(turns)) == (1, 1)
+    watcher.clock.advance(BEAT_SECONDS)
+    turns.pop()()
+
+    assert [told[:2] for told in watcher.told] == [["change", 1], ["change", 2]]
+    while turns:
+        turns.pop()()
+    assert [told[1] for told in watcher.told] == [1, 2, 3, 4]

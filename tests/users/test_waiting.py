@@ -9,6 +9,7 @@ from tests.users.server import Site, running, user
 from tests.users.ways import WAYS
 
 from multipaxos.runtime.redis.commands.interpreter import TABLE
+from multipaxos.runtime.redis.port.channels import PATTERNS_MAX
 
 USERS = {"ann": user(write=("ann/",), read=("shared/",)), "owner": user(write=("",))}
 NAMING_CHANNELS = [
@@ -107,3 +108,15 @@ def test_a_revoked_user_waits_no_longer(site: Site) -> None:
 
     assert (replies, owner.ask("LLEN", "ann/q")) == ([1, 0], 1)
     assert waiter.transport.closed == subscriber.transport.closed == "after writing"
+
+
+def test_a_user_cannot_use_up_the_patterns_of_others(site: Site) -> None:
+    """The limit counts all connections of one user, and frees what they give up."""
+    first, second = site.log_in("ann"), site.log_in("ann")
+    first.send(*(("PSUBSCRIBE", f"ann/{number}") for number in range(PATTERNS_MAX)))
+    site.run(0.1)
+
+    assert second.ask("PSUBSCRIBE", "ann/more").startswith("-REFUSED a user has at most 1024")
+    assert site.log_in("owner").ask("PSUBSCRIBE", "bob/*") == ["psubscribe", "bob/*", 1]
+    first.connection.connectionLost()
+    assert second.ask("PSUBSCRIBE", "ann/more") == ["psubscribe", "ann/more", 1]

@@ -7,7 +7,9 @@ from tests.users.server import Client
 from tests.waiting.cluster import Cluster
 
 from multipaxos.chain.messages import Envelope, Forward
-from multipaxos.runtime.redis.port import connection
+from multipaxos.machines.pipelines import pack
+from multipaxos.runtime.loop import slices
+from multipaxos.runtime.redis.port import channels, connection
 
 MEGABYTE = "x" * 2**20
 PUBLISHING = "redis.call('SET', 'k', ARGV[1]); return redis.call('PUBLISH', 'news', ARGV[1])"
@@ -17,6 +19,12 @@ def heard(client: Client) -> list[Any]:
     """Return the texts of all messages that *client* has got."""
     pushes = (one for one in client.read() if isinstance(one, list))
     return [one[-1] for one in pushes if one[0] in ("message", "pmessage")]
+
+
+def publish_at(cluster: Cluster, uid: str, *messages: tuple[str, str]) -> None:
+    """Hand *messages* to the channels of the server *uid*, as a link would."""
+    server, commands = cluster.servers[uid], [("PUBLISH", *message) for message in messages]
+    server.port.channels.publish(server.replica.machine, [pack(commands, reads=False)])
 
 
 def test_all_servers_deliver_in_one_order(cluster: Cluster) -> None:
@@ -197,7 +205,7 @@ def test_in_resp3_a_reply_precedes_the_message_that_it_causes(cluster: Cluster) 
 
 @pytest.mark.parametrize("limit", ["backlog", "budget"])
 def test_a_slow_subscriber_is_never_skipped(
-    cluster: Cluster, limit: str, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, limit: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It gets all that it missed while it did not read, until that is too much to keep."""
     port = cluster.servers["A"].port
@@ -209,7 +217,7 @@ def test_a_slow_subscriber_is_never_skipped(
 
     def publish(count: int) -> None:
         for _ in range(count):
-            port.channels.publish("news", MEGABYTE)
+            publish_at(cluster, "A", ("news", MEGABYTE))
             cluster.run(0)
 
     slow.connection.pauseProducing()
@@ -223,6 +231,81 @@ def test_a_slow_subscriber_is_never_skipped(
     assert (len(heard(slow)), slow.transport.is_open()) == (3, False)
     assert (len(heard(quick)), quick.transport.is_open()) == (7, True)
     assert (port.budget.evicted, port.budget.used_bytes) == (1, 0)
+    assert caplog.text.count("disconnects a subscriber of user default at 10.0.0.5:") == 1
+
+
+def test_a_burst_is_delivered_in_slices(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing is delivered inside the link, and a new subscriber gets only what comes after it."""
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 0)  # Each slice is a single step.
+    early = [cluster.connect("A", "SUBSCRIBE a", "PSUBSCRIBE [ab]") for _ in range(20)]
+    burst = [("ab"[number // 150 % 2], str(number)) for number in range(600)]
+
+    publish_at(cluster, "A", *burst)
+    late, leaving = cluster.connect("A", "SUBSCRIBE a"), early.pop()
+    leaving.send(("UNSUBSCRIBE",), ("PUNSUBSCRIBE",))
+    assert not any(one.connection.subscriber.backlog_bytes or heard(one) for one in early)
+    assert cluster.connect("A").ask("PING") == "PONG"
+    cluster.run_until(lambda: heard(early[0]))
+    assert not heard(early[-1])
+    cluster.run()
+    cluster.ask("PUBLISH a last")
+    cluster.run()
+
+    expected = [text for channel, text in burst for _ in range(2 if channel == "a" else 1)]
+    assert [heard(one) for one in early] == [[*expected, "last", "last"]] * len(early)
+    assert (heard(leaving), heard(late)) == (expected, ["last"])
+
+
+def test_a_server_that_cannot_keep_up_disconnects(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Its queue stays bounded, and nobody gets a message after one that was left out."""
+    monkeypatch.setattr(channels, "UNDELIVERED_BYTES_MAX", 3 * 2**20)
+    subscriber, queue = (
+        cluster.connect("A", "SUBSCRIBE a"),
+        cluster.servers["A"].port.channels.queue,
+    )
+    former = cluster.connect("A", "SUBSCRIBE a")
+
+    for number in range(20):
+        publish_at(cluster, "A", ("a", str(number)), ("unheard", MEGABYTE))
+        assert queue.held_bytes < 5 * 2**20
+    former.send(("RESET",))
+    cluster.run()
+
+    assert (heard(subscriber), subscriber.transport.is_open()) == (["0"], False)
+    assert former.transport.is_open()
+    assert "a subscriber of user default at 10.0.0.5:50000: messages come faster" in caplog.text
+
+
+def test_a_message_is_not_multiplied_without_bound(cluster: Cluster) -> None:
+    """A subscriber would get a copy for each of its patterns."""
+    greedy = cluster.connect("A", *(f"PSUBSCRIBE a{'*' * count}" for count in range(40)))
+    modest = cluster.connect("A", "PSUBSCRIBE a* a**")
+
+    publish_at(cluster, "A", ("a", MEGABYTE))
+    cluster.run()
+
+    assert (heard(greedy), greedy.transport.is_open()) == ([], False)
+    assert heard(modest) == [MEGABYTE] * 2
+
+
+def test_many_subscriptions_are_changed_and_counted_in_steps(cluster: Cluster) -> None:
+    """The results are the same as at once."""
+    names = [f"c{number}" for number in range(2500)]
+    patterns = [f"c*{number}" for number in range(1000)]
+    client = cluster.connect(
+        "A", f"SUBSCRIBE {' '.join(names)}", f"PSUBSCRIBE {' '.join(patterns)}"
+    )
+    cluster.run()
+    published = ("c999", "c" * 4000 + "999", "none")
+
+    counts = cluster.connect("A").ask_all(*(("PUBLISH", name, "x") for name in published))
+    client.connection.connectionLost()
+    cluster.run()
+
+    assert counts == [4, 3, 0]
+    assert not cluster.servers["A"].port.channels
 
 
 def test_no_client_can_announce_a_master(cluster: Cluster) -> None:

@@ -1,45 +1,79 @@
 """
 Hands messages to this server's subscribers: those in the links that it applies, and Sentinel's.
 
+Delivery takes place in slices, after the link. Subscriptions change in the same queue, so never in
+the middle of a message, and only after all messages that this server had applied by then.
+
 Invariant: from its confirmation on, a subscriber gets each message once, in the chain's order.
 Where a message would be missing, its connection ends.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import cache
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from operator import attrgetter
 from typing import TypeAlias
 
 from multipaxos.configuration.address import Address
-from multipaxos.machines.commands.publishing import OF_SENTINEL, REPLICA, SWITCH
+from multipaxos.machines.commands.publishing import (
+    OF_SENTINEL,
+    PUBLISH,
+    REPLICA,
+    SWITCH,
+    messages_in,
+)
+from multipaxos.machines.execution import WORK_MAX
+from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.machines.keyspace.work import ESCAPE_WORK
+from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import spelled
-from multipaxos.machines.texts.patterns import matcher
+from multipaxos.machines.texts.patterns import matcher, work_to_match
 from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Ask, Subscribe
 from multipaxos.runtime.redis.commands.interpreter import Intake
+from multipaxos.runtime.redis.port.budget import FREE_BYTES
+from multipaxos.runtime.redis.port.delivery import JobQueue, Run, push, runs_of
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.sentinel import followed_by, own_address
+from multipaxos.system.memory import WORD_BYTES
 
 PATTERNS_MAX = 1024
-"""The limit on a server's distinct patterns: each message is matched against all of them."""
+"""The limit on a user's distinct patterns at a server: each message is matched against them all."""
 BACKLOG_BYTES_MAX = 32 * 2**20
 """A subscriber that falls further behind is disconnected, as by Redis' default."""
+UNDELIVERED_BYTES_MAX = 128 * 2**20
+"""A server that falls further behind disconnects all its subscribers."""
 SUBSCRIPTION_BYTES = 400
 """About how much memory a subscription takes beside its name."""
+JOB_BYTES = 1000
+"""The same for a link that waits for delivery, beside its words."""
 LOOK_SECONDS = 0.1
 """How often the master is looked up while there are subscribers."""
 
+SUBSCRIPTION_WORK = 1000
+"""The work of looking at a subscription or a pattern, in about nanoseconds."""
+STEP_WORK = 2_000_000
+NAMES_TOGETHER = 1000
+"""So much work is one step, and so many changes of subscriptions."""
+SCRIPT_STEPS = 25
+"""A script cannot pause, so its PUBLISH counts only the subscriptions found in so many steps."""
+
 Audience: TypeAlias = dict["Subscriber", None]
+Subscription: TypeAlias = tuple["Subscriber", str | None]
+"""A subscriber and its pattern, or None if it has named the channel."""
 
 
 class Channels:
     """
-    A server's subscribers, by channel and by pattern.
+    A server's subscribers, by channel and by pattern, and the *queue* of jobs for them.
 
-    State, beside those: each pattern's matcher; and while the master is looked up, the one that was
-    announced last, which is None if this server named itself.
+    State, beside those: each pattern's matcher and what a match costs; how often each user has
+    subscribed to each pattern; and while the master is looked up, the one that was announced last,
+    which is None if this server named itself.
     """
 
     def __init__(
@@ -49,85 +83,153 @@ class Channels:
         self.soon = soon
         self.by_channel: dict[str, Audience] = {}
         self.by_pattern: dict[str, Audience] = {}
-        self._matchers: dict[str, Callable[[str], object]] = {}
+        self.patterns_of: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self.queue = JobQueue(Slices(clock))
+        self._matchers: dict[str, tuple[Callable[[str], object], int]] = {}
         self._server, self._clock = server, clock
         self._is_looking = False
         self._master: Address | None = None
 
     def __bool__(self) -> bool:
-        """Tell whether anybody is subscribed."""
-        return bool(self.by_channel or self.by_pattern)
+        """Tell whether anybody is subscribed, or about to be."""
+        return bool(self.by_channel or self.by_pattern or self.queue)
 
-    def add(self, subscriber: "Subscriber", name: str, *, is_pattern: bool) -> None:
-        """Subscribe *subscriber* to the channel or pattern *name*."""
+    def add(self, subscriber: "Subscriber", name: str, user: str, *, is_pattern: bool) -> None:
+        """Subscribe *subscriber*, who is logged in as *user*, to the channel or pattern *name*."""
         (self.by_pattern if is_pattern else self.by_channel).setdefault(name, {})[subscriber] = None
-        if is_pattern and name not in self._matchers:
-            self._matchers[name] = matcher(spelled(name))
+        if is_pattern:
+            self.patterns_of[user][name] += 1
+            if name not in self._matchers:
+                self._matchers[name] = matcher(spelled(name)), work_to_match(spelled(name))[1]
         if not self._is_looking:
             self._is_looking, self._master = True, followed_by(self._server)
             self._clock.callLater(LOOK_SECONDS, self._look)
 
-    def remove(self, subscriber: "Subscriber", name: str, *, is_pattern: bool) -> None:
-        """End the subscription of *subscriber* to *name*."""
+    def remove(self, subscriber: "Subscriber", name: str, user: str, *, is_pattern: bool) -> None:
+        """Undo :meth:`add`."""
         audiences = self.by_pattern if is_pattern else self.by_channel
         del audiences[name][subscriber]
         if not audiences[name]:
             del audiences[name]
-            if is_pattern:
+        if is_pattern:
+            self.patterns_of[user][name] -= 1
+            if not self.patterns_of[user][name]:
+                del self.patterns_of[user][name]
+            if name not in audiences:
                 del self._matchers[name]
 
-    def publish(self, channel: str, text: str) -> None:
-        """Queue a message for each subscription that covers *channel*."""
-        for pattern, audience in self._audiences(channel):
-            push = _message(pattern, channel, text)
-            for subscriber in audience:
-                subscriber.hear(push)
+    def publish(self, machine: StateMachine, requests: Iterable[Command]) -> None:
+        """Queue the messages in the *requests* that *machine* has applied."""
+        requests = [request for request in requests if PUBLISH in request]
+        if not requests:
+            return
+        if self.queue.held_bytes > UNDELIVERED_BYTES_MAX:
+            self.queue.shed(self._drop_all("messages come faster than they can be delivered"))
+        size = sum(WORD_BYTES * len(one) + sum(map(len, one)) for one in requests)
+        self.queue.add(self._deliver(messages_in(machine, requests)), JOB_BYTES + size)
+
+    def covering(self, channel: str) -> Iterator[list[Subscription]]:
+        """Yield the subscriptions that cover *channel* and may read it, some in each step."""
+        name, found, work = spelled(channel), list[Subscription](), 0
+        for pattern in (None, *self._matchers):
+            if work > STEP_WORK:
+                yield found
+                found, work = [], 0
+            audience = self.by_channel.get(channel) if pattern is None else None
+            if pattern in self._matchers:
+                matches, per_character = self._matchers[pattern]
+                work += SUBSCRIPTION_WORK + per_character * len(name)
+                audience = self.by_pattern[pattern] if matches(name) else None
+            if audience:
+                work += SUBSCRIPTION_WORK * len(audience)
+                found += [(one, pattern) for one in audience if one.may_read(channel)]
+        yield found
 
     def receivers(self, channel: str) -> int:
-        """Return how many subscriptions cover *channel*."""
-        return sum(len(audience) for _, audience in self._audiences(channel))
+        """Return how many subscriptions cover *channel*, as far as a script can wait for that."""
+        return sum(map(len, islice(self.covering(channel), SCRIPT_STEPS)))
 
-    def interrupt(self) -> None:
-        """Close all who may miss a published message. Sentinel's do not come through the chain."""
-        audiences = (*self.by_channel.items(), *self.by_pattern.items())
-        for one in {one for name, each in audiences if name not in OF_SENTINEL for one in each}:
-            one.flush()
-            one.stop()
-            self.soon(one.close)  # The driver may be in the middle of an event.
+    def interrupt(self, why: str) -> None:
+        """Disconnect all who may miss a published message, once they have the earlier ones."""
+        self.queue.add(self._drop_all(why))
+
+    def log_drop(self, subscribers: Iterable["Subscriber"], why: str) -> None:
+        """Log that *subscribers* are disconnected, and *why*."""
+        sessions = [one.intake.session for one in subscribers if one.is_listening]
+        if sessions:
+            count, user, address = len(sessions), sessions[0].login.user, sessions[0].peer
+            who = f"{count} subscribers, the first" if count > 1 else "a subscriber"
+            text = f"disconnects {who} of user {user} at {address}: {why}"
+            fields = {"count": count, "user": user, "address": address}
+            self._server.log.alert("subscribers dropped", text, **fields)
 
     def describe(self, asked: Ask, rights: Rights) -> resp.Reply:
         """Return the reply to PUBSUB, as far as *rights* allow it to be read."""
         if asked.name == "PUBSUB|NUMPAT":
             return resp.integer(sum(name.startswith(rights.read) for name in self.by_pattern))
         if asked.name == "PUBSUB|CHANNELS":
-            matches = matcher(spelled(asked.words[0] if asked.words else "*"))
-            names = (name for name in self.by_channel if _may_read(rights, name))
-            return resp.array([resp.bulk(name) for name in names if matches(spelled(name))])
+            return self._listed(spelled(asked.words[0] if asked.words else "*"), rights)
         counts = ((name, len(self.by_channel.get(name, ()))) for name in asked.words)
         pairs = ((resp.bulk(name), resp.integer(count)) for name, count in counts)
         return resp.array([reply for pair in pairs for reply in pair])
 
-    def _audiences(self, channel: str) -> Iterator[tuple[str | None, list["Subscriber"]]]:
-        """Yield those who may read *channel*: by its name, then by each pattern that matches."""
-        name = spelled(channel)
-        for pattern in (None, *(one for one, matches in self._matchers.items() if matches(name))):
-            each = self.by_channel.get(channel) if pattern is None else self.by_pattern[pattern]
-            if each:
-                yield (
-                    pattern,
-                    [one for one in each if _may_read(one.intake.session.login.rights, channel)],
-                )
+    def _listed(self, pattern: str, rights: Rights) -> resp.Reply:
+        matches, per_character = matcher(pattern), work_to_match(pattern)[1]
+        found, work = [], 0
+        for channel in self.by_channel:
+            name = spelled(channel)
+            work += SUBSCRIPTION_WORK + (1 if name is channel else ESCAPE_WORK) * len(name)
+            work += per_character * len(name)
+            if work > WORK_MAX:
+                return resp.error("REFUSED there are too many channels to list: use PUBSUB NUMSUB")
+            if _may_read(rights, channel) and matches(name):
+                found.append(resp.bulk(channel))
+        return resp.array(found)
+
+    # -- the jobs in the queue ---------------------------------------------------------------------
+
+    def _deliver(self, messages: Iterable[Command]) -> Steps[None]:
+        yield  # The driver is in the middle of an event.
+        for channel, texts in runs_of(messages):
+            if audience := (yield from self._patterns_by_subscriber(channel)):
+                run = Run(channel, texts)
+                for subscriber, patterns in audience.items():
+                    subscriber.hear(run, patterns)
+                    yield
+
+    def _announce(self, before: Address | None, now: Address | None) -> Steps[None]:
+        for channel in OF_SENTINEL:
+            for subscriber, patterns in (yield from self._patterns_by_subscriber(channel)).items():
+                own = own_address(subscriber.intake.session)
+                text = _announcements(self._server.cluster, before or own, now or own)[channel]
+                subscriber.hear(Run(channel, [text]), patterns)
+                yield
+
+    def _patterns_by_subscriber(self, channel: str) -> Steps[dict["Subscriber", list[str | None]]]:
+        patterns: dict[Subscriber, list[str | None]] = {}
+        for found in self.covering(channel):
+            for subscriber, pattern in found:
+                patterns.setdefault(subscriber, []).append(pattern)
+            yield
+        return patterns
+
+    def _drop_all(self, why: str) -> Steps[None]:
+        """Sentinel's messages do not come through the chain, so its subscribers miss nothing."""
+        yield  # The driver may be in the middle of an event.
+        listed: Audience = {}
+        for name, audience in chain(self.by_channel.items(), self.by_pattern.items()):
+            listed.update({} if name in OF_SENTINEL else audience)
+            yield
+        self.log_drop(listed, why)
+        for subscriber in filter(attrgetter("is_listening"), listed):
+            subscriber.close()
+            yield
 
     def _look(self) -> None:
         """Announce a new master in Sentinel's format."""
         before, self._master = self._master, followed_by(self._server)
-        for channel in OF_SENTINEL if before != self._master else ():
-            for pattern, audience in self._audiences(channel):
-                for subscriber in audience:
-                    own = own_address(subscriber.intake.session)
-                    old, new = before or own, self._master or own
-                    text = _announcements(self._server.cluster, old, new)[channel]
-                    subscriber.hear(_message(pattern, channel, text))
+        if before != self._master:
+            self.queue.add(self._announce(before, self._master))
         self._is_looking = bool(self)
         if self._is_looking:
             self._clock.callLater(LOOK_SECONDS, self._look)
@@ -137,8 +239,9 @@ class Subscriber:
     """
     One connection's part in the *channels*.
 
-    State: its channels and patterns, and the memory that they take; the messages that wait for its
-    turn, or for its client to read, and their size, *backlog_bytes*.
+    State: its channels and patterns, each with the user who subscribed, and the memory that they
+    take; the messages that wait for its turn, or for its client to read, and their size,
+    *backlog_bytes*.
     """
 
     def __init__(
@@ -154,7 +257,7 @@ class Subscriber:
         self.backlog_bytes = self._names_bytes = 0
         self._channels, self.intake, self._output = channels, intake, output
         self._on_turn, self.close = on_turn, close
-        self._names: tuple[dict[str, None], dict[str, None]] = {}, {}
+        self._names: tuple[dict[str, str], dict[str, str]] = {}, {}
         self._backlog: list[resp.Reply] = []
 
     @property
@@ -162,56 +265,86 @@ class Subscriber:
         """About how much memory it holds."""
         return self.backlog_bytes + self._names_bytes
 
-    def change(self, action: Subscribe) -> resp.Reply:
-        """Subscribe or unsubscribe, and return a confirmation of each name, or an error."""
+    @property
+    def is_listening(self) -> bool:
+        """Whether it has subscriptions. After :meth:`stop`, the channels may still list some."""
+        return self._names_bytes > 0
+
+    def may_read(self, channel: str) -> bool:
+        """Tell whether it may get the messages on *channel*."""
+        return _may_read(self.intake.session.login.rights, channel)
+
+    def change(self, action: Subscribe, on_reply: Callable[[resp.Reply], None]) -> Steps[None]:
+        """Return the job that subscribes or unsubscribes. It replies after all earlier messages."""
         is_pattern, session = action.is_pattern, self.intake.session
-        known = self._channels.by_pattern
+        known = self._channels.patterns_of.get(session.login.user, {})
         if is_pattern and not action.ends and len(known.keys() | action.names) > PATTERNS_MAX:
-            return resp.error(f"REFUSED a server has at most {PATTERNS_MAX} distinct patterns")
+            limit = f"a user has at most {PATTERNS_MAX} distinct patterns at a server"
+            on_reply(resp.error(f"REFUSED {limit}"))
+            return
         verb = resp.bulk(f"{'p' * is_pattern}{'un' * action.ends}subscribe")
-        confirmations = []
+        confirmations: list[resp.Reply] = []
         names: Sequence[str | None] = action.names or [*self._names[is_pattern]]
         for name in names or [None]:
             if name is not None:
                 (self._remove if action.ends else self._add)(name, is_pattern=is_pattern)
             count = resp.integer(sum(map(len, self._names)))
-            confirmations.append(
-                _push([verb, session.encoding.bulk(name), count], session.encoding)
-            )
+            confirmations.append(push([verb, session.encoding.bulk(name), count], session.encoding))
+            if not len(confirmations) % NAMES_TOGETHER:
+                yield
         channels, patterns = map(len, self._names)
         self.intake.become(session._replace(channels=channels, patterns=patterns))
-        return b"".join(confirmations)
+        on_reply(b"".join([*self._take_backlog(), *confirmations]))
 
-    def hear(self, push: Callable[[resp.Encoding], resp.Reply]) -> None:
-        """Queue the message that *push* encodes."""
-        self._backlog.append(push(self.intake.session.encoding))
+    def hear(self, run: Run, patterns: Sequence[str | None]) -> None:
+        """Queue the messages of *run*, once for each of *patterns*."""
+        if not self.is_listening:
+            return
+        if run.size * (len(patterns) - 1) > BACKLOG_BYTES_MAX:
+            self._channels.log_drop([self], "too many of its patterns match")
+            self.close()
+            return
+        self._backlog.append(run.pushes(patterns, self.intake.session.encoding))
         self.backlog_bytes += len(self._backlog[-1])
-        self._channels.soon(self._on_turn)
+        if self.backlog_bytes > FREE_BYTES:
+            self._on_turn()  # The budget must hear of this before the next subscriber gets as much.
+        else:
+            self._channels.soon(self._on_turn)
 
     def flush(self) -> None:
         """Write the messages that wait, unless the client is not reading or a reply is half out."""
         if self._backlog and not (self._output.is_full or self._output.is_writing):
-            backlog, self._backlog, self.backlog_bytes = self._backlog, [], 0
-            self._output.send(b"".join(backlog))
+            self._output.send(b"".join(self._take_backlog()))
 
     def stop(self) -> None:
         """End all subscriptions, and drop what waits."""
-        self._backlog, self.backlog_bytes = [], 0
+        self._take_backlog()
+        if self.is_listening:
+            names, self._names, self._names_bytes = self._names, ({}, {}), 0
+            self._channels.queue.add(self._forget(names))
+
+    def _forget(self, names: Sequence[dict[str, str]]) -> Steps[None]:
         for is_pattern in (False, True):
-            for name in [*self._names[is_pattern]]:
-                self._remove(name, is_pattern=is_pattern)
+            for count, (name, user) in enumerate(names[is_pattern].items(), 1):
+                self._channels.remove(self, name, user, is_pattern=is_pattern)
+                if not count % NAMES_TOGETHER:
+                    yield
+
+    def _take_backlog(self) -> list[resp.Reply]:
+        backlog, self._backlog, self.backlog_bytes = self._backlog, [], 0
+        return backlog
 
     def _add(self, name: str, *, is_pattern: bool) -> None:
         if name not in self._names[is_pattern]:
-            self._names[is_pattern][name] = None
+            user = self._names[is_pattern][name] = self.intake.session.login.user
             self._names_bytes += SUBSCRIPTION_BYTES + len(name)
-            self._channels.add(self, name, is_pattern=is_pattern)
+            self._channels.add(self, name, user, is_pattern=is_pattern)
 
     def _remove(self, name: str, *, is_pattern: bool) -> None:
         if name in self._names[is_pattern]:
-            del self._names[is_pattern][name]
+            user = self._names[is_pattern].pop(name)
             self._names_bytes -= SUBSCRIPTION_BYTES + len(name)
-            self._channels.remove(self, name, is_pattern=is_pattern)
+            self._channels.remove(self, name, user, is_pattern=is_pattern)
 
 
 def _may_read(rights: Rights, channel: str) -> bool:
@@ -224,15 +357,3 @@ def _announcements(cluster: str, old: Address, new: Address) -> dict[str, str]:
         SWITCH: f"{cluster} {was} {now}",
         REPLICA: f"slave {old.host}:{old.port} {was} @ {cluster} {now}",
     }
-
-
-def _message(pattern: str | None, channel: str, text: str) -> Callable[[resp.Encoding], resp.Reply]:
-    """Return what encodes a message, once for all subscribers with the same encoding."""
-    kind = ("message",) if pattern is None else ("pmessage", pattern)
-    words = [*map(resp.bulk, (*kind, channel, text))]
-    return cache(lambda encoding: _push(words, encoding))
-
-
-def _push(words: Sequence[resp.Reply], encoding: resp.Encoding) -> resp.Reply:
-    mark = b">" if encoding.version >= resp.NEWER_VERSION else b"*"
-    return b"%b%d\r\n%b" % (mark, len(words), b"".join(words))

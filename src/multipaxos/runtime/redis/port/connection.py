@@ -254,6 +254,8 @@ class ClientConnection(Protocol):
         """Close, because all clients together hold too much memory, and this one the most."""
         if self._is_free:
             self.output.send(EVICTED)
+        why = f"it holds too much memory, with {self.subscriber.backlog_bytes} unread bytes"
+        self.port.channels.log_drop([self.subscriber], why)
         self._is_closing = True
         self.subscriber.stop()
         self.tcp.pauseProducing()

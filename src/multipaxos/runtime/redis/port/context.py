@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Outcome
-from multipaxos.machines.commands.publishing import can_publish, messages_in
+from multipaxos.machines.commands.publishing import can_publish
 from multipaxos.machines.execution import inner
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import commands_of
@@ -119,7 +119,6 @@ class PortContext:
         self.waiters.stir(keys)
         if isinstance(news, Changes):
             if self.channels and can_publish(self.service.replica.machine):
-                self.channels.interrupt()
+                self.channels.interrupt("a snapshot has replaced links and their messages")
         elif self.channels:
-            for channel, text in messages_in(news.machine, news.commands):
-                self.channels.publish(channel, text)
+            self.channels.publish(news.machine, news.commands)

@@ -50,7 +50,7 @@ class Dispatcher:
     Performs one client's actions.
 
     State: the *feed* of a watcher, the *waiter* of a blocking pop; and *end_waiting*, which
-    cancels that, a stale read of all keys, or the check of a password.
+    cancels that, a stale read of all keys, a change of subscriptions, or the check of a password.
     """
 
     def __init__(
@@ -86,8 +86,7 @@ class Dispatcher:
             case Block(propose):
                 self._block(propose)
             case Subscribe():
-                self._output.send(self._subscriber.change(action))
-                self._port.follow_links()
+                self._subscribe(action)
             case LogIn():
                 self._log_in(action)
             case WatchKeys(keys=keys):
@@ -136,6 +135,16 @@ class Dispatcher:
                 self._subscriber.stop()
             self._output.send(reply)
         self._intake.become(session)
+
+    def _subscribe(self, action: Subscribe) -> None:
+        def changed(reply: resp.Reply) -> None:
+            self.end_waiting = None
+            self._proposals.on_reply(reply, None)
+
+        job = self._subscriber.change(action, changed)
+        self.end_waiting = job.close
+        self._port.follow_links()
+        self._port.channels.queue.add(job)
 
     def _log_in(self, asked: LogIn) -> None:
         def judged(login: Login | None) -> None:

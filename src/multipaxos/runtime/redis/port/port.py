@@ -47,7 +47,9 @@ class ClientPort(PortContext, Factory):
             self.io_worker.fail_all(reason)
         if is_lasting:
             self.waiters.interrupt(reason)
-            for connection in [each for each in self.connections if each.awaits_pushes]:
+            leaving = [each for each in self.connections if each.awaits_pushes]
+            self.channels.log_drop((each.subscriber for each in leaving), reason)
+            for connection in leaving:
                 connection.close()
 
     def finish(self) -> None:

@@ -1,7 +1,8 @@
 """A connection's requests to the protocol: one at a time, which keeps the replies in order."""
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
@@ -146,25 +147,39 @@ class Proposals:
         if asked.record is not None:
             asked.record(outcome)
         if PUBLISH in asked.command and self.port.channels and isinstance(outcome, Chosen):
-            outcome = self._with_receivers(asked.command, outcome)
-        if asked.reply_to is not None:
-            reply = asked.reply_to(outcome)
-        elif isinstance(outcome, Chosen) or asked.proposes[0].request_id is None:
-            reply = replies_to(asked.proposes, outcome)
+            reply: resp.Reply | resp.Pieces = self._reply_with_receivers(asked, outcome)
         else:
-            reply = not_done(outcome, with_code=self.intake.session.wants_codes)
+            reply = self._reply_to(asked, outcome)
         self.on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
-    def _with_receivers(self, request: Command, outcome: Chosen) -> Chosen:
-        """Return *outcome* with this server's subscribers as the result of each PUBLISH."""
+    def _reply_to(self, asked: Asked, outcome: Outcome) -> resp.Reply | resp.Pieces:
+        if asked.reply_to is not None:
+            return asked.reply_to(outcome)
+        if isinstance(outcome, Chosen) or asked.proposes[0].request_id is None:
+            return replies_to(asked.proposes, outcome)
+        return not_done(outcome, with_code=self.intake.session.wants_codes)
 
-        def counted(command: Command, result: Result) -> Result:
+    def _reply_with_receivers(self, asked: Asked, outcome: Chosen) -> resp.Pieces:
+        """Reply with this server's subscribers as the result of each PUBLISH."""
+        receivers: Counter[str] = Counter()
+
+        def counted(command: Command, result: Result) -> Generator[bytes, None, Result]:
             if command[0] in pipelines.NAMES and isinstance(result, tuple):
-                return tuple(map(counted, pipelines.commands_of(command), result))
-            is_sent = result == 0 and is_message(self.port.rules.machine, command)
-            return self.port.channels.receivers(command[1]) if is_sent else result
+                results: list[Result] = []
+                for pair in zip(pipelines.commands_of(command), result, strict=False):
+                    results.append((yield from counted(*pair)))
+                    yield from () if len(results) % resp.ITEMS_TOGETHER else (b"",)
+                return tuple(results)
+            if result != 0 or not is_message(self.port.rules.machine, command):
+                return result
+            for found in () if command[1] in receivers else self.port.channels.covering(command[1]):
+                yield from (b"",) if receivers else ()  # Only the first step is taken at once.
+                receivers[command[1]] += len(found)
+            return receivers[command[1]]
 
-        return Chosen(link=outcome.link, result=counted(request, outcome.result))
+        result = yield from counted(asked.command, outcome.result)
+        reply = self._reply_to(asked, Chosen(link=outcome.link, result=result))
+        yield from [reply] if isinstance(reply, bytes) else reply
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:

@@ -4,6 +4,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from multipaxos.machines.json_values import thaw
+from multipaxos.machines.keyspace.work import ESCAPE_WORK
+from multipaxos.machines.texts import is_plain
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.change_log import (
     ChangeLog,
@@ -16,6 +18,9 @@ from multipaxos.runtime.redis.commands.actions import Watch
 
 BYTES_TOGETHER = 4096
 """The approximate size of each write to a lagging watcher; a change is never split."""
+TURN_WORK = 20_000_000
+CHANGE_WORK = 1500
+"""A watcher's turn ends after about so many nanoseconds; a short change takes so many."""
 AT_ONCE_MAX = 4
 """So many watchers of a link are told before its writers are answered. More would hold them up."""
 BEAT_SECONDS = 1.0
@@ -57,7 +62,6 @@ class WatchFeed:
 
     def start(self) -> None:
         """Send the backlog, then follow new changes."""
-        self.log.wake(self, self._hear, self.watch.key)
         self._plan_beat()
         self._tell()
 
@@ -81,38 +85,49 @@ class WatchFeed:
         """Push the link whose changes start at number *first*; in turn, if it has many watchers."""
         self._lag_from(first)
         if watchers <= AT_ONCE_MAX:
-            self._tell()
+            self._tell(is_in_link=True)
         else:
             self.soon(self._tell)
 
     def _lag_from(self, number: int) -> None:
         if self._has_all:
             self._number, self._has_all = number, False
+            self.log.wake(self, None, self.watch.key)  # Further links cost nothing until its turn.
 
-    def _tell(self) -> None:
-        if not self._may_write():
+    def _tell(self, *, is_in_link: bool = False) -> None:
+        if self._has_all or not self._may_write():
             return
         try:
-            self._write_changes()
-            self._has_all = self._number == self.log.next_number and self._may_write()
+            self._write_changes(is_in_link=is_in_link)
         except ChangesMissingError:
             self.stop()
             gap = resp.integer(self.log.complete_after.link)
             self.write(resp.array([resp.bulk("gap"), gap]))
             self.on_gap()
+        if self._may_write():
+            self._has_all = self._number == self.log.next_number
+            if self._has_all:
+                self.log.wake(self, self._hear, self.watch.key)
+            else:
+                self.soon(self._tell)
 
-    def _write_changes(self) -> None:
+    def _write_changes(self, *, is_in_link: bool) -> None:
         key, prefix = self.watch.key, self.watch.prefix
         form = self.encoding.version, self.watch.is_packed
-        pushes = bytearray()
+        pushes, work = bytearray(), 0
         for change in self.log.since(self._number):
-            self._number += 1
             # On a lagging server, the watcher's position may still be ahead of the log.
-            if (
+            is_wanted = (
                 is_watched(change.key, key, prefix)
                 and change.position > self.watch.position
                 and not (change.key is None and self.watch.hides_keyless)
-            ):
+            )
+            more = CHANGE_WORK + _work_on(change.key) + (is_wanted and _work_on(change.value))
+            if work + more > TURN_WORK and (work or is_in_link):
+                break
+            work += more
+            self._number += 1
+            if is_wanted:
                 pushes += change.pushes.get(form) or self._push(change)
             if len(pushes) >= BYTES_TOGETHER:
                 self.write(bytes(pushes))
@@ -135,9 +150,8 @@ class WatchFeed:
         self.soon(self._write_beat)
 
     def _write_beat(self) -> None:
-        if not self._has_all:
-            self._tell()
-        if self._may_write():
+        self._tell()
+        if self._has_all and self._may_write():
             link = resp.integer(self.instance())
             self.write(resp.array([resp.bulk("beat"), link]))
 
@@ -150,3 +164,8 @@ class WatchFeed:
         if len(push) < BYTES_TOGETHER:
             change.pushes[self.encoding.version, self.watch.is_packed] = push
         return push
+
+
+def _work_on(text: object) -> int:
+    """Return the work of converting a key or a value."""
+    return len(text) * (2 if is_plain(text) else ESCAPE_WORK) if isinstance(text, str) else 0
