@@ -408,7 +408,7 @@ def crashes_in_mid_event(model: ChainModel) -> Iterator[tuple[Process, Restart]]
                 yield server.processes[local.process], outcome.event
 
 
-def test_a_crash_may_come_between_an_early_send_and_its_save() -> None:
+def test_a_crash_may_come_between_a_send_and_the_save_that_it_overtakes() -> None:
     """What need not wait for the save was sent by the life that ends; its disk knows nothing."""
     model = chain(writes=0, crashes=1, firings=1, elected=1)
     found = explore(model)
@@ -427,7 +427,7 @@ def test_a_crash_may_come_between_an_early_send_and_its_save() -> None:
         assert (cut.process.life, cut.process.disk) == (process.life + 1, process.disk)
         left = cut.outboxes[0][1]
         saving = next(outbox for _, outbox in whole.outboxes if outbox.save is not None)
-        assert left == saving.early
+        assert left == saving.before_save
 
 
 def test_impossible_bounds_are_refused() -> None:

@@ -43,12 +43,12 @@ class Scripted(SpeedHooks):
     """
     A protocol object that does what a test tells it: *script* runs at the next event.
 
-    State: *seen*, the events so far; and *may_be_early*, true if its effects may precede the save.
+    State: *seen*, the events so far; and *may_overtake*, true if its effects may precede the save.
     """
 
     seen: list[str]
     script: Callable[[], None]
-    may_be_early = False
+    may_overtake = False
 
     def obey(self, event: str) -> None:
         """Take note of *event*, and run the script once."""
@@ -77,11 +77,11 @@ class Scripted(SpeedHooks):
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
-        return self.may_be_early and isinstance(message, Sync)
+        return self.may_overtake and isinstance(message, Sync)
 
     @override
     def answers_may_overtake_save(self) -> bool:
-        return self.may_be_early
+        return self.may_overtake
 
     @override
     def release_read(self, read: LocalRead) -> None:
@@ -276,10 +276,10 @@ def test_when_saving_fails_nothing_leaves_and_the_server_stops() -> None:
     assert stage.driver.halted
 
 
-def test_early_messages_and_answers_leave_before_the_save() -> None:
+def test_messages_and_answers_may_overtake_the_save() -> None:
     """All other effects follow the save."""
     stage = Stage()
-    stage.value.may_be_early = True
+    stage.value.may_overtake = True
 
     def script() -> None:
         everything(stage)
@@ -302,10 +302,10 @@ def test_early_messages_and_answers_leave_before_the_save() -> None:
     ]
 
 
-def test_a_failed_save_halts_the_server_after_early_effects() -> None:
-    """The early effects remain true without the save; nothing else leaves."""
+def test_a_failed_save_halts_the_server_after_the_effects_that_overtook_it() -> None:
+    """These effects remain true without the save; nothing else leaves."""
     stage = Stage()
-    stage.value.may_be_early = True
+    stage.value.may_overtake = True
     stage.disk_is_full = True
     stage.on_next_event(lambda: everything(stage))
 
@@ -316,10 +316,10 @@ def test_a_failed_save_halts_the_server_after_early_effects() -> None:
     assert stage.driver.halted
 
 
-def test_stopping_during_an_early_answer_skips_the_save() -> None:
+def test_stopping_during_an_answer_before_the_save_skips_the_save() -> None:
     """The storage may be closed by then. This equals a crash at that instant."""
     stage = Stage()
-    stage.value.may_be_early = True
+    stage.value.may_overtake = True
     stage.driver.host = replace(stage.driver.host, on_answer=lambda _: stage.driver.stop())
     stage.on_next_event(lambda: everything(stage))
 
@@ -331,7 +331,7 @@ def test_stopping_during_an_early_answer_skips_the_save() -> None:
 def test_no_event_may_begin_while_another_awaits_its_save() -> None:
     """It would be saved first, then overwritten by the older state."""
     stage = Stage()
-    stage.value.may_be_early = True
+    stage.value.may_overtake = True
     stage.driver.host = replace(
         stage.driver.host, on_answer=lambda _: stage.driver.submit(ASKED, ("GET",))
     )
@@ -427,10 +427,10 @@ def test_a_timer_that_is_set_again_fires_once_at_its_new_time() -> None:
     stage.driver.receive(PREPARE)
 
     stage.time.run_until(14.9)
-    early = list(stage.value.seen)
+    at_first = list(stage.value.seen)
     stage.time.run_until(50.0)
 
-    assert early == ["start", "message"]
+    assert at_first == ["start", "message"]
     assert stage.value.seen == ["start", "message", "timeout sync"]
 
 
@@ -458,10 +458,10 @@ def test_timers_count_from_the_beginning_of_the_event() -> None:
     stage.driver.submit(ASKED, ("GET",))
 
     stage.time.run_until(9.9)
-    early = list(stage.value.seen)
+    at_first = list(stage.value.seen)
     stage.time.run_until(10.1)
 
-    assert early == ["request client/1"]
+    assert at_first == ["request client/1"]
     assert stage.value.seen == ["request client/1", "timeout sync"]
 
 

@@ -178,14 +178,14 @@ def test_a_stale_read_of_several_keys_is_caught() -> None:
 
 
 class ForgetsToSave(Express):
-    """The express lane, with a mistake: it lets votes leave that are not on disk."""
+    """The fast path, with a mistake: it lets votes leave that are not on disk."""
 
     @override
     def _save_vote(self) -> None:
-        self._save_later()
+        self.save_later()
 
 
-def test_a_mistake_in_the_express_lane_is_caught() -> None:
+def test_a_mistake_in_the_fast_path_is_caught() -> None:
     """I8, from the first write on; and by the twin of every server in tests/strategies."""
     right = compose_with(strategy_names(master=True), None)
     wrong = type("WrongReplicatedValue", (ForgetsToSave, right), {})

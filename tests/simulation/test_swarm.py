@@ -59,7 +59,7 @@ def test_servers_of_a_varied_run_differ() -> None:
     assert any(len({str(s.settings) for s in v.servers.values()}) > 1 for v in configs)
     assert any(s.starts_at > 0 for v in configs for s in v.servers.values())
     lacking = {name for v in configs for s in v.servers.values() for name in s.without}
-    # The express lane goes with any of them.
+    # The fast path goes with any of them.
     assert lacking == set(STACK) - {*INDISPENSABLE, *LIVELY, "express"}
 
 

@@ -1,5 +1,7 @@
-"""The express lane leaves what the strategies would: the same state, save, messages and timers."""
+"""The fast path leaves what the strategies would: the same state, save, messages and timers."""
 
+import inspect
+import re
 from collections import Counter, deque
 from collections.abc import Callable
 from copy import copy
@@ -25,13 +27,14 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.runtime.driver import Driver
 from multipaxos.speed.express import Express
+from multipaxos.speed.hooks import SpeedHooks
 from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
 Ts = TypeVarTuple("Ts")
 
 OWN = {"_covers_server", "_number", "_complete", "_in_flight", "_foreseen", "save_decides"}
-OWN |= {"_is_uncounted", "_reply", "take_outbox", "roles"}
-"""What the twin lacks: the lane's state, and what this test and the audit have replaced."""
+OWN |= {"_is_uncounted", "_reply", "_takes_more_steps", "take_outbox", "roles"}
+"""What the twin lacks: the fast path's state, and what this test and the audit have replaced."""
 CACHED = {"_durable", "_keys_by_link", "rng", "outbox"}
 """What may differ between events, and shows in what comes of them."""
 PARTS = (PaxosInstance, IncomingSnapshot, OutgoingSnapshot)
@@ -39,13 +42,13 @@ MUTABLE = (dict, set, list, deque, Random, Outbox)
 
 
 def twin_of(replica: BaseReplicatedValue) -> BaseReplicatedValue:
-    """Return a server in the same state, without the express lane."""
+    """Return a server in the same state, without the fast path."""
     server: type = type(replica)
-    twin = object.__new__(class_without_lane(server))
+    twin = object.__new__(class_without_express(server))
     vars(twin).update(copied(replica))
     twin.paxos.__class__ = twin.roles  # The audit knows only which link the original is at.
     if vars(replica).get("_number") and vars(replica)["_is_uncounted"]:
-        # The lane counts a follower's own vote only when it steps aside.
+        # The fast path counts a follower's own vote only when it steps aside.
         number, link = twin.paxos.state.accepted_id, twin.paxos.state.accepted_value
         twin.paxos.receive_accepted(Accepted(acceptor=twin.uid, proposal_id=number, value=link))
     return twin
@@ -68,7 +71,7 @@ def copied(thing: object) -> dict[str, Any]:
 
 
 @cache
-def class_without_lane(server: type[BaseReplicatedValue]) -> type[BaseReplicatedValue]:
+def class_without_express(server: type[BaseReplicatedValue]) -> type[BaseReplicatedValue]:
     """Return *server* with all its strategies but one, and with what a run has changed."""
     names = [name for name in names_in(server) if name != "express"]
     changed = {
@@ -96,7 +99,7 @@ def without_machines(outbox: Outbox) -> Outbox:
         else change
         for change in outbox.changes
     ]
-    # The lane casts its own vote at once, the strategies last: a grant may come in between.
+    # The fast path casts its own vote at once, the strategies last: a grant may come between.
     events = sorted(outbox.events, key=lambda event: event.kind is EventKind.LEASE_BEGAN)
     return replace(outbox, changes=changes, timers={}, events=tuple(events))
 
@@ -152,9 +155,9 @@ class TwinDriver(Driver):
 
         assert self.timers_changed(outbox) == self.timers_changed(expected)
         assert without_machines(outbox) == without_machines(expected)
-        # The lane does not check again whether it is steady, so each of its steps must keep it so.
-        lane: Any = self.replica
-        assert lane._number == lane._steady_number()  # noqa: SLF001
+        # Nothing checks again whether the fast path is open, so each step must keep it so.
+        express: Any = self.replica
+        assert express._number == express._open_number()  # noqa: SLF001
         # The next event finds both with the same objects: somebody may ask for identity.
         twin, self.twin = self.twin, twin_of(self.replica)
         knows, should = vars(self.twin), vars(twin)
@@ -187,8 +190,8 @@ def test_the_fast_path_behaves_like_the_strategies(plan: RunPlan) -> None:
     assert TwinDriver.taken["receive, short"] > (0 if plan.faults == "cruel" else 20)
 
 
-def test_a_steady_master_counts_votes_in_the_lane() -> None:
-    """The strategies would do the same, so nothing but the speed shows if the lane is closed."""
+def test_a_steady_master_counts_votes_on_the_fast_path() -> None:
+    """The strategies would do the same, so only the speed shows if the fast path is closed."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
     cluster.submit(master, ("SET", "x"))
@@ -202,7 +205,7 @@ def test_a_steady_master_counts_votes_in_the_lane() -> None:
 
 
 def test_a_late_vote_costs_a_steady_master_no_work() -> None:
-    """With three servers, each link has one. The lane ends that event without the strategies."""
+    """With three servers, each link has one. That event ends without the strategies."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
     replica, peer = cluster.servers[master].replica, others(cluster, master)[0]
@@ -221,7 +224,7 @@ def test_a_late_vote_costs_a_steady_master_no_work() -> None:
     assert replica.take_outbox() == Outbox()
 
 
-def test_a_write_at_a_follower_stays_in_the_lane() -> None:
+def test_a_write_at_a_follower_stays_on_the_fast_path() -> None:
     """It is forwarded, proposed, voted for, counted and announced without the strategies."""
     cluster, master = running_with_master()
     cluster.run_for(0.2)  # By then the election is saved everywhere.
@@ -237,7 +240,7 @@ def test_a_write_at_a_follower_stays_in_the_lane() -> None:
 
 
 @pytest.mark.parametrize("number, has_proposed", [(2, True), (1, False)])
-def test_the_lane_counts_only_votes_for_the_link_in_flight(
+def test_the_fast_path_counts_only_votes_for_the_link_in_flight(
     number: int, *, has_proposed: bool
 ) -> None:
     """A vote under another number, or for a link that it has not proposed, decides nothing."""
@@ -254,7 +257,7 @@ def test_the_lane_counts_only_votes_for_the_link_in_flight(
     assert replica.take_outbox().learned == ()
 
 
-def test_the_lane_refuses_a_write_when_the_queue_is_full() -> None:
+def test_the_fast_path_refuses_a_write_when_the_queue_is_full() -> None:
     """The strategies take the requests one by one."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
@@ -267,7 +270,7 @@ def test_the_lane_refuses_a_write_when_the_queue_is_full() -> None:
     assert [(one.request_id.client, type(one.outcome)) for one in outcomes] == [("y", Refused)]
 
 
-def test_a_follower_in_the_lane_answers_a_retry_without_forwarding_it() -> None:
+def test_a_follower_on_the_fast_path_answers_a_retry_without_forwarding_it() -> None:
     """It knows the outcome."""
     cluster, master = running_with_master()
     cluster.run_for(0.2)
@@ -285,7 +288,7 @@ def test_a_follower_in_the_lane_answers_a_retry_without_forwarding_it() -> None:
 
 
 def test_an_idle_master_proposes_a_change_of_rules_at_once() -> None:
-    """The lane leaves it to the strategies, which must not wait for another event."""
+    """The fast path leaves it to the strategies, which must not wait for another event."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
     replica = cluster.servers[master].replica
@@ -309,8 +312,8 @@ def test_an_untraced_master_records_only_what_metrics_count(*, is_counted: bool)
 
     replica.propose_updates([(asked, ("SET", "x"), None)])
     proposed = replica.take_outbox()
-    assert proposed.early is not None
-    request = proposed.early.send[0]
+    assert proposed.before_save is not None
+    request = proposed.before_save.send[0]
     assert isinstance(request.message, Accept)
     vote = Accepted(acceptor=request.receiver, proposal_id=request.message.proposal_id, value=None)
     replica.receive(
@@ -331,9 +334,9 @@ def test_a_follower_learns_its_value_only_if_its_number_won(*, is_rivals: bool) 
     cluster.run_for(0.1)
     leading = cluster.servers[master].replica
     leading.propose_updates([(RequestID("client", 1), ("SET", "x"), None)])
-    early = leading.take_outbox().early
-    assert early is not None
-    request = early.send[0]
+    sent = leading.take_outbox().before_save
+    assert sent is not None
+    request = sent.send[0]
     follower = cluster.servers[request.receiver].replica
     follower.receive(request)
     follower.take_outbox()
@@ -360,6 +363,19 @@ def test_the_fast_path_is_dropped_with_any_strategy_it_covers(name: str) -> None
         assert "express" not in strategy_names(master=True, without=(name,))
 
 
+@pytest.mark.parametrize("strategy", Express.__bases__, ids=lambda mixin: mixin.strategy.name)
+def test_the_fast_path_uses_nothing_private_of_another_strategy(strategy: type) -> None:
+    """A strategy says by ``is_steady`` when the fast path is closed, and keeps its own state."""
+
+    def private_names(*layers: type) -> set[str]:
+        sources = "".join(map(inspect.getsource, layers))
+        return set(re.findall(r"(?:self\.|def )(_[a-z]\w*)", sources))
+
+    shared = private_names(*SpeedHooks.__mro__[:-1])
+
+    assert private_names(Express) & private_names(strategy) <= shared
+
+
 class Meddling(BaseReplicatedValue):
     """A user's strategy, which could do anything before it passes a message on."""
 
@@ -368,8 +384,8 @@ class Meddling(BaseReplicatedValue):
         super().receive(envelope)
 
 
-def test_the_lane_stays_closed_beside_a_strategy_that_extends_one_of_its_events() -> None:
-    """The lane relies on what it found after the last event."""
+def test_the_fast_path_stays_closed_beside_a_strategy_that_extends_one_of_its_events() -> None:
+    """The fast path relies on what it found after the last event."""
     server = type("Server", (Meddling, compose(strategy_names(master=True))), {})
     cluster = SimulatedCluster(founded=True, replica_class=server)
     cluster.start()

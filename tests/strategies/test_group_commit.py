@@ -57,10 +57,10 @@ def accepted(uid: str, link: Link, number: ProposalID = LOWEST_B) -> Accepted:
     return Accepted(acceptor=uid, proposal_id=number, value=link)
 
 
-def early(outbox: Outbox) -> Outbox:
+def before_save(outbox: Outbox) -> Outbox:
     """Return what leaves *outbox* before the save."""
-    assert outbox.early is not None
-    return outbox.early
+    assert outbox.before_save is not None
+    return outbox.before_save
 
 
 # ---------------------------------------------------------------------------------- decided links
@@ -86,7 +86,7 @@ def test_a_decided_link_is_saved_with_the_next_vote() -> None:
     assert outbox.save.state == hand.state
     assert outbox.save.state.instance == 3
     assert outbox.save.decided == (DecidedLink(number=1, link=X), DecidedLink(number=2, link=Y))
-    assert outbox.early is None
+    assert outbox.before_save is None
 
 
 def test_without_a_vote_a_decided_link_is_saved_after_settle_seconds() -> None:
@@ -172,7 +172,7 @@ def test_a_vote_leaves_after_its_save(message: Prepare | Accept, reply: type) ->
     """SavedBeforeSent: after a crash the server would not know what it has promised."""
     outbox = server().receive(message)
 
-    assert outbox.early is None
+    assert outbox.before_save is None
     assert outbox.save is not None
     assert sent(outbox, reply) != []
 
@@ -181,7 +181,7 @@ def test_a_proposer_saves_its_promise_before_it_sends_prepare() -> None:
     """Its number is what a later life counts on from."""
     outbox = server().write("x")
 
-    assert outbox.early is None
+    assert outbox.before_save is None
     assert outbox.save is not None
     assert outbox.save.state.acceptor.promised_id == A2
     assert sent(outbox, Prepare) != []
@@ -212,7 +212,7 @@ def test_other_durable_changes_are_saved_at_once() -> None:
     assert outbox.save.state.votes_from == 2
 
 
-# ------------------------------------------------------------------------------- what leaves early
+# ------------------------------------------------------------------------- what overtakes the save
 
 
 def test_an_accept_overtakes_the_save_of_its_proposers_own_acceptance() -> None:
@@ -222,7 +222,7 @@ def test_an_accept_overtakes_the_save_of_its_proposers_own_acceptance() -> None:
 
     outbox = hand.receive(promise())
 
-    assert [type(envelope.message) for envelope in early(outbox).send] == [Accept, Accept]
+    assert [type(envelope.message) for envelope in before_save(outbox).send] == [Accept, Accept]
     assert outbox.save is not None
     assert outbox.save.state.acceptor.accepted_id == A2
     assert {type(envelope.message) for envelope in outbox.send} == {Accepted}
@@ -246,7 +246,7 @@ def test_an_accept_waits_until_its_number_is_durably_promised() -> None:
 
     outbox = hand.timeout(Timer.TAKEOVER)
 
-    assert outbox.early is None
+    assert outbox.before_save is None
     assert [message for _, message in sent(outbox, Accept)] == [Accept(proposal_id=A2, value=X)] * 2
 
 
@@ -260,7 +260,7 @@ def test_a_masters_accept_overtakes_the_save_although_nothing_was_promised() -> 
 
     outbox = hand.write("x")
 
-    assert [envelope.message for envelope in early(outbox).send] == [
+    assert [envelope.message for envelope in before_save(outbox).send] == [
         Accept(proposal_id=A1, value=link_of(write("x", since=2)))
     ] * 2
     assert outbox.save is not None
@@ -276,13 +276,13 @@ def test_a_client_is_answered_before_the_save_of_the_next_link() -> None:
     outbox = hand.receive(accepted("B", link_of(write("x")), A2))
 
     assert outbox.save is not None
-    assert early(outbox).answers == (
+    assert before_save(outbox).answers == (
         Answer(request_id=request(), outcome=Chosen(link=1, result=True)),
     )
     assert outbox.answers == ()
 
 
-def test_without_a_save_nothing_is_sent_early() -> None:
+def test_without_a_save_there_is_nothing_to_overtake() -> None:
     """The parts of an outbox say what waits for the save, and there is none."""
     hand = server()
     hand.write("x")
@@ -290,7 +290,7 @@ def test_without_a_save_nothing_is_sent_early() -> None:
 
     outbox = hand.receive(accepted("B", link_of(write("x")), A2))
 
-    assert (outbox.save, outbox.early) == (None, None)
+    assert (outbox.save, outbox.before_save) == (None, None)
     assert len(outbox.answers) == 1
 
 
@@ -310,7 +310,7 @@ def test_messages_that_depend_on_the_own_vote_wait_for_its_save() -> None:
     hand, outbox = deciding_with_its_own_vote()
 
     assert hand.value.instance == 2
-    assert outbox.early is None
+    assert outbox.before_save is None
     assert outbox.save is not None
     assert outbox.save.state.instance == 2
     assert sent(outbox, Accepted) != []
@@ -324,18 +324,18 @@ def test_an_answer_that_follows_from_the_own_vote_waits_for_its_save() -> None:
 
     outbox = hand.receive(Accept(proposal_id=B3, value=X))
 
-    assert outbox.early is None
+    assert outbox.before_save is None
     assert [answer.request_id for answer in outbox.answers] == [request(1, "x")]
 
 
-def test_early_sending_resumes_after_the_deciding_vote_is_saved() -> None:
+def test_overtaking_resumes_after_the_deciding_vote_is_saved() -> None:
     """What was at stake is on the disk."""
     hand, _ = deciding_with_its_own_vote()
     number = hand.value.paxos.proposal_id
 
     outbox = hand.receive(promise(number=number))
 
-    assert [type(envelope.message) for envelope in early(outbox).send] == [Accept, Accept]
+    assert [type(envelope.message) for envelope in before_save(outbox).send] == [Accept, Accept]
 
 
 def test_a_link_that_the_own_vote_decides_is_saved_at_once() -> None:

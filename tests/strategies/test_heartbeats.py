@@ -369,7 +369,7 @@ def test_a_recording_of_a_dead_master_holds_up_no_election(
 
 @pytest.mark.uncounted
 def test_under_load_no_link_renews_the_lease() -> None:
-    """So no write waits behind one, and the master stays on the express lane."""
+    """So no write waits behind one, and the master stays on the fast path."""
     cluster, uid = running_with_master()
     bid = cluster.servers[uid].replica.snapshot.master
 

@@ -27,7 +27,7 @@ def held_by(name: str) -> str:
 
 
 class PromptTwinDriver(TwinDriver):
-    """Compares the express lane with a twin, but holds no message back."""
+    """Compares the fast path with a twin, but holds no message back."""
 
     def __init__(self, *arguments: Any, **ports: Any) -> None:
         super().__init__(*arguments, **ports)
@@ -79,7 +79,7 @@ class Contest:
     params=[MASTER, strategy_names(master=True, without=["express"])], ids=["express", "slow"]
 )
 def contest(request: pytest.FixtureRequest) -> Contest:
-    """Return a contest with the express lane, which is compared with a twin, or without it."""
+    """Return a contest with the fast path, which is compared with a twin, or without it."""
     return Contest(request.param)
 
 
@@ -174,7 +174,7 @@ def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(contest: Contest)
 def test_random_runs_in_which_every_write_lingers_keep_all_invariants(
     seed: int, faults: str
 ) -> None:
-    """Progress is one of them. The express lane does as the strategies do."""
+    """Progress is one of them. The fast path does as the strategies do."""
     plan = RunPlan(
         seed=seed, faults=faults, master=True, state=PATIENT, seconds=4, rate=30, traced=True
     )

@@ -81,7 +81,7 @@ def test_an_early_vote_is_saved_before_it_is_sent_and_promises_nothing_yet() -> 
 
     first, again = hand.receive(Y_AFTER_X), hand.receive(Y_AFTER_X)
 
-    assert first.early is None
+    assert first.before_save is None
     assert first.save is not None
     assert (first.save.state.early_votes, first.save.state.acceptor) == ((VOTE,), AcceptorState())
     assert sent(first) == sent(again) == [("B", AcceptedEarly(link=2, tag="y"))]

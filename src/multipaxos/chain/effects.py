@@ -151,7 +151,7 @@ class Outbox:
     """
     The effects of one event, gathered while it lasts.
 
-    - *early*: the effects that need not wait for the save.
+    - *before_save*: the effects that overtake the save.
     - *is_save_long*: true if the save has a large snapshot that another server has sent.
     - *timers*: the seconds of each, from the start of the event; None cancels it.
     - *learned*: the links that were applied, even if they changed nothing.
@@ -159,7 +159,7 @@ class Outbox:
     - *warning*: a message for the operator. *halt*: the reason why the server must stop.
     """
 
-    early: "Outbox | None" = None
+    before_save: "Outbox | None" = None
     save: Save | None = None
     is_save_long: bool = False
     events: tuple[Event, ...] = ()

@@ -134,6 +134,16 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, ScriptEvaluat
         outbox, self.outbox = self.outbox, Outbox()
         return outbox
 
+    def is_steady(self) -> bool:
+        """
+        Tell whether a link of ordinary updates would need no special handling here.
+
+        This server must vote, on a chain that names its members. A strategy that handles such a
+        link differently in some state returns False in that state, to close the fast path.
+        """
+        votes = self.is_member and self.instance >= self.votes_from
+        return votes and self.snapshot.charter is not None
+
     def work_ahead(self) -> None:
         """Use the pause after a save, without any effect that others could see."""
 

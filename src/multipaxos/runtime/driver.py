@@ -90,11 +90,11 @@ class Driver:
     Runs one server's protocol object on its ports.
 
     State: each running timer's deadline; *is_starting*, true while the protocol waits for the
-    alarm; *is_saving*, true during a save and its early effects; *halted*, true once it neither
-    handles nor causes events; and *halted_for_good*, true if the protocol asked for the halt, so
-    that a restart would not help.
+    alarm; *is_saving*, true during a save and the effects that overtake it; *halted*, true once it
+    neither handles nor causes events; and *halted_for_good*, true if the protocol asked for the
+    halt, so that a restart would not help.
     Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
-    protocol marks as early.
+    protocol has put into *before_save*.
 
     While the disk is slow, and after a large catch-up, a *worker* saves in the background. The
     protocol still sees one event after the other, each with all its effects, because new events
@@ -265,11 +265,11 @@ class Driver:
                 self.replica.work_ahead()
 
     def _save(self, outbox: Outbox, save: Save) -> bool:
-        """Perform the early effects, then *save*; return whether both completed."""
+        """Perform the effects that overtake *save*, then save; return whether both completed."""
         self.is_saving = True
-        if outbox.early is not None:
-            self._send(outbox.early.send)
-            for answer in outbox.early.answers:
+        if outbox.before_save is not None:
+            self._send(outbox.before_save.send)
+            for answer in outbox.before_save.answers:
                 self._answer(answer)
         if self.halted:
             return False  # An answer's callback stopped the server.

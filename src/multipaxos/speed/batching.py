@@ -65,9 +65,9 @@ class Batching(SpeedHooks):
         link = super().next_link()
         if not isinstance(link, Updates):
             return link
-        if self._lingers():
+        if self.updates_linger():
             return None
-        batch = self._first_that_fit(self.waiting_updates())
+        batch = self.next_batch(self.waiting_updates())
         return replace(link, updates=batch) if len(self.queue) > len(link.updates) else link
 
     @override
@@ -83,7 +83,7 @@ class Batching(SpeedHooks):
         self._is_lingering, self._has_lingered = False, bool(self.queue)
         self.propose_next()
 
-    def _lingers(self) -> bool:
+    def updates_linger(self) -> bool:
         """Tell whether the queued updates get no link yet, and start or stop the timer for that."""
         lingers = (
             all(map(self._can_wait, self.queue.values()))
@@ -102,7 +102,7 @@ class Batching(SpeedHooks):
     def _can_wait(self, update: Update) -> bool:
         return self.machine.can_wait(self.snapshot.value, update.command)
 
-    def _first_that_fit(self, updates: Iterable[Update]) -> tuple[Update, ...]:
+    def next_batch(self, updates: Iterable[Update]) -> tuple[Update, ...]:
         """Return the updates of the next link, and remember its size."""
         batch, characters, characters_max = [], 0, self._batch_characters_max()
         for update in updates:

@@ -41,6 +41,12 @@ class DistinguishedLearner(SpeedHooks):
         self._untold: tuple[PeerID, ...] = ()
 
     @override
+    def is_steady(self) -> bool:
+        """Also require that a server which is no longer the master owes no announcement."""
+        owes = (self._origins or self._untold) and self.master != self.uid
+        return not owes and super().is_steady()
+
+    @override
     def tell_acceptance(self, accepted: Accepted) -> None:
         """Tell the proposer, this server, and plain servers; super() tells all."""
         if self.speaks_plainly(accepted.proposal_id.uid):
@@ -90,6 +96,11 @@ class DistinguishedLearner(SpeedHooks):
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         super().take_update(update, origin=origin)
         if origin != self.uid and update.request_id in self.queue:
+            self.note_origin((update,), origin)
+
+    def note_origin(self, updates: Iterable[Update], origin: PeerID) -> None:
+        """Note that clients of the server *origin* wait for *updates*."""
+        for update in updates:
             self._origins[update.request_id] = origin
 
     @override
@@ -105,13 +116,13 @@ class DistinguishedLearner(SpeedHooks):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         self.decided_by, self._resolved_by = self._resolved_by, None
-        self._stop_waiting()
+        self.cancel_announcement()
         super().advance_instance(instance, snapshot, learned=learned)
         self._forget_origins()
 
     @override
     def send_accept(self, accept: Accept) -> None:
-        self._stop_waiting()
+        self.cancel_announcement()
         super().send_accept(accept)
 
     def timeout_tell(self) -> None:
@@ -133,6 +144,15 @@ class DistinguishedLearner(SpeedHooks):
         if self._origins:
             self._origins = {key: uid for key, uid in self._origins.items() if key in self.queue}
 
+    def announce_own(self, link: Link) -> bool:
+        """Announce this server's *link*, which it has applied; return whether a client waited."""
+        waiting: Collection[PeerID] = ()
+        if self._origins:
+            waiting = self._servers_waiting_for(link)
+            self._forget_origins()
+        self._announce(link, waiting)
+        return bool(waiting)
+
     def _announce(self, link: Link, waiting: Collection[PeerID]) -> None:
         """Tell the *waiting* servers of *link* now, and the rest soon, unless an Accept did."""
         if self.paxos.asked_to_accept:
@@ -152,7 +172,8 @@ class DistinguishedLearner(SpeedHooks):
             if not self.speaks_plainly(uid):
                 self.send(uid, Sync(votes_from=self.votes_from))
 
-    def _stop_waiting(self) -> None:
+    def cancel_announcement(self) -> None:
+        """Leave the news of the last decision to the message that is about to be sent."""
         if self._untold:
             self._untold = ()
             self.cancel_timer(Timer.TELL)

@@ -40,6 +40,10 @@ class PlainFallback(SpeedHooks):
         super().take_hint(envelope)
 
     @override
+    def is_steady(self) -> bool:
+        return not self._plain and super().is_steady()
+
+    @override
     def charter_changed(self) -> None:
         self._plain.intersection_update(self.voters)
         super().charter_changed()

@@ -1,14 +1,11 @@
 """
-The express lane: a straight-line fast path for what a busy cluster does nearly all the time.
+Express: a straight-line fast path for what a busy cluster does nearly all the time.
 
 Updates reach the master, it proposes them, the others vote, and all learn the link. Through the
 strategies each of these steps takes a hundred calls and more, most of which find that there is
-nothing to do. So the lane checks once, after each event of the strategies, whether the server is
-*steady*. Its own steps keep it so, and need to look only at their message.
+nothing to do. A step here calls only those that have something to do.
 
-A step leaves the same state, and the same effects, as the strategies would.
-tests/strategies/test_express.py shows that by feeding the same events to servers with and without
-this file.
+Start at :meth:`Express._may_take_fast_path`, which says when that is enough.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -100,7 +97,8 @@ class Express(
 
     State:
 
-    - *_number*: the master's proposal number while this server is steady; otherwise None.
+    - *_number*: the master's proposal number while the fast path is open; otherwise None.
+    - *_takes_more_steps*: false once this event has cast a vote, or announced a decision.
     - *_complete*: what completes the outbox of this event; None if the strategies do that.
     - *_foreseen*: an instance's roles, the link that they accepted, and what that link would do.
     - *_reply*: a follower's vote, which is the same for each link of one master.
@@ -117,6 +115,7 @@ class Express(
         server: type = type(self)
         self._covers_server = _is_covered(server)
         self._number: ProposalID | None = None
+        self._takes_more_steps = True
         self._complete: Callable[[], None] | None = None
         self._foreseen: tuple[PaxosInstance | None, Link | None, Any] = _UNFORESEEN
         self._reply: Accepted | None = None
@@ -125,10 +124,60 @@ class Express(
 
     # -- recognizing the common case ---------------------------------------------------------------
 
-    def _steady_number(self) -> ProposalID | None:
-        """Return the master's number if this server is steady: at rest, or in a routine link."""
+    def _may_take_fast_path(self, envelope: Envelope | None) -> bool:
+        """
+        Tell whether *envelope* may take the fast path; None stands for requests of local clients.
+
+        It may if three conditions hold, and together they are enough:
+
+        1. The path is open (:meth:`_open_number`). No strategy is in a state that it treats
+           specially, and this instance has seen nothing but the master's round for ordinary
+           updates. So nothing is refused, and the hooks that a step leaves out would do nothing.
+           Each step keeps that true. After anything else, the strategies are asked again.
+        2. This event has cast no vote. So all of this server's votes are on its disk, and whatever
+           a step decides, answers or sends before the save survives a crash (SavedBeforeSent).
+        3. The message is the next one of that round, in this chain and under the master's number.
+           A number stands for one value, so the link that it decides is the one accepted here
+           (ResolvedMeansChosen). A vote on a closed link changes nothing, so it may come any time.
+
+        tests/strategies/test_express.py gives each event of random runs to a twin without this
+        file, and compares their effects and their whole states.
+        """
+        number = self._number
+        if envelope is None:
+            return number is not None and self._takes_more_steps
+        if number is None or envelope.chain_id != self.chain_id:
+            return False
+        message, ahead = envelope.message, envelope.instance - self.instance
+        if type(message) is Accepted:
+            return message.value is None and (
+                ahead < 0
+                or (
+                    self._takes_more_steps
+                    and self.driving
+                    and not ahead
+                    and message.proposal_id == number
+                )
+            )
+        if type(message) is Forward:
+            is_next = number.uid == self.uid and ahead <= 0 and keep_charter(message.updates)
+            return is_next and self._takes_more_steps and self._are_new_writes(message.updates)
+        voted = self.paxos.state.accepted_id
+        decides = ahead == 1 and envelope.decided_by == voted == number
+        if type(message) is Accept:
+            is_next = (
+                (decides or (not ahead and voted == LOWEST))
+                and message.proposal_id == number
+                and _is_routine(message.value)
+            )
+        else:
+            is_next = decides and type(message) is Sync and message.digest is None
+        return is_next and self._takes_more_steps and number.uid != self.uid
+
+    def _open_number(self) -> ProposalID | None:
+        """Return the master's number if this server is steady, and at rest or in a routine link."""
         master, paxos = self.master, self.paxos
-        if master is None or self.window or self.early_votes or not self._is_untroubled():
+        if master is None or self.window or self.early_votes or not self.is_steady():
             return None
         number, has_voted = ProposalID(MASTERS_NUMBER, master), not self.is_untouched
         if master == self.uid:
@@ -139,28 +188,13 @@ class Express(
                 and (self.driving, paxos.proposal_id) in ((False, LOWEST), (True, number))
             )
         else:
-            has_led = self._origins or self._untold
-            is_routine = self.respected and paxos.wish is None and not has_led
+            is_routine = self.respected and paxos.wish is None
         return number if is_routine and (not has_voted or self._has_saved_vote(number)) else None
 
-    def _is_untroubled(self) -> bool:
-        """Return whether this server votes, is up to date, and is handling only updates."""
-        return (
-            self._covers_server
-            # It votes, and one vote decides nothing.
-            and self.is_member
-            and self.instance >= self.votes_from
-            and self.quorums.accept_size > 1
-            # The chain names its members, and all of them take shortcuts, as far as is known.
-            and self.snapshot.charter is not None
-            and not self._plain
-            # It waits for no help, gives none, and has no doubts about its chain.
-            and not (self.asked or self._relays or self.rivals)
-            and not (self._alone_at or self._is_checking_chain or self._rescued)
-            # What was saved holds all its votes, and a decided link need not be saved at once.
-            and not (self.has_unsaved_vote or self._wait_is_over)
-            and self.decided_links_max > 0
-        )
+    @override
+    def is_steady(self) -> bool:
+        """Also require that all strategies are known here, and that one vote decides nothing."""
+        return self._covers_server and self.quorums.accept_size > 1 and super().is_steady()
 
     def _holds_lease(self) -> bool:
         return self.in_office and self.lease is not None and not self.is_handing_over
@@ -176,10 +210,25 @@ class Express(
             and saved.acceptor is state
         )
 
+    def _are_new_writes(self, updates: Sequence[Update]) -> bool:
+        """Tell whether *updates* are writes that no link holds, and the queue has room."""
+        snapshot = self.snapshot
+        for update in updates:
+            if (
+                self.machine.is_read(update.command)
+                or not self.fits_link(update)
+                or outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
+            ):
+                return False
+        return len(self.queue) + len(updates) <= self.queue_max
+
     def _step_aside(self) -> None:
-        """Leave the rest of this event to the strategies."""
+        """Close the fast path: the strategies handle the rest of this event, and order its save."""
         self._number = self._complete = self._reply = None
         self._count_own_vote()
+        outbox = self.outbox
+        if outbox.before_save is not None:
+            outbox.send, outbox.before_save = outbox.before_save.send + outbox.send, None
 
     def _count_own_vote(self) -> None:
         if self._is_uncounted:
@@ -192,73 +241,60 @@ class Express(
     @override
     def propose_updates(self, requests: Iterable[Request]) -> None:
         """Take *requests*, then propose what is due, or forward them to the master."""
-        number = self._number
-        if number is None:
+        if not self._may_take_fast_path(None):
+            self._step_aside()
             super().propose_updates(requests)
             return
-        updates, is_master = self._updates_of(requests), number.uid == self.uid
+        assert self._number is not None
+        updates, master = self._updates_of(requests), self._number.uid
         self._complete = _do_nothing
-        if not (is_master and self._queue_writes(updates)):
+        if master != self.uid:
             for update in updates:
                 self.take_update(update, origin=self.uid)
-        if is_master:
-            self._propose_if_due(number)
-        elif self._to_be_forwarded:
-            self._send_to_leader(number.uid, self._take_new())
+            self.forward_new(master)
+            return
+        are_new = self._are_new_writes(updates)
+        for update in updates:
+            if are_new:
+                self.queue[update.request_id] = update
+            else:
+                self.take_update(update, origin=self.uid)
+        self._propose_if_due()
 
     @override
     def receive(self, envelope: Envelope) -> None:
-        """Take a step in the lane if *envelope* is routine; otherwise call super()."""
-        number = self._number
-        if number and envelope.chain_id == self.chain_id:
-            self._complete = self._complete or _do_nothing
-            take = self._take_as_master if number.uid == self.uid else self._take_as_follower
-            if take(envelope, number):
-                return
-        self._step_aside()
-        super().receive(envelope)
-
-    def _take_as_master(self, envelope: Envelope, number: ProposalID) -> bool:
-        """Count a vote, or take forwarded writes; return false for anything else."""
+        """Take a step of the fast path if *envelope* may; otherwise call super()."""
+        if not self._may_take_fast_path(envelope):
+            self._step_aside()
+            super().receive(envelope)
+            return
         message = envelope.message
-        if type(message) is Accepted and message.value is None:
-            if envelope.instance < self.instance:
-                return True  # The link was decided without this vote.
-            is_current = envelope.instance == self.instance and message.proposal_id == number
-            # If this event has sent the link, the master's own vote is not saved yet.
-            if is_current and self.driving and not self.outbox.send:
-                self._count(message)
-                return True
-        elif type(message) is Forward and not self.outbox.send and keep_charter(message.updates):
-            if not self._queue_writes(message.updates):
-                return False
-            for update in message.updates:
-                self._origins[update.request_id] = envelope.sender
-            self._propose_if_due(number)
-            return True
-        return False
-
-    def _take_as_follower(self, envelope: Envelope, number: ProposalID) -> bool:
-        """Learn the link in flight, or vote for the next, or both; return false if neither."""
-        if self.outbox.send:
-            return False  # It has voted in this event, and that vote is not saved yet.
-        message, voted = envelope.message, self.paxos.state.accepted_id
-        ahead = envelope.instance - self.instance
-        learns = ahead == 1 and envelope.decided_by == voted == number
-        if type(message) is Accept and message.proposal_id == number and _is_routine(message.value):
-            if not learns and (ahead or voted != LOWEST):
-                return False
+        if type(message) is Accept:
             self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
-            if learns:
-                self._learn(number, first_seen_at=self._accepted_at)
+            if envelope.instance > self.instance:
+                self._learn(message.proposal_id)
             self._vote(message)
-            return True
-        if learns and type(message) is Sync and message.digest is None:
+            return
+        self._complete = self._complete or _do_nothing
+        if type(message) is Accepted:
+            if envelope.instance == self.instance:
+                self._count(message)
+        elif type(message) is Forward:
+            for update in message.updates:
+                self.queue[update.request_id] = update
+            self.note_origin(message.updates, envelope.sender)
+            self._propose_if_due()
+        else:
             self.cancel_timer(Timer.TAKEOVER)
-            self._learn(number, first_seen_at=self._accepted_at)
-            self._complete = self._save_later
-            return True
-        return False
+            self._learn(self.paxos.state.accepted_id)
+            self._complete = self.save_later
+
+    @override
+    def propose_next(self) -> None:
+        """Step aside first: a read on the fast path may make ``expiry`` propose a removal."""
+        if self._number:
+            self._step_aside()
+        super().propose_next()
 
     @override
     def take_outbox(self) -> Outbox:
@@ -266,10 +302,11 @@ class Express(
         if complete is None:
             self._step_aside()
             outbox = super().take_outbox()
-            self._number = self._steady_number()
+            self._number = self._open_number()
         else:
             complete()
             outbox, self.outbox = self.outbox, Outbox()
+        self._takes_more_steps = True
         return outbox
 
     @override
@@ -309,10 +346,10 @@ class Express(
         """
         machine = self.machine
         reads = {key: command for key, command in commands.items() if machine.is_read(command)}
-        if not (reads and self._holds_lease() and self._is_untroubled()):
+        if not (reads and self._holds_lease() and (self._number or self.is_steady())):
             return {}
-        now, first_end = self.snapshot.time + self._passed(), self._first_end()
-        if first_end is not None and first_end <= now:
+        now = self.time_unless_expired()
+        if now is None:
             return {}  # A link must remove that key first.
         if self.early_votes:
             ahead_of = self.last_link_ahead_of
@@ -336,48 +373,30 @@ class Express(
 
     # -- the steps ---------------------------------------------------------------------------------
 
-    def _queue_writes(self, updates: Sequence[Update]) -> bool:
-        """Queue *updates* if they are all new writes, and have room; return whether they are."""
-        snapshot = self.snapshot
-        if len(self.queue) + len(updates) > self.queue_max:
-            return False
-        for update in updates:
-            if (
-                self.machine.is_read(update.command)
-                or not self.fits_link(update)
-                or outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
-            ):
-                return False
-        for update in updates:
-            self.queue[update.request_id] = update
-        return True
-
-    def _propose_if_due(self, number: ProposalID) -> None:
-        """Do what ``propose_next`` does at a steady master."""
-        # A read may have made the strategies propose the removal of expired keys.
-        has_proposed = self._to_self or self.window
-        may_go_early = self.driving and self.has_open_window
-        queued = () if self.driving else self.queue.values()
-        if has_proposed or may_go_early or (queued and not _are_routine(queued)):
+    def _propose_if_due(self) -> None:
+        """Do what ``propose_next`` does at a steady master, unless that takes the strategies."""
+        number = self._number
+        is_routine = not self.has_open_window if self.driving else _are_routine(self.queue.values())
+        if number is None or not is_routine:
             self._step_aside()
             self.propose_next()
-        elif self.queue and not (self.driving or self._lingers()):
+        elif self.queue and not (self.driving or self.updates_linger()):
             self._propose(number)
 
     def _propose(self, number: ProposalID) -> None:
         """Ask all to accept a link with the updates that wait, and accept it."""
         assert self.is_untouched, "OneValuePerNumber: the master's number is used once"
-        passed = self._passed() if self.machine.keeps_time else 0
-        updates = self._first_that_fit(self.queue.values())
+        passed = self.time_proposal(follows_updates=False)
+        updates = self.next_batch(self.queue.values())
         tag = self.draw_tag() if self.has_open_window else ""
-        link = Updates(updates=updates, passed=passed, tag=tag)
-        self._proposed_at = self.now
+        link = Updates(updates=updates, passed=passed if self.machine.keeps_time else 0, tag=tag)
         self.driving = True
         self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
         accept = self.paxos.skip_prepare(number, link)
-        self._stop_waiting()
+        self.cancel_announcement()
+        first = self.outbox.before_save = Outbox()
         for uid in self.peers:
-            self.send(uid, accept)
+            first.send += (self.envelope_to(uid, accept),)
         self.paxos.receive_accepted(self._accept(accept))
 
     def _vote(self, message: Accept) -> None:
@@ -386,16 +405,16 @@ class Express(
         self._is_uncounted = True
         if self._reply is None:
             self._reply = Accepted(acceptor=self.uid, proposal_id=message.proposal_id, value=None)
-        self.send(message.proposal_id.uid, self._reply)
+        self.outbox.send += (self.envelope_to(message.proposal_id.uid, self._reply),)
 
     def _accept(self, accept: Accept) -> Accepted:
         """Accept a link, and have the vote saved."""
-        self._accepted_at = self.now
+        self.time_vote()
         accepted = self.paxos.receive_accept(accept)
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
         if self.is_watched and not self.is_only_counted:
             self._note_vote(accept, accepted)
-        self._complete = self._save_vote
+        self._complete, self._takes_more_steps = self._save_vote, False
         return accepted
 
     def _count(self, message: Accepted) -> None:
@@ -404,21 +423,20 @@ class Express(
         vote = Accepted(acceptor=message.acceptor, proposal_id=number, value=link)
         if self.paxos.receive_accepted(vote) is None:
             return
-        waiting = self._servers_waiting_for(link)
         if link.tag:
             self.tag_decided(link.tag)
         self.cancel_timer(Timer.RETRANSMIT)
-        self._learn(number, first_seen_at=self._proposed_at)
-        self._complete = self._save_later
-        self.driving = self._is_clients_turn = False
-        self._forget_origins()
+        self._learn(number)
+        self._complete, self.driving = self.save_later, False
+        self.end_clients_turn()
         if self.reads:
-            self._read_all()
+            self.answer_due_reads()
         if self.queue:
-            self._propose_if_due(number)
-        self._announce(link, waiting)
+            self._propose_if_due()
+        if self.announce_own(link):
+            self._takes_more_steps = False  # A later Accept would overtake the announcement.
 
-    def _learn(self, number: ProposalID, *, first_seen_at: float) -> None:
+    def _learn(self, number: ProposalID) -> None:
         """Apply the link that this server voted for, which is decided, and move on."""
         link = self.paxos.state.accepted_value
         if self.is_only_counted:
@@ -428,22 +446,20 @@ class Express(
             self._note_resolution(self.paxos.resolution or told)
         effect = self._effect_of(link)
         self._report_link(link, effect)
-        self._keep(self.unsaved_links[-1])
-        self._last_at, self.decided_by = first_seen_at, number
+        self.keep_link(self.unsaved_links[-1])
+        self.decided_by = number
         self.instance, self.snapshot = self.instance + 1, effect.snapshot
         self.paxos = self._new_paxos(NO_VOTES)
-        self._follow_ends()
+        self.follow_accepted_updates(are_own=self.driving)
         self.digests.append(self.snapshot.digest)
 
     def _save_vote(self) -> None:
-        """Complete the outbox with the save of a vote, for which only votes have to wait."""
+        """Complete the outbox with the save of a vote, which answers need not wait for."""
         outbox = self.outbox
         outbox.save, self.save_decides = ChainPosition.take_save(self), False
-        if self.driving:
-            outbox.early = Outbox(send=outbox.send, answers=outbox.answers)
-            outbox.send = outbox.answers = ()
-        elif outbox.answers:
-            outbox.early, outbox.answers = Outbox(answers=outbox.answers), ()
+        if outbox.answers:
+            outbox.before_save = outbox.before_save or Outbox()
+            outbox.before_save.answers, outbox.answers = outbox.answers, ()
 
 
 _REPLACED = tuple(vars(base)["strategy"].name for base in Express.__bases__)
@@ -467,7 +483,7 @@ def _do_nothing() -> None:
 @lru_cache
 def _is_covered(server: type) -> bool:
     """Return whether *server* has no strategy that :class:`Express` does not know."""
-    # A subclass may change the lane's private steps. Any hook could change what they rely on.
+    # A subclass may change the private steps. Any hook could change what they rely on.
     allowed = HARMLESS | {name for name in vars(Express) if name.startswith("_")}
     return all(
         name in allowed or not isinstance(method, FunctionType)

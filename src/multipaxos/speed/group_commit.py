@@ -58,6 +58,12 @@ class GroupCommit(SpeedHooks):
         self._wait_is_over = False
 
     @override
+    def is_steady(self) -> bool:
+        """Also require that all votes are saved, and that a decided link need not be."""
+        must_save = self.has_unsaved_vote or self._wait_is_over or not self.decided_links_max
+        return not must_save and super().is_steady()
+
+    @override
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:
         """Return whether only decided links are new, without super(), which never defers."""
         if (
@@ -69,10 +75,10 @@ class GroupCommit(SpeedHooks):
         ):
             self._wait_is_over = self.has_unsaved_vote = False
             return False
-        self._save_later()
+        self.save_later()
         return True
 
-    def _save_later(self) -> None:
+    def save_later(self) -> None:
         """See to it that the decided links are saved even if no vote follows."""
         if not self._is_settling:
             self._is_settling = True
@@ -80,7 +86,7 @@ class GroupCommit(SpeedHooks):
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
-        """Let an Accept leave early, without super(), which allows nothing."""
+        """Let an Accept overtake the save, without super(), which allows nothing."""
         return (
             isinstance(message, Accept)
             and not self.has_unsaved_vote
@@ -90,7 +96,7 @@ class GroupCommit(SpeedHooks):
     @override
     def answers_may_overtake_save(self) -> bool:
         """
-        Answer early unless a vote of this event helped to decide; super() never does.
+        Answer before the save unless a vote of this event helped to decide; super() never does.
 
         An answer concerns an earlier link, while the save holds votes on the current one.
         """

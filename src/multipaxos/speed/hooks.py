@@ -79,7 +79,8 @@ class SpeedHooks(BaseReplicatedValue):
             return None
         save = super().take_save()
         if save is not None and (first or answers):
-            outbox.early, outbox.send = Outbox(send=tuple(first), answers=answers), tuple(rest)
+            outbox.before_save = Outbox(send=tuple(first), answers=answers)
+            outbox.send = tuple(rest)
             outbox.answers = () if answers else outbox.answers
         return save
 

@@ -2,6 +2,8 @@
 
 from collections import deque
 from collections.abc import Iterator
+from itertools import chain
+from operator import attrgetter
 from typing import Any, ClassVar
 
 from immutables import Map
@@ -26,6 +28,8 @@ MESSAGE_CHARACTERS_MAX = 56_000
 """The size of one message, which fits a datagram, unless its first link is longer."""
 LONG_LINKS_AT_ONCE = 4
 """How many longer links share a message. With only one, a server would never gain on a master."""
+
+_command_of = attrgetter("command")
 
 
 class Replaying(SpeedHooks):
@@ -52,10 +56,11 @@ class Replaying(SpeedHooks):
 
     @override
     def learn_link(self, link: Link) -> None:
-        self._keep(DecidedLink(number=self.instance, link=link))
+        self.keep_link(DecidedLink(number=self.instance, link=link))
         super().learn_link(link)
 
-    def _keep(self, decided: DecidedLink) -> None:
+    def keep_link(self, decided: DecidedLink) -> None:
+        """Keep the newest link, and drop the oldest ones beyond the limits."""
         kept = self.kept
         kept.append(decided)
         self.kept_characters += characters_of(decided.link)
@@ -116,4 +121,5 @@ def characters_of(link: Link) -> int:
     """Estimate how many characters *link* takes in a message; its values make it long."""
     if not isinstance(link, Updates):
         return 160
-    return sum([160 + sum(map(len, update.command)) for update in link.updates])
+    words = chain.from_iterable(map(_command_of, link.updates))
+    return 160 * len(link.updates) + sum(map(len, words))

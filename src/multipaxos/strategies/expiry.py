@@ -100,8 +100,7 @@ class Expiring(BaseReplicatedValue):
         if not isinstance(link, Updates):
             return link
         follows_updates = any(isinstance(before, Updates) for before in self.links_in_flight())
-        passed = self._passed(self._proposed_at if follows_updates else None)
-        self._proposed_at = self.now
+        passed = self.time_proposal(follows_updates=follows_updates)
         # Servers of the first release, which know no charter, know no time either.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
         return replace(link, passed=passed) if knows_time else link
@@ -109,8 +108,24 @@ class Expiring(BaseReplicatedValue):
     @override
     def receive_accept(self, message: Accept) -> None:
         if message.value is not self.paxos.state.accepted_value:
-            self._accepted_at = self.now
+            self.time_vote()
         super().receive_accept(message)
+
+    def time_proposal(self, *, follows_updates: bool) -> int:
+        """Note that updates are proposed now, perhaps behind others; return the time to record."""
+        passed = self._passed(self._proposed_at if follows_updates else None)
+        self._proposed_at = self.now
+        return passed
+
+    def time_vote(self) -> None:
+        """Note that this server sees the link that it accepts for the first time."""
+        self._accepted_at = self.now
+
+    def follow_accepted_updates(self, *, are_own: bool) -> None:
+        """Count time from the accepted updates, which were just applied, and track their keys."""
+        self._last_at = self._proposed_at if are_own else self._accepted_at
+        if self.snapshot.retimed != ():
+            self._follow_ends()
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
@@ -135,6 +150,11 @@ class Expiring(BaseReplicatedValue):
         first, last = self._first_end(), super().time_to_read_at()
         now = last + self._passed()
         return now if first is None or now < first else max(last, first - 1)
+
+    def time_unless_expired(self) -> int | None:
+        """Return the current time; None if a key has expired that no link has removed yet."""
+        now = self.snapshot.time + self._passed()
+        return None if self._heap and self._is_expired_by(now) else now
 
     # -- removing keys -----------------------------------------------------------------------------
 

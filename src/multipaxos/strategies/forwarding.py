@@ -50,6 +50,10 @@ class Forwarding(BaseReplicatedValue):
         self._is_master_new = False
 
     @override
+    def is_steady(self) -> bool:
+        return not self._relays and super().is_steady()
+
+    @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         request_id = update.request_id
         is_known = request_id in self.queue
@@ -126,6 +130,11 @@ class Forwarding(BaseReplicatedValue):
         if is_late and leader not in (None, self.uid):
             self.leader_is_late(leader)
         self._forward_oldest()
+
+    def forward_new(self, leader: PeerID) -> None:
+        """Send the updates that this event has queued to *leader*, whose lease runs here."""
+        if self._to_be_forwarded:
+            self._send_to_leader(leader, self._take_new())
 
     def _take_new(self) -> list[Update]:
         new, self._to_be_forwarded = self._to_be_forwarded, []

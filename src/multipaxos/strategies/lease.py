@@ -52,6 +52,10 @@ class LeaseRespect(BaseReplicatedValue):
         super().joined()
 
     @override
+    def is_steady(self) -> bool:
+        return not self.rivals and super().is_steady()
+
+    @override
     def leave_unanswered(self, message: Prepare | Accept, refusal: Refusal) -> None:
         super().leave_unanswered(message, refusal)
         if refusal.reason is Reason.LEASE and isinstance(message, Prepare):

@@ -139,6 +139,10 @@ class MasterLease(BaseReplicatedValue):
                 self._named()
         super().instance_began(learned=learned)
 
+    def end_clients_turn(self) -> None:
+        """Let a bid go first again, since a link of updates has been decided."""
+        self._is_clients_turn = False
+
     def timeout_election(self) -> None:
         """Bid for mastership."""
         self._want()

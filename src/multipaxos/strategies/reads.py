@@ -73,7 +73,7 @@ class LocalReads(BaseReplicatedValue):
             self._requeue_reads()
         else:
             self._take_back_reads()
-            self._read_all()
+            self.answer_due_reads()
 
     @override
     def timeout(self, timer: Timer) -> None:
@@ -88,7 +88,7 @@ class LocalReads(BaseReplicatedValue):
                 self.reads[read.update.request_id, read.origin] = read.update, self.instance - 1
             self.outbox.reads = ()
 
-    def _read_all(self) -> None:
+    def answer_due_reads(self) -> None:
         """Answer all reads whose link is decided."""
         due = [key for key, (_, awaited) in self.reads.items() if awaited < self.instance]
         machine = self.machine.at(self.time_to_read_at()) if due else self.machine

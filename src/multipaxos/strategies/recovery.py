@@ -80,6 +80,10 @@ class Recovering(BaseReplicatedValue):
         return [link for link in links[1:] if isinstance(link, Updates)]
 
     @override
+    def is_steady(self) -> bool:
+        return not (self._is_checking_chain or self._rescued) and super().is_steady()
+
+    @override
     def propose_next(self) -> None:
         if self._rescued and self.paxos.wish is None:
             self.paxos.propose_value(self._rescued.pop(0))

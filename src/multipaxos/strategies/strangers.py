@@ -92,6 +92,10 @@ class MeetingStrangers(BaseReplicatedValue):
         return super().may_found_yet() and not self.listens
 
     @override
+    def is_steady(self) -> bool:
+        return not self._alone_at and super().is_steady()
+
+    @override
     def receive(self, envelope: Envelope) -> None:
         if envelope.sender in self.voters:
             self._alone_at = None

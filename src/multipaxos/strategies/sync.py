@@ -32,6 +32,10 @@ class Synchronization(BaseReplicatedValue):
         super().__init__(**arguments)
         self.asked = False
 
+    @override
+    def is_steady(self) -> bool:
+        return not self.asked and super().is_steady()
+
     # -- telling where we are ----------------------------------------------------------------------
 
     @override

@@ -176,13 +176,13 @@ def test_sentences_stand_alone(told: Callable[[str], Told]) -> None:
 
 def test_strategies_show_in_the_reasons(told: Callable[[str], Told]) -> None:
     """A proposer whose request overtakes its save, one that says less."""
-    early = told(scenario("13d_group_commit"))
+    grouped = told(scenario("13d_group_commit"))
     brief = told(scenario("13c_brevity"))
 
     assert any(
-        "while A still saves its own vote" in one for one in paragraphs(early, "free-choice")
+        "while A still saves its own vote" in one for one in paragraphs(grouped, "free-choice")
     )
-    assert any("Its Accept was sent first" in one for one in paragraphs(early, "early-send"))
+    assert any("Its Accept was sent first" in one for one in paragraphs(grouped, "early-send"))
     assert any("It leaves the value out" in one for one in paragraphs(brief, "brevity", "sent"))
     assert any("It need not count" in one for one in paragraphs(brief, "resolved-by-being-told"))
 

@@ -1,4 +1,4 @@
-"""Group commits that are wrong on purpose: they send too early, or save too late."""
+"""Group commits that are wrong on purpose: they send too soon, or save too late."""
 
 from typing_extensions import override
 
@@ -43,7 +43,7 @@ class PreparesBeforeSaving(SpeedHooks):
     """
     Asks for promises before it saves its own.
 
-    Mistake: an Accept need not wait for its proposer's save, so a Prepare is sent early too. But an
+    Mistake: an Accept need not wait for its proposer's save, so neither does a Prepare. But an
     Accept's number was saved earlier, while a Prepare's is promised in the same event. After a
     crash the server reuses its numbers, and proposes two values under one number.
 
@@ -83,12 +83,12 @@ class OvertakesTheDecidingVote(SpeedHooks):
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
-        """Send any Accept early, without super()'s check of what the save holds."""
+        """Send any Accept before the save, without super()'s check of what that holds."""
         return isinstance(message, Accept)
 
     @override
     def answers_may_overtake_save(self) -> bool:
-        """Send any answer early, without super()."""
+        """Send any answer before the save, without super()."""
         return True
 
 

@@ -30,7 +30,7 @@ SHARED = frozenset({"membership", "settings", "machine", "newest_machine", "quor
 
 IRRELEVANT = SHARED | {
     "_durable",  # a copy of what stands in other attributes, kept to compare faster
-    "_number",  # whether the express lane is open, which changes no behaviour
+    "_number",  # whether the fast path is open, which changes no behaviour
     "saved",  # what is on the disk
     "outbox",  # empty between two events
     "backoff_seconds",  # how long a timer runs: here each may fire at any moment

@@ -187,7 +187,7 @@ class CachedChecker:
         disk.state, disk.life = step.outboxes[0][0], step.losses
         check = ServerCheck(checkers, uid, disk)
         for _, outbox in step.outboxes:
-            for envelope in () if outbox.early is None else outbox.early.send:
+            for envelope in () if outbox.before_save is None else outbox.before_save.send:
                 check.sent(envelope)
             if outbox.save is not None:
                 disk.state = outbox.save.state

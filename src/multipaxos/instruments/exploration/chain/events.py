@@ -67,7 +67,7 @@ class Restart:
     The server crashes and restarts from its disk.
 
     This is one step, because being down equals receiving nothing for a while. If the crash comes
-    *during* an event, the early messages have left and nothing is saved.
+    *during* an event, only the messages that overtake the save have left.
     """
 
     during: "Interruptible | None" = None
@@ -248,10 +248,10 @@ def before_save(
     """Return the disk and the effects that leave before the first save, or None if none do."""
     for disk, outbox in outboxes:
         if outbox.save is not None:
-            return None if outbox.early is None else (disk, outbox.early)
+            return None if outbox.before_save is None else (disk, outbox.before_save)
     return None
 
 
 def parts_of(outbox: Outbox) -> tuple[Outbox, ...]:
     """Return what leaves before the save, if anything, and what leaves after it."""
-    return (outbox,) if outbox.early is None else (outbox.early, outbox)
+    return (outbox,) if outbox.before_save is None else (outbox.before_save, outbox)

@@ -162,9 +162,9 @@ class ChainReplay(StepTrace):
             if place == played.before_crash and is_restart:
                 watcher.record("crashed", {})
                 watcher.started(memory=True)
-            if outbox.early is not None:
-                self._tell_sent(watcher, outbox.early.send)
-                self._tell_answers(watcher, outbox.early.answers)
+            if outbox.before_save is not None:
+                self._tell_sent(watcher, outbox.before_save.send)
+                self._tell_answers(watcher, outbox.before_save.answers)
             if outbox.save is not None:
                 watcher.saved(outbox)
             for happening in outbox.events:

@@ -188,7 +188,7 @@ class ChainServer:
         """Return the outcome of a crash during *whole*, unless it equals a crash before it."""
         if not (self.bounds.crashes and before_save(whole.step.outboxes)):
             return ()
-        assert not isinstance(whole.event, Restart | Forget), "a start sends nothing early"
+        assert not isinstance(whole.event, Restart | Forget), "a start saves before it sends"
         interrupted = self._outcome(process, Restart(during=whole.event))
         assert interrupted is not None, "it sends no more than the whole event"
         return (interrupted,)

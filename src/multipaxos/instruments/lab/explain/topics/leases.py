@@ -98,7 +98,7 @@ RULES = (
         "expires early, no matter who proposes.",
         invariant=NOTHING_ENDS_EARLY,
         paper="Leases (Gray and Cheriton), 2",
-        function="multipaxos.strategies.expiry:Expiring.next_link",
+        function="multipaxos.strategies.expiry:Expiring.time_proposal",
         mark="passed = self._passed",
     ),
 )
