@@ -42,24 +42,18 @@ def filled() -> State:
     ],
 )
 def test_a_pop_says_what_it_waits_for_and_can_be_undone(pop: str, wait: Wait) -> None:
-    """A timeout is rounded up, or a very short one would mean for ever."""
+    """A timeout is rounded up, or a very short one would mean for ever. A move stays."""
     command, before = tuple(pop.split()), filled()
 
     taken, result = MACHINE.apply(before, command)
-    after, _ = MACHINE.apply(taken, undoing(command, result) or ())
+    undo = undoing(command, result)
+    after = taken if undo is None else MACHINE.apply(taken, undo)[0]
 
     assert wait_of(command) == wait
     first, second, third = (MACHINE.apply(one, CONTENTS)[1] for one in (before, taken, after))
-    assert first == third != second
+    assert first != second
+    assert third == (second if command[0] in ("BLMOVE", "BRPOPLPUSH") else first)
     assert undoing(command, None) is undoing(command, Failure("WRONGTYPE")) is None
-
-
-def test_a_move_is_not_undone_once_another_element_is_in_its_place() -> None:
-    """That one belongs to another worker."""
-    move: Command = ("BRPOPLPUSH", "q", "to", "0")
-    state, (result, _) = MACHINE.apply_all(filled(), [move, move])
-
-    assert MACHINE.apply(state, undoing(move, result) or ()) == (state, None)
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,7 @@ POPS = {
     "BZMPOP 0 1 q MIN COUNT 2": ("ZADD q 1 a 2.5 b", ["q", [["a", "1"], ["b", "2.5"]]]),
 }
 """Each blocking pop, with a push and what it then returns."""
+MOVES = [pop for pop in POPS if " to " in pop]
 
 
 def waiting(cluster: Cluster, uid: str, *commands: str) -> Client:
@@ -383,10 +384,30 @@ def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster, at_mas
     cluster.run(10)
 
     assert cluster.ask("LRANGE q 0 -1") == ["x"]
-    assert "LMOVE" not in cluster.applied(), "nothing had to be put back"
+    assert "BLMOVE" not in cluster.applied()
 
 
-@pytest.mark.parametrize("pop", POPS)
+@pytest.mark.parametrize("move", MOVES)
+def test_a_moved_element_stays_for_the_worker_that_resumes_it(cluster: Cluster, move: str) -> None:
+    """If its old server moved it back, a second worker would get it too."""
+    asked = cluster.followers[0]
+    cluster.ask("RPUSH q x")
+    cluster.run()
+    client = cluster.connect(asked, move)
+    cluster.run_until(lambda: is_popping(cluster, asked))
+    cluster.deaf.add(asked)
+    cluster.run()
+    leave(client)
+    resumed = cluster.ask("LRANGE to 0 -1")
+    second = waiting(cluster, cluster.master, "BLMOVE q other LEFT LEFT 0")
+
+    cluster.deaf.clear()
+    cluster.run(5)
+
+    assert (resumed, second.read(), cluster.ask("LRANGE to 0 -1")) == (["x"], [], ["x"])
+
+
+@pytest.mark.parametrize("pop", [pop for pop in POPS if pop not in MOVES])
 def test_what_was_popped_as_its_caller_left_is_put_back(cluster: Cluster, pop: str) -> None:
     """At the same end, or with the same score."""
     asked, (push, _) = cluster.followers[0], POPS[pop]
@@ -398,7 +419,7 @@ def test_what_was_popped_as_its_caller_left_is_put_back(cluster: Cluster, pop: s
     cluster.run()
 
     assert pop.split(maxsplit=1)[0] in cluster.applied()
-    assert (client.read(), contents(cluster, push), cluster.ask("EXISTS to")) == ([], before, 0)
+    assert (client.read(), contents(cluster, push)) == ([], before)
 
 
 @pytest.mark.parametrize("jumps", [False, True])

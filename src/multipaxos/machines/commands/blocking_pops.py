@@ -19,7 +19,6 @@ from multipaxos.machines.declaring.reply_shapes import ARRAY, DOUBLE, PLAIN, SCO
 from multipaxos.machines.declaring.syntax import without_limit
 from multipaxos.machines.keyspace.entries import INTEGER_MAX
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.pipelines import expect, pack_conditional
 from multipaxos.machines.state_machine import Command, FailedError, Failure, Result
 
 COMMANDS = Table()
@@ -102,21 +101,16 @@ def wait_of(command: Command) -> Wait:
 
 def undoing(command: Command, result: Any) -> Command | None:
     """
-    Return what puts back the *result* of *command*; None if it took nothing.
+    Return what puts back the *result* of *command*; None if it took nothing, or was a move.
 
-    A move is undone only while its element is where it was put.
+    A moved element is not lost, and its worker may have found it in the destination by now.
 
     >>> undoing(("BLMPOP", "0", "1", "q", "LEFT", "COUNT", "2"), ("q", ("a", "b")))
     ('LPUSH', 'q', 'b', 'a')
     """
-    if result is None or isinstance(result, Failure):
+    if result is None or isinstance(result, Failure) or command[0] in _MOVING:
         return None
     name, arguments = command[0], _arguments(command)
-    if name in _MOVING:
-        source, destination, *sides, _ = arguments
-        from_side, to_side = sides or ("RIGHT", "LEFT")
-        is_there = expect(("LINDEX", destination, "0" if to_side == "LEFT" else "-1"), result)
-        return pack_conditional([is_there], [("LMOVE", destination, source, to_side, from_side)])
     key, *taken = result
     if "Z" in name:
         pairs = [taken] if name in _SIDES else taken[0]

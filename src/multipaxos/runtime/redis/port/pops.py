@@ -4,7 +4,7 @@ Takes the pops of waiting clients through the chain, and sees to it that one who
 A pop has one request id, so it is applied once, however often it is sent. When its caller leaves,
 other servers may hold copies. So this server asks again under the same id, but for nothing. The
 chain applies whichever comes first, and answers with its result. If that is the pop, its element is
-put back.
+put back, unless it was moved to another list.
 """
 
 from collections.abc import Callable
