@@ -86,10 +86,6 @@ class Transport:
         """Take note of nothing."""
         assert enabled
 
-    def setTcpKeepAlive(self, enabled: bool) -> None:
-        """Take note of nothing."""
-        assert enabled
-
     # ruff: enable[N802]
 
     def take(self) -> bytes:
@@ -107,7 +103,7 @@ class KeptLog(list[str]):
 
     alert = note
 
-    def look_at_chain(self) -> None:
+    def look_at_chain(self, **_: object) -> None:
         """Log nothing of the chain."""
 
 

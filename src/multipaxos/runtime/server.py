@@ -11,6 +11,7 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Update
 from multipaxos.configuration.config import Address
+from multipaxos.runtime.loop.keepalive import Keepalive
 from multipaxos.runtime.monitoring.observers import Observers, together
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.operations.cautions import differences, why_exposed, why_unreachable
@@ -66,12 +67,14 @@ class Server(Node):
             on_served=metrics.served if metrics else None,
             connections_max=make_room_for(CONNECTIONS_MAX),
         )
+        self._keepalive = Keepalive(self.reactor)
         self._tcp: Any = None
         self._http = ExitStack()
 
     def listen(self) -> None:
         """Open the sockets; NotStartedError if an address cannot be listened on."""
         self.messenger.listen(self.reactor, self.options.peer_address)
+        self._keepalive.cover(self.messenger.stream_port.listening)
         port = self.port
         if self.certificate is not None:
             port = self._encrypted(port, resp.error("ERR this server takes clients with TLS only"))
@@ -141,6 +144,7 @@ class Server(Node):
         self.port.close()
         self.port.scripts.close()
         self._http.close()
+        self._keepalive.close()
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -172,11 +176,13 @@ class Server(Node):
         """Serve *factory* at *address*; return the listening port, or raise NotStartedError."""
         try:
             _, (host, port) = look_up_own(address)
-            return self.reactor.listenTCP(port, factory, backlog=BACKLOG, interface=host)
+            listening = self.reactor.listenTCP(port, factory, backlog=BACKLOG, interface=host)
         except (OSError, CannotListenError) as error:
             raise NotStartedError(
                 f"cannot listen on TCP {address}: {why_not_listening(error)}"
             ) from error
+        self._keepalive.cover(listening)
+        return listening
 
     def _await_clients(self, looks: int, then: Callable[[], None]) -> None:
         is_busy = self.port.connections or not self.replica.is_ready_to_stop

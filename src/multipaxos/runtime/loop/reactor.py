@@ -115,9 +115,6 @@ class TcpTransport(Protocol):
     def setTcpNoDelay(self, enabled: bool, /) -> object:  # noqa: FBT001
         """Send small replies at once."""
 
-    def setTcpKeepAlive(self, enabled: bool, /) -> object:  # noqa: FBT001
-        """Let the operating system detect a dead peer."""
-
     # ruff: enable[N802]
 
 

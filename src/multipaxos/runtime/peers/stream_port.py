@@ -27,8 +27,8 @@ class StreamPort(Factory):
     """
     Accepts receive-only connections from peers.
 
-    State: the open *connections*. Each buffers a partial message, so their number is limited.
-    Unknown hosts get only a few, for short messages.
+    State: Twisted's *listening* port, and the open *connections*. Each buffers a partial message,
+    so their number is limited. Unknown hosts get only a few, for short messages.
     """
 
     noisy = False
@@ -37,18 +37,18 @@ class StreamPort(Factory):
         """Pass incoming messages to *arrivals*."""
         self.arrivals = arrivals
         self.connections: set[StreamConnection] = set()
-        self._port: Any = None
+        self.listening: Any = None
         self._reactor: Reactor | None = None
 
     def listen(self, reactor: Reactor, own: SocketAddress) -> None:
         """Start listening on *own*, or raise OSError or CannotListenError."""
         host, port = own
         self._reactor = reactor
-        self._port = reactor.listenTCP(port, self, interface=host)
+        self.listening = reactor.listenTCP(port, self, interface=host)
 
     def close(self) -> None:
         """Stop listening, and close all connections."""
-        port, self._port = self._port, None
+        port, self.listening = self.listening, None
         if port is not None:
             port.stopListening()
         for connection in tuple(self.connections):

@@ -97,7 +97,6 @@ class ClientConnection(Protocol):
         """Set up the connection."""
         self.tcp = cast("TcpTransport", self.transport)
         self.tcp.setTcpNoDelay(True)
-        self.tcp.setTcpKeepAlive(True)
         self.output = Output(self.tcp, self.port.service.slices, self._long_reply_ended)
         self.subscriber = Subscriber(
             self.port.channels,

@@ -1,0 +1,89 @@
+"""A host that vanishes loses its connection within a minute; one that only pauses keeps it."""
+
+import socket
+import struct
+import sys
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+from typing_extensions import override
+
+from multipaxos.runtime.loop.keepalive import LOOK_SECONDS, Keepalive
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads Linux' state of a socket")
+
+
+class Accepted(socket.socket):
+    """A real socket, whose system may tell of *retransmissions*, *probes* and long silence."""
+
+    trouble: tuple[int, int, int] | None = None
+
+    @override
+    def getsockopt(self, *arguments: Any) -> Any:
+        found: Any = super().getsockopt(*arguments)
+        if self.trouble is None:
+            return found
+        retransmissions, probes, seconds = self.trouble
+        counts, silence = bytes([retransmissions, probes]), struct.pack("I", 1000 * seconds)
+        return found[:2] + counts + found[4:56] + silence
+
+
+@pytest.fixture
+def watched() -> Iterator[tuple[Accepted, Clock]]:
+    """Yield the server's end of a watched connection, and the clock."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()),
+        Accepted(fileno=listener.accept()[0].detach()) as accepted,
+    ):
+        clock: Any = Clock()
+        port = SimpleNamespace(transport=lambda _: None)
+        Keepalive(clock).cover(port)
+        port.transport(accepted)
+        yield accepted, clock
+
+
+def test_the_system_gives_up_on_a_silent_host_within_a_minute(
+    watched: tuple[Accepted, Clock],
+) -> None:
+    """Nothing is left to watch once the connection is closed."""
+    accepted, clock = watched
+    options = socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT
+    idle, interval, count = (accepted.getsockopt(socket.IPPROTO_TCP, each) for each in options)
+
+    assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    assert idle + interval * count < 60
+    accepted.close()
+    clock.advance(LOOK_SECONDS)
+    assert clock.getDelayedCalls() == []
+
+
+@pytest.mark.parametrize(
+    "trouble, is_ended",
+    [
+        (None, False),
+        ((8, 0, 50), True),
+        ((0, 3, 50), True),
+        ((8, 0, 30), False),
+        ((0, 1, 99), False),
+    ],
+    ids=["well", "unacknowledged", "probed in vain", "a short outage", "not reading"],
+)
+def test_a_host_that_acknowledges_nothing_loses_its_connection(
+    watched: tuple[Accepted, Clock], trouble: tuple[int, int, int] | None, is_ended: bool
+) -> None:
+    """A client that does not read is probed only every two minutes, and answers."""
+    accepted, clock = watched
+    clock.advance(LOOK_SECONDS)
+    accepted.trouble = trouble
+
+    clock.advance(LOOK_SECONDS)
+
+    try:
+        has_ended = accepted.recv(1, socket.MSG_DONTWAIT) == b""
+    except BlockingIOError:
+        has_ended = False
+    assert has_ended == is_ended
