@@ -13,6 +13,8 @@ from tests.users.server import SERVER, Client, Site, running, user
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import matches
 from multipaxos.configuration.users import User, written
+from multipaxos.runtime.node import guessing
+from multipaxos.runtime.node.guessing import DELAY_SECONDS, FORGET_SECONDS, FREE_MISTAKES
 from multipaxos.runtime.node.logins import QUIET_SECONDS
 from multipaxos.runtime.tls.certificate import ServerCertificate
 from multipaxos.runtime.tls.connections import TlsConnections
@@ -190,16 +192,75 @@ def test_wrong_passwords_are_counted_and_fill_no_log(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     """An unknown name is not logged, because it may be a password."""
-    client = Client(site)
-
-    client.ask_all(("AUTH", "ann", "hunter2"), *[("AUTH", "hunter2", "ann")] * 999)
+    Client(site).ask("AUTH", "ann", "hunter2")
+    for _ in range(99):
+        Client(site).send(("AUTH", "hunter2", "ann"))
     site.run(3 * QUIET_SECONDS)
 
     assert [line for line in caplog.messages if "password" in line] == [
         "server A: refused a wrong password for ann from 10.0.0.5:50000",
-        "server A: refused 999 wrong passwords, the last for an unknown user from 10.0.0.5:50000",
+        "server A: refused 99 wrong passwords, the last for an unknown user from 10.0.0.5:50000",
     ]
-    assert "acl_access_denied_auth:1000" in site.log_in("bob").ask("INFO", "stats")
+    assert "acl_access_denied_auth:100" in site.log_in("bob").ask("INFO", "stats")
+
+
+def seconds_for(site: Site, host: str, login: str) -> float:
+    """Return how long a new connection from *host* waits for the reply to *login*."""
+    began: float = site.reactor.seconds()
+    Client(site, host).ask(*login.split())
+    return round(float(site.reactor.seconds()) - began, 6)
+
+
+@pytest.mark.parametrize("guess", ["AUTH x", "AUTH ann x", "AUTH nobody x", "HELLO 3 AUTH ann x"])
+@pytest.mark.parametrize("host", ["10.6.6.6", "2001:db8::{}"])
+def test_repeated_wrong_passwords_are_slowed_down(site: Site, guess: str, host: str) -> None:
+    """A new connection does not help, nor another address of the same IPv6 network."""
+    waits = [seconds_for(site, host.format(each), guess) for each in range(FREE_MISTAKES + 2)]
+    site.run(FORGET_SECONDS)
+
+    assert waits == [0] * FREE_MISTAKES + [DELAY_SECONDS] * 2
+    assert seconds_for(site, host.format(1), guess) == 0
+
+
+def test_a_guesser_slows_only_the_first_login_at_its_own_host(site: Site) -> None:
+    """If that were quick, the guesser would not need to wait for its refusals."""
+    assert seconds_for(site, "10.6.6.6", "AUTH bob pw") == 0
+    for number in range(200):
+        Client(site, "10.6.6.6").send(("AUTH", "bob", str(number)))
+    impatient = Client(site, "10.6.6.6")
+    impatient.send(("AUTH", "root"))
+    impatient.connection.connectionLost()
+
+    assert seconds_for(site, "10.6.6.6", "AUTH bob pw") == 0
+    assert seconds_for(site, "10.0.0.5", "AUTH root") == 0
+    assert [seconds_for(site, "10.6.6.6", "AUTH root") for _ in range(2)] == [DELAY_SECONDS, 0]
+    assert impatient.read() == []
+
+
+def test_a_user_who_is_removed_during_the_delay_is_refused(site: Site) -> None:
+    """The verdict counts when it is told."""
+    for _ in range(FREE_MISTAKES):
+        Client(site).ask("AUTH", "bob", "x")
+    client = Client(site)
+    client.send(("AUTH", "bob", "pw"))
+    site.run(0)
+
+    site.save("users.toml", written({"ann": ANN}))
+    site.server.logins.take({"ann": ANN})
+    site.run(DELAY_SECONDS)
+
+    assert client.read() == [WRONG]
+
+
+def test_only_the_newest_guessers_are_remembered(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So many addresses cannot fill the memory."""
+    monkeypatch.setattr(guessing, "HOSTS_MAX", 2)
+    for host in ["10.6.6.1"] * FREE_MISTAKES + ["10.6.6.2"] * FREE_MISTAKES + ["10.6.6.3"]:
+        seconds_for(site, host, "AUTH x")
+
+    assert [seconds_for(site, f"10.6.6.{n}", "AUTH x") for n in (2, 1)] == [DELAY_SECONDS, 0]
 
 
 # ------------------------------------------------------------------------------------- certificates
@@ -282,6 +343,7 @@ def test_a_user_who_is_removed_during_the_hash_is_refused(site: Site) -> None:
     bob = Client(site)
     bob.send(("AUTH", "bob", "pw"))
 
+    site.save("users.toml", written({"ann": ANN}))
     site.server.logins.take({"ann": ANN})
     site.finish_hash()
 

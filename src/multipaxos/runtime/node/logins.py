@@ -16,6 +16,7 @@ from multipaxos.configuration.password import spellings
 from multipaxos.configuration.password_hash import matches
 from multipaxos.configuration.users import DEFAULT_USER, User, Users, changes_between, digest_of
 from multipaxos.runtime.loop.reactor import Reactor, Timeout
+from multipaxos.runtime.node.guessing import DELAY_SECONDS, Guessing, host_of
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 
@@ -67,7 +68,8 @@ class Logins:
 
     State: the *users*, if there is a file; the logins in use; for each hash, a quick digest of the
     password that *matched* it; the *mismatches*; the attempts that are *waiting* for a hash, by
-    host and user; how many passwords were *wrong*, and how many of those are not logged yet.
+    host and user, and those whose verdict is *delayed*; how many passwords were *wrong*, and how
+    many of those are not logged yet.
     """
 
     def __init__(self, config: Config, reactor: Reactor, log: OperatorLog) -> None:
@@ -87,6 +89,8 @@ class Logins:
         self._matched: dict[str, bytes] = {}
         self._mismatches: set[tuple[str, bytes]] = set()
         self._waiting: dict[tuple[str, str], deque[Attempt]] = {}
+        self._guessing = Guessing(reactor.seconds)
+        self._delayed: dict[Attempt, Timeout] = {}
         self._is_hashing = False
         self._unlogged = 0
         self._last_wrong: dict[str, str | None] = {}
@@ -108,8 +112,10 @@ class Logins:
         self.on_revoked()
 
     def close(self) -> None:
-        """Forget the attempts, and cancel the timer."""
+        """Forget the attempts, and cancel the timers."""
         self._waiting.clear()
+        for attempt in tuple(self._delayed):
+            self.withdraw(attempt)
         if self._quiet is not None:
             self._quiet.cancel()
 
@@ -123,7 +129,7 @@ class Logins:
         return self._login(DEFAULT_USER, NO_PROOF) or STRANGER
 
     def check(self, attempt: Attempt) -> None:
-        """Give *attempt* its verdict: at once, unless a slow hash is needed."""
+        """Give *attempt* its verdict: at once, unless it needs a slow hash or its host guesses."""
         if self._open_hash(attempt) is None:
             self._judge(attempt)
         else:
@@ -132,6 +138,9 @@ class Logins:
 
     def withdraw(self, attempt: Attempt) -> bool:
         """Forget *attempt*; tell whether it was waiting for its verdict."""
+        if attempt in self._delayed:
+            self._delayed.pop(attempt).cancel()
+            return True
         line = self._waiting.get(_line_of(attempt), deque())
         if is_waiting := attempt in line:
             line.remove(attempt)
@@ -184,9 +193,21 @@ class Logins:
 
     def _judge(self, attempt: Attempt) -> None:
         # As in Redis, an open server accepts any password for the default user.
-        login = self._login(attempt.user, self._proof_of(attempt))
-        if login is None:
+        proof = self._proof_of(attempt)
+        is_right = self._rights_of(attempt.user, proof) is not NO_RIGHTS
+        if not is_right:
             self._count_wrong(attempt)
+        if self._guessing.must_wait(host_of(attempt.address), attempt.user, is_right=is_right):
+            delay = self._delayed[attempt] = Timeout()
+            delay.set(self._reactor, DELAY_SECONDS, partial(self._tell, attempt, proof))
+        else:
+            self._tell(attempt, proof)
+
+    def _tell(self, attempt: Attempt, proof: Proof) -> None:
+        self._delayed.pop(attempt, None)
+        login = self._login(attempt.user, proof)
+        if login is not None:
+            self._guessing.logged_in(host_of(attempt.address), attempt.user)
         attempt.on_verdict(login)
 
     # -- slow hashes -------------------------------------------------------------------------------
@@ -256,4 +277,4 @@ class Logins:
 
 
 def _line_of(attempt: Attempt) -> tuple[str, str]:
-    return attempt.address.rpartition(":")[0], attempt.user
+    return host_of(attempt.address), attempt.user

@@ -1,0 +1,73 @@
+"""
+Slows down those who guess passwords, and locks nobody out.
+
+To delay only refusals would achieve little: a guesser would take the silence for the refusal. So at
+a host that keeps sending wrong passwords, right ones wait as well, unless their user has logged in
+from there before. Attempts wait side by side, so a flood cannot make anybody's wait longer.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable
+from ipaddress import IPv6Address
+from typing import TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+FREE_MISTAKES = 5
+"""So many wrong passwords of a host are refused at once."""
+DELAY_SECONDS = 0.5
+"""After that, a verdict takes this long. A client with a short timeout must still get it."""
+FORGET_SECONDS = 60.0
+"""A host's mistakes are forgotten this long after its last."""
+HOSTS_MAX = 4096
+"""The limit on remembered hosts with mistakes, and on remembered logins; the oldest go first."""
+
+
+class Guessing:
+    """
+    Decides which verdicts on passwords must wait.
+
+    State: each host's number of *mistakes* and the time of its last; and the *known* pairs of a
+    host and a user who has logged in from there.
+    """
+
+    def __init__(self, seconds: Callable[[], float]) -> None:
+        """Measure time on the clock *seconds*."""
+        self._seconds = seconds
+        self._mistakes: OrderedDict[str, tuple[int, float]] = OrderedDict()
+        self._known: OrderedDict[tuple[str, str], None] = OrderedDict()
+
+    def must_wait(self, host: str, user: str, *, is_right: bool) -> bool:
+        """Count the password that *host* offers for *user*; tell whether its verdict must wait."""
+        count, last_at = self._mistakes.get(host, (0, 0.0))
+        if self._seconds() - last_at >= FORGET_SECONDS:
+            count = 0
+        if not is_right:
+            _keep(self._mistakes, host, (count + 1, self._seconds()))
+        return count >= FREE_MISTAKES and not (is_right and (host, user) in self._known)
+
+    def logged_in(self, host: str, user: str) -> None:
+        """Note that a client at *host* was told that its password for *user* is right."""
+        _keep(self._known, (host, user), None)
+
+
+def host_of(address: str) -> str:
+    """
+    Return the host of a client's *address*. With IPv6, one host may have a whole /64.
+
+    >>> [host_of(each) for each in ("10.0.0.5:1", "[::ffff:10.0.0.5]:1", "[2001:db8::7:8]:1")]
+    ['10.0.0.5', '10.0.0.5', '2001:db8::']
+    """
+    host = address.rpartition(":")[0]
+    if not host.startswith("["):
+        return host
+    six = IPv6Address(host.strip("[]"))
+    return str(six.ipv4_mapped or IPv6Address(int(six) >> 64 << 64))
+
+
+def _keep(newest: OrderedDict[K, V], key: K, value: V) -> None:
+    newest[key] = value
+    newest.move_to_end(key)
+    if len(newest) > HOSTS_MAX:
+        newest.popitem(last=False)
