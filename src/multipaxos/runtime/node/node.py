@@ -45,6 +45,7 @@ from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import Host, Storage, StorageError
 from multipaxos.runtime.storage import LogStorage
+from multipaxos.runtime.storage.base import FileStorage
 from multipaxos.speed.express import Express
 from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.system.clock import clock_name, wall_milliseconds
@@ -207,7 +208,7 @@ class Node:
             },
         )
         self.observer.started(memory=self.replica.saved is not None)
-        self.log.started()
+        self.log.started(has_crashed=self._mark_storage(is_running=True))
         self.driver.start()
         self.key_watch.start()
         self.users_watch.start()
@@ -229,6 +230,8 @@ class Node:
         self.close_ports()
         self.requests.long_reads.close()
         self.messenger.close()
+        if self._started_at is not None:
+            self._mark_storage(is_running=False)
         self.storage.close()
         if is_running:
             self.observer.stopped()
@@ -256,7 +259,8 @@ class Node:
                 if update.command[0] == TRANSACTION:
                     self.transaction_learned(update)
         elif type(link) is NewMaster:
-            self.log.look_at_chain()
+            # The driver has not yet restarted the timer for the new master.
+            self.log.look_at_chain(lease_seconds=self.driver.seconds_left(Timer.FOREIGN_LEASE))
 
     def transaction_learned(self, update: Update) -> None:
         """React to a decided transaction, which may carry a note. Does nothing by default."""
@@ -424,6 +428,9 @@ class Node:
         self.faulty.faults = parse_faults(line, self.replica.membership.servers)
 
     # -- internals ---------------------------------------------------------------------------------
+
+    def _mark_storage(self, *, is_running: bool) -> bool:
+        return isinstance(self.storage, FileStorage) and self.storage.mark(is_running=is_running)
 
     def _ages(self, times: dict[str, float]) -> dict[str, float | None]:
         now = self.clock.seconds()

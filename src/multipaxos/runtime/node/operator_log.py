@@ -63,17 +63,23 @@ class OperatorLog:
         """Like :meth:`note`, for something that may need attention."""
         self._log(logging.WARNING, event, text, fields)
 
-    def started(self) -> None:
-        """Log the start, and what the server remembers."""
+    def started(self, *, has_crashed: bool = False) -> None:
+        """Log the start, whether it follows a crash, and what the server remembers."""
         holding = ", and holds the chain at its version" * self._replica.holds_version
         self.note("start", f"starts with release {release()}{holding}", release=release())
+        if has_crashed:
+            self.alert("crash", "starts after a crash: it was killed, or its host went down")
         if (backup := self._replica.backup) is not None:
             text = f"will restore a backup of chain {backup.chain_id}"
             self.note("restore", text, chain=backup.chain_id)
         self.look_at_chain()
 
-    def look_at_chain(self) -> None:
-        """Log a new chain or master, and changes of the members and rules."""
+    def look_at_chain(self, *, lease_seconds: float | None = None) -> None:
+        """
+        Log a new chain or master, and changes of the members and rules.
+
+        If a link has just named a master, *lease_seconds* is what was left of the last one's lease.
+        """
         replica = self._replica
         if replica.founding is not None and replica.chain_id != self._chain:
             self._chain, before = replica.chain_id, replica.founding.succeeds
@@ -85,10 +91,7 @@ class OperatorLog:
             self._log_members(old, new)
             self._log_rules(old, new)
         if replica.master != self._master:
-            instead = f", instead of {self._master}" if self._master else ""
-            self._master = replica.master
-            text = f"the master is {self._master or 'nobody'}{instead}"
-            self.note("master", text, master=self._master)
+            self._log_master(lease_seconds)
 
     def look_at_readiness(self, why_not_ready: str | None) -> None:
         """Log that the server can decide links, or why not, if that is news."""
@@ -131,6 +134,27 @@ class OperatorLog:
             text = f"has a slow disk: a save took {seconds:.1f} s{others}"
             self.alert("slow disk", text, seconds=round(seconds, 3))
             self._slow_logged_at, self._slow_saves = self._seconds(), 0
+
+    def _log_master(self, lease_seconds: float | None) -> None:
+        old, self._master = self._master, self._replica.master
+        reason = None if old is None else self._why_replaced(old, lease_seconds)
+        instead = f", instead of {old}: {reason}" if reason else ""
+        text = f"the master is {self._master or 'nobody'}{instead}"
+        self.note("master", text, master=self._master, reason=reason)
+
+    def _why_replaced(self, old: str, lease_seconds: float | None) -> str:
+        """Say why *old* is no longer master. Only a hand-over names another while a lease runs."""
+        replica = self._replica
+        if old not in replica.voters:
+            return f"{old} was removed"
+        if lease_seconds is None or self._readiness != "":
+            return "this server missed the change"
+        if old == replica.uid:
+            has_handed_over = replica.is_handing_over
+        else:
+            # After an election, the lease may outlast the voters' wait by a moment.
+            has_handed_over = lease_seconds > replica.settings.renewal_head_start_seconds / 2
+        return f"{old} handed over" if has_handed_over else f"{old} did not renew its lease in time"
 
     def _log_members(self, old: Charter | None, new: Charter) -> None:
         births = {member.uid: member.birth for member in (old or new).members}

@@ -223,6 +223,10 @@ class FileStorage(ABC):
                 f"cannot read the history in {self.path}: {reason(error)}"
             ) from error
 
+    def mark(self, *, is_running: bool) -> bool:
+        """Note whether a server *is_running* on this state; return what was noted before."""
+        return self._place is not None and self._place.mark(is_running=is_running)
+
     def close(self) -> None:
         """Release the file and the lock; an idle server may only now notice that they are gone."""
         try:

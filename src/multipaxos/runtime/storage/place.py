@@ -23,6 +23,9 @@ class Place:
 
     *noted* holds the save counts that were noted at the start, by state file. They include the
     count of a rescued state.
+
+    While a server *is_running*, the note begins with a tab, which earlier releases skip. So a tab
+    that is found at the start tells of a crash.
     """
 
     def __init__(self, directory: Path, uid: str, files: FileSystem) -> None:
@@ -39,7 +42,9 @@ class Place:
                 "before, fix the cause: in another directory it would start without its state. "
                 "Only a new server may use another directory, with --state-dir"
             ) from error
-        file, saves = _read_note(self.lock.read(0, LOCK_BYTES_MAX))
+        found = self.lock.read(0, LOCK_BYTES_MAX)
+        self.is_running = found.startswith(b"\t")
+        file, saves = _read_note(found)
         with suppress(OSError):
             self.lock.clear()
         self.note(file, saves)
@@ -51,10 +56,18 @@ class Place:
 
     def note(self, file: str, saves: int) -> None:
         """Note that *file* was saved *saves* times."""
+        mark = b"\t" if self.is_running else b" "
         try:
-            self.lock.write(0, b"%10d %s %20d\n" % (self._process, file.encode(), saves))
+            self.lock.write(0, b"%s%9d %s %20d\n" % (mark, self._process, file.encode(), saves))
         except OSError:
             return  # A stale note only weakens the check.
+
+    def mark(self, *, is_running: bool) -> bool:
+        """Note whether a server *is_running* here; return what was noted before."""
+        was_running, self.is_running = self.is_running, is_running
+        with suppress(OSError):
+            self.note(*_read_note(self.lock.read(0, LOCK_BYTES_MAX)))
+        return was_running
 
 
 def rescue_directory(directory: Path, uid: str) -> Path:

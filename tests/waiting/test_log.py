@@ -1,0 +1,73 @@
+"""The log says why the master changed, and that a start follows a crash."""
+
+import logging
+import shutil
+from pathlib import Path
+
+import pytest
+from tests.waiting.cluster import Cluster, running
+
+
+def logged(caplog: pytest.LogCaptureFixture, event: str) -> list[tuple[str, str]]:
+    """Return the server and the text of each such *event*, sorted."""
+    records = map(vars, caplog.records)
+    return sorted((one["server"], one["text"]) for one in records if one.get("event") == event)
+
+
+@pytest.mark.parametrize("idle_seconds", [0, 0.2, 0.45])
+def test_all_servers_log_a_hand_over(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, idle_seconds: float
+) -> None:
+    """At any moment of the lease."""
+    caplog.set_level(logging.INFO, "multipaxos")
+    old, new = cluster.master, cluster.followers[0]
+    cluster.run(2 + idle_seconds)
+
+    cluster.ask(f"MULTIPAXOS HANDOVER {new}")
+    cluster.run()
+
+    text = f"the master is {new}, instead of {old}: {old} handed over"
+    assert logged(caplog, "master")[-3:] == [(uid, text) for uid in "ABC"]
+
+
+def test_servers_log_a_failover(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    """One that was away does not guess the reason."""
+    cluster.run(2)
+    caplog.set_level(logging.INFO, "multipaxos")
+    old = cluster.master
+
+    cluster.cut_off.add(old)
+    cluster.run(8)
+    cluster.cut_off.clear()
+    cluster.run(3)
+
+    reasons = {uid: text.partition(": ")[2] for uid, text in logged(caplog, "master")}
+    assert reasons.pop(old) == "this server missed the change"
+    assert [*reasons.values()] == [f"{old} did not renew its lease in time"] * 2
+
+
+def test_servers_log_the_removal_of_the_master(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Its successor is named in the next line."""
+    caplog.set_level(logging.INFO, "multipaxos")
+    old = cluster.master
+
+    cluster.ask(f"MULTIPAXOS MEMBERS REMOVE 0 {old}")
+    cluster.run(2)
+
+    texts = [text for _, text in logged(caplog, "master")]
+    assert texts.count(f"the master is nobody, instead of {old}: {old} was removed") == 3
+
+
+def test_only_a_start_after_a_crash_says_so(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A copy of the files of running servers is what a crash leaves."""
+    with running(tmp_path / "stopped"):
+        shutil.copytree(tmp_path / "stopped", tmp_path / "crashed")
+
+    for name, crashed in (("stopped", ""), ("crashed", "ABC"), ("crashed", "")):
+        caplog.clear()
+        with running(tmp_path / name):
+            assert [uid for uid, _ in logged(caplog, "crash")] == [*crashed]
