@@ -11,11 +11,13 @@ import pytest
 from tests.scripting.servers import UIDS
 from tests.waiting.cluster import Cluster, running
 
+from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.client.member_list import read_member_list
 from multipaxos.embedding.keeper import Keeper
 from multipaxos.patroni.health import why_fragile
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.readings import Readings
+from multipaxos.runtime.node.contact import STALLED
 from multipaxos.runtime.operations.service_manager import ServiceManager
 
 NOTICE_SECONDS = 6
@@ -150,6 +152,39 @@ def test_a_server_is_healthy_if_a_peer_answers_it(
         blocked.clear()
         cluster.run(1.5)
         assert all(all(one.reports().values()) for one in observed)
+
+
+def test_a_server_that_gets_answers_but_no_links_is_not_healthy(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A firewall may let short datagrams pass, and no connection for a long message."""
+    stuck, send = cluster.followers[0], cluster.send
+    observed = [Observed(cluster, uid) for uid in UIDS]
+    cluster.run()
+
+    def send_no_link(envelope: Envelope) -> None:
+        if envelope.receiver != stuck or isinstance(envelope.message, WhereAreYou | IAmAt):
+            send(envelope)
+
+    monkeypatch.setattr(cluster, "send", send_no_link)
+    cluster.ask("SET k v")
+    cluster.run(2)
+
+    assert_healthy(cluster, observed, {*UIDS} - {stuck})
+    assert cluster.servers[stuck].why_not_ready() == STALLED
+
+
+def test_a_deaf_follower_does_not_announce_itself_as_master(cluster: Cluster) -> None:
+    """Sentinel's clients would move to it, and no other server would call them back."""
+    deaf = cluster.followers[0]
+    client = cluster.connect(deaf, "SUBSCRIBE +switch-master")
+    cluster.run()
+
+    cluster.deaf.add(deaf)
+    cluster.run(NOTICE_SECONDS + LEAVE_SECONDS)
+
+    assert client.read() == [["subscribe", "+switch-master", 1]]
+    assert not client.transport.is_open()
 
 
 @pytest.mark.parametrize("has_master, is_master", [(True, True), (True, False), (False, False)])

@@ -38,7 +38,7 @@ from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.port.budget import FREE_BYTES
 from multipaxos.runtime.redis.port.delivery import JobQueue, Run, push, runs_of
 from multipaxos.runtime.redis.port.output import Output
-from multipaxos.runtime.redis.port.sentinel import followed_by, own_address
+from multipaxos.runtime.redis.port.sentinel import followed_by, own_address, to_announce
 from multipaxos.system.memory import WORD_BYTES
 
 PATTERNS_MAX = 1024
@@ -227,7 +227,7 @@ class Channels:
 
     def _look(self) -> None:
         """Announce a new master in Sentinel's format."""
-        before, self._master = self._master, followed_by(self._server)
+        before, self._master = self._master, to_announce(self._server, self._master)
         if before != self._master:
             self.queue.add(self._announce(before, self._master))
         self._is_looking = bool(self)

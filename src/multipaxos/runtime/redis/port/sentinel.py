@@ -47,6 +47,17 @@ def followed_by(server: Node) -> Address | None:
     return role.master if role.is_followed else None
 
 
+def to_announce(server: Node, last: Address | None) -> Address | None:
+    """
+    Return the master that subscribers should know, as :func:`followed_by` does.
+
+    While the master's lease has lapsed here, that is still the *last* one. This server may merely
+    be deaf, and nobody would call back the clients that it had drawn to itself.
+    """
+    role = server.role()
+    return last if role.master and not role.is_followed else followed_by(server)
+
+
 def _state(
     address: Address, *, flags: str, encoding: resp.Encoding, server: Node, others: int
 ) -> resp.Reply:
