@@ -85,6 +85,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "limit allows. Idle ones close after <runtime.redis.port.connection.IDLE_SECONDS_MAX> "
             "s."
         ),
+        "Hosts whose wrong passwords are remembered: <runtime.node.guessing.HOSTS_MAX>.",
         "Connections of one Python store for its requests: <client.pool.SESSIONS_MAX>.",
         (
             "Metrics connections: <runtime.monitoring.http_port.CONNECTIONS_MAX>. Idle ones close "
