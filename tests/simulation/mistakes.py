@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from composable_paxos import ProposalID
 from multipaxos.chain.links import Founding, RequestID, Snapshot
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -103,11 +102,10 @@ def read_without_asking(
     vars(reads)["_slices"].begin(reads.steps(command), on_outcome)
 
 
-def believe_any_hint(
-    right: Method, server: Express, envelope: Envelope, number: ProposalID
-) -> object:
+def believe_any_hint(right: Method, server: Express, envelope: Envelope | None) -> object:
     """Take a message from the next link as news that this server's own vote has won."""
-    return right(server, replace(envelope, decided_by=number), number)
+    own = server.paxos.state.accepted_id
+    return right(server, envelope and replace(envelope, decided_by=own))
 
 
 def take_promise_for_vote(right: Method, server: DistinguishedLearner, envelope: Envelope) -> None:
@@ -119,8 +117,8 @@ def take_promise_for_vote(right: Method, server: DistinguishedLearner, envelope:
 
 
 MISTAKES = {
-    "lane learns a stale vote": Mistake(
-        planted=instead(Express, "_take_as_follower", believe_any_hint)
+    "fast path learns a stale vote": Mistake(
+        planted=instead(Express, "_may_take_fast_path", believe_any_hint)
     ),
     "promise taken for a vote": Mistake(
         planted=instead(DistinguishedLearner, "take_hint", take_promise_for_vote)

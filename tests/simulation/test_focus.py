@@ -71,7 +71,7 @@ def test_a_mistake_does_harm(name: str, focus: str, invariant: str, first_seed: 
 
 
 @pytest.mark.uncounted
-@pytest.mark.parametrize("name", ["lane learns a stale vote", "promise taken for a vote"])
+@pytest.mark.parametrize("name", ["fast path learns a stale vote", "promise taken for a vote"])
 def test_an_ordinary_campaign_finds_a_stale_vote_that_is_learned(name: str) -> None:
     """Its first generation has the runs for that; without the mistake, the failing one passes."""
     runs = all_runs(CampaignPlan(seed=1, runs=FIRST_GENERATION))
