@@ -11,6 +11,7 @@ Checksums give a scan its cursor. Scores are written so that their texts sort as
 
 A missing key is an empty collection, and one that becomes empty is deleted. Elements may be given
 in any form of text, and are returned as values. Positions count from 0, and *end* is excluded.
+A collection does not notice if its key is changed in another way, so a command opens it only once.
 """
 
 import struct
@@ -22,7 +23,8 @@ from zlib import crc32
 from typing_extensions import override
 
 from multipaxos.machines import texts
-from multipaxos.machines.collections.tree import LINES_MAX, TAB, Tree
+from multipaxos.machines.collections.leaves import TAB
+from multipaxos.machines.collections.tree import LINES_MAX, LIST, Tree
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import FailedError
 
@@ -47,8 +49,8 @@ _BY_SCORE = "s"
 """It sorts after the digits of all checksums."""
 _ABOVE = "\u0100"
 """It sorts after all characters of a line."""
-_SIGN = 1 << 63
-_ALL_BITS = (1 << 64) - 1
+_DOUBLE = struct.Struct(">d")
+_FLIPPED = bytes(reversed(range(256)))
 
 
 class Collection(ABC, Generic[T]):
@@ -59,11 +61,15 @@ class Collection(ABC, Generic[T]):
     def __init__(self, keys: Keyspace, key: str) -> None:
         """Open *key*; raise FailedError if it holds another kind."""
         self._keys = keys
-        self._tree = Tree(keys, key, self.kind, is_sorted=self.kind != List.kind)
+        self._tree = Tree(keys, key, self.kind)
 
     def __len__(self) -> int:
         """Return the number of elements."""
         return self._tree.head.elements
+
+    def clear(self) -> None:
+        """Remove all elements at no cost. Elements that are added afterwards keep the expiry."""
+        self._tree.clear()
 
     def range(self, begin: int, end: int) -> list[T]:
         """Return the items from *begin* up to *end*, as far as they exist."""
@@ -104,7 +110,7 @@ class Collection(ABC, Generic[T]):
 class List(Collection[str]):
     """Elements by position."""
 
-    kind = "list"
+    kind = LIST
 
     def __iter__(self) -> Iterator[str]:
         """Yield the elements from the first on, reading a few at a time."""
@@ -196,8 +202,10 @@ class Hash(_Named[tuple[str, str]]):
 
     def update(self, pairs: Iterable[tuple[str, str]]) -> int:
         """Give fields their values; return how many fields are new."""
-        values = {self._name(field): self._spelled(value) for field, value in pairs}
-        lines = {name: name + TAB + value for name, value in values.items()}
+        lines = {}
+        for field, value in pairs:
+            name = self._name(field)
+            lines[name] = f"{name}{TAB}{self._spelled(value)}"
         return len(lines) - len(self._tree.merge(lines))
 
     @override
@@ -235,17 +243,21 @@ class SortedSet(_Named[tuple[str, float]]):
 
     def update(self, pairs: Iterable[tuple[str, float]]) -> int:
         """Give members their scores; return how many members are new."""
-        scores = {self._name(member): _digits_of(score) for member, score in pairs}
-        lines = {name: name + TAB + score for name, score in scores.items()}
-        old = self._tree.merge(lines)
-        gone = dict.fromkeys(map(_by_score, old.values()))
-        self._tree.merge(gone | {line: line for line in map(_by_score, lines.values())})
+        lines = {}
+        for member, score in pairs:
+            name = self._name(member)
+            lines[name] = f"{name}{TAB}{_digits_of(score)}"
+        old = self._tree.merge(lines, is_last=False)
+        ranked = dict.fromkeys(map(_by_score, old.values()))
+        for line in map(_by_score, lines.values()):
+            ranked[line] = line
+        self._tree.merge(ranked)
         return len(lines) - len(old)
 
     @override
     def remove(self, members: Iterable[str]) -> int:
         """Remove *members*; return how many there were."""
-        old = self._tree.merge(dict.fromkeys(map(self._name, members)))
+        old = self._tree.merge(dict.fromkeys(map(self._name, members)), is_last=False)
         return len(self._tree.merge(dict.fromkeys(map(_by_score, old.values()))))
 
     @override
@@ -257,18 +269,18 @@ class SortedSet(_Named[tuple[str, float]]):
 
 def _by_score(line: str) -> str:
     """Return the second line of the member of a sorted set that has this first *line*."""
-    return _BY_SCORE + line[-_SCORE:] + line[_CHECKSUM : -_SCORE - len(TAB)]
+    return f"{_BY_SCORE}{line[-_SCORE:]}{line[_CHECKSUM : -_SCORE - 1]}"
 
 
 def _digits_of(score: float) -> str:
     """Return the bits of *score*, flipped so that they sort as numbers do. Zero loses its sign."""
-    bits = int.from_bytes(struct.pack(">d", score + 0.0))
-    return f"{bits ^ (_ALL_BITS if bits & _SIGN else _SIGN):016x}"
+    if score >= 0:
+        return _DOUBLE.pack(-abs(score)).hex()
+    return _DOUBLE.pack(score).translate(_FLIPPED).hex()
 
 
 def _score_of(digits: str) -> float:
-    bits = int(digits, 16)
-    score: float = struct.unpack(">d", (bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(8))[
-        0
-    ]
-    return score
+    bits = bytes.fromhex(digits)
+    is_negative = digits < "8"
+    score: float = _DOUBLE.unpack(bits.translate(_FLIPPED) if is_negative else bits)[0]
+    return score if is_negative else -score

@@ -12,8 +12,10 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import blake2b
 from itertools import accumulate
-from typing import NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
+from multipaxos.machines.collections.leaves import TAB, cut, line_at, merged, seek
+from multipaxos.machines.keyspace.entries import Expiry, text_at
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
 from multipaxos.machines.keyspace.pages import HEAD, Branch, Head, Page
 from multipaxos.machines.keyspace.work import PAGE_WORK
@@ -27,6 +29,8 @@ BOUNDS_CHARACTERS_MAX = 32 * 1024
 CHILDREN_FEW = 3
 """A branch with so few children is not split, however long their bounds are."""
 DIGEST_BYTES = 16
+LIST = "list"
+"""The only kind whose lines are not sorted."""
 
 SEARCH_WORK = 8000
 """The work of finding a leaf ..."""
@@ -35,56 +39,59 @@ CHANGE_WORK = 20_000
 LINE_WORK = 1500
 """... and of finding a line in it by name."""
 
-TAB = "\t"
-"""Ends the name of a line. Lines have no lower character, so they are sorted as their names are."""
-
-_Path: TypeAlias = list[tuple[str, Branch, int]]
+_Path: TypeAlias = list[tuple[str, Any, int]]
 """The branches from the root down, each with its key and the place of the next one in it."""
+_Leaf: TypeAlias = tuple[_Path, str, str, int]
+"""The path to a leaf, its key (empty if it is part of the head), its text, and its line count."""
 _Part: TypeAlias = tuple[Page, int, str]
 """A new page, how many lines lie under it, and their lower bound."""
 
 
-class _Leaf(NamedTuple):
-    """The *lines* of the page *key*, or of the head if that is empty, and their *characters*."""
-
-    path: _Path
-    key: str
-    lines: list[str]
-    characters: int
-
-
 class Tree:
     """
-    The lines of the collection at *key*. Each change is written to the keyspace at once.
+    The lines of the collection at *key*, which nothing else may change while the tree is in use.
 
-    State: the expiry that the key had when it was opened, and its *head* as it was parsed last.
+    A change of size is written at once, so the quota sees each step. The rest waits until the end
+    of the call, because it is the same for many leaves: the head, and the counts of branches.
+
+    State: the *head* and its text; the length of the text that is stored, or 0 if the next must be
+    stored in any case; the expiry that the key had at first; and the *recounted* branches by key,
+    whose counts are lists.
     """
 
-    def __init__(self, keys: Keyspace, key: str, kind: str, *, is_sorted: bool) -> None:
-        """Open *key*; raise FailedError if it holds another *kind*."""
-        text = keys.stored(key)
+    __slots__ = ("_expiry", "_key", "_keys", "_recounted", "_stored_length", "_text", "head")
+
+    def __init__(self, keys: Keyspace, key: str, kind: str) -> None:
+        """Open *key*; raise FailedError if it holds another *kind*. A missing key has no lines."""
+        self._keys, self._key = keys, key
+        self._recounted: dict[str, tuple[tuple[str, ...], list[int], tuple[str, ...]]] = {}
+        self._expiry: Expiry = ()
+        text = keys.entry(key)
+        if isinstance(text, str):
+            self._stored_length = len(text)
+        else:
+            text, self._stored_length = text_at(keys.time, text), 0
+            self._expiry = keys.expiry(key) if text else ()
         if text is not None and not text.startswith(f"{HEAD}{kind} "):
             raise FailedError(WRONG_TYPE)
-        self._keys, self._key, self._is_sorted = keys, key, is_sorted
-        self._expiry = keys.expiry(key)
-        self._text, self._head = text, Head.parse(text) if text else Head(kind)
+        self._text, self.head = text or "", Head.parse(text) if text else Head(kind)
 
-    @property
-    def head(self) -> Head:
-        """The head as it is now; one without lines if the key is missing."""
-        text = self._keys.stored(self._key)
-        if text is not self._text:
-            self._text, self._head = text, Head.parse(text) if text else Head(self._head.kind)
-        return self._head
+    def clear(self) -> None:
+        """Remove all lines at no cost. Lines that are added afterwards keep the expiry."""
+        self._keys.delete(self._key)
+        self._text, self.head, self._stored_length = "", Head(self.head.kind), 0
 
     # -- by position -------------------------------------------------------------------------------
 
     def lines(self, begin: int, end: int) -> list[str]:
         """Return the lines from *begin* up to *end*, which must exist."""
         found: list[str] = []
-        while len(found) < end - begin:
-            leaf, place = self._at(begin + len(found))
-            found += leaf.lines[place : place + end - begin - len(found)]
+        while begin < end:
+            (_, _, text, count), place = self._at(begin)
+            taken = min(end - begin, count - place)
+            pieces, place = cut(text, count, place, place + taken)
+            found += pieces[place : place + taken]
+            begin += taken
         return found
 
     def splice(self, begin: int, end: int, lines: Sequence[str]) -> list[str]:
@@ -92,20 +99,26 @@ class Tree:
         left, gone = end - begin, []
         while left or lines:
             leaf, place = self._at(begin)
-            removed = min(left, len(leaf.lines) - place)
+            _, _, text, count = leaf
+            removed = left and min(left, count - place)
             left -= removed
-            gone += leaf.lines[place : place + removed]
             added, lines = ((), lines) if left else (lines, ())
-            after = [*leaf.lines[:place], *added, *leaf.lines[place + removed :]]
-            self._replace(leaf, after, change=[f"{begin} {removed}", *added])
+            pieces, place = cut(text, count, place, place + removed)
+            gone += pieces[place : place + removed]
+            pieces[place : place + removed] = added
+            change = [f"{begin} {removed}", *added]
+            self._replace(leaf, "\n".join(pieces), len(added) - removed, change)
+        if self._recounted:
+            self._store()
         return gone
 
     def _at(self, position: int) -> tuple[_Leaf, int]:
         """Return the leaf that has *position*, or the last one, and the place in it."""
+        keys, recounted, head = self._keys, self._recounted, self.head
         path: _Path = []
-        _, total, _, _, key, leaf = self.head
-        page = self._keys.page(key) if key else leaf
-        while not isinstance(page, str):
+        key, total = head.root, head.lines
+        page: Any = (recounted.get(key) or keys.page(key)) if key else head.leaf
+        while type(page) is not str:
             children, counts, _ = page
             if position < counts[0]:
                 place = 0
@@ -117,82 +130,99 @@ class Tree:
                 position -= ends[place - 1]
             path.append((key, page, place))
             key, total = children[place], counts[place]
-            page = self._keys.page(key)
-        return self._leaf(path, key, page), position
+            page = recounted.get(key) or keys.page(key)
+        keys.charge(SEARCH_WORK + len(page))
+        return (path, key, page, total), position
 
     # -- by name -----------------------------------------------------------------------------------
 
     def get(self, name: str) -> str | None:
         """Return the line that has *name*, if any."""
-        return _search(self._with(name).lines, name)[1]
+        text = self._with(name)[2]
+        return line_at(text, seek(text, name), name)
 
     def below(self, name: str) -> int:
         """Return how many lines have a lower name."""
-        leaf = self._with(name)
-        before = sum(sum(counts[:place]) for _, (_, counts, _), place in leaf.path)
-        return before + bisect_left(leaf.lines, name)
+        path, _, text, count = self._with(name)
+        before: int = sum(sum(counts[:place]) for _, (_, counts, _), place in path)
+        begin = seek(text, name)
+        return before + (text.count("\n", 0, begin) if begin < len(text) else count)
 
-    def merge(self, changes: Mapping[str, str | None]) -> dict[str, str]:
-        """Give each name in *changes* its line, or none; return the lines that they had."""
-        self._keys.charge(LINE_WORK * len(changes))
-        names, begin, found = sorted(changes), 0, {}
+    def merge(self, lines: Mapping[str, str | None], *, is_last: bool = True) -> dict[str, str]:
+        """
+        Give each name in *lines* its line, or none; return the lines that they had.
+
+        Unless this *is_last*, another merge must follow at once, which stores what both leave.
+        """
+        self._keys.charge(LINE_WORK * len(lines))
+        names, begin = sorted(lines), 0
+        found: dict[str, str] = {}
         while begin < len(names):
             leaf = self._with(names[begin])
-            end = begin + 1 if begin + 1 == len(names) else _fitting(leaf.path, names)
-            after, change = leaf.lines.copy(), []
-            for name in names[begin:end]:
-                new, (place, old) = changes[name], _search(after, name)
-                if old is not None:
-                    found[name] = old
-                if new != old:
-                    after[place : place + (old is not None)] = () if new is None else (new,)
-                    change.append(TAB + name if new is None else new)
+            end = begin + 1 if begin + 1 == len(names) else _fitting(leaf[0], names, begin)
+            text, added, change = merged(leaf[2], names[begin:end], lines, found)
             if change:
-                self._replace(leaf, after, change)
+                self._replace(leaf, text, added, change)
             begin = end
+        if is_last and self._recounted:
+            self._store()
         return found
 
     def _with(self, name: str) -> _Leaf:
         """Return the leaf in which *name* belongs."""
+        keys, recounted, head = self._keys, self._recounted, self.head
         path: _Path = []
-        *_, key, leaf = self.head
-        page = self._keys.page(key) if key else leaf
-        while not isinstance(page, str):
+        key, count = head.root, head.lines
+        page: Any = (recounted.get(key) or keys.page(key)) if key else head.leaf
+        while type(page) is not str:
             # The first child takes all lower names too, so its bound is never looked at.
             place = bisect_right(page[2], name, 1) - 1
             path.append((key, page, place))
-            key = page[0][place]
-            page = self._keys.page(key)
-        return self._leaf(path, key, page)
-
-    def _leaf(self, path: _Path, key: str, text: str) -> _Leaf:
-        self._keys.charge(SEARCH_WORK + len(text))
-        lines = text.split("\n") if self._text else []
-        return _Leaf(path, key, lines, len(text) + bool(lines))
+            key, count = page[0][place], page[1][place]
+            page = recounted.get(key) or keys.page(key)
+        keys.charge(SEARCH_WORK + len(page))
+        return path, key, page, count
 
     # -- changing ----------------------------------------------------------------------------------
 
-    def _replace(self, leaf: _Leaf, lines: list[str], change: list[str]) -> None:
-        """Give *leaf* these *lines*. *change* says how they differ, and goes into the digest."""
-        keys, head, text = self._keys, self._head, "\n".join(lines)
+    def _replace(self, leaf: _Leaf, text: str, added: int, change: list[str]) -> None:
+        """Give *leaf* this *text*, which has *added* lines. *change* goes into the digest."""
+        keys, head, recounted = self._keys, self.head, self._recounted
+        path, key, old, count = leaf
         keys.charge(CHANGE_WORK + len(text))
-        path, added = leaf.path, len(lines) - len(leaf.lines)
-        page: Page
-        if 0 < len(lines) <= LINES_MAX and len(text) <= LEAF_CHARACTERS_MAX:
-            key, page = leaf.key, text
-        else:
-            key, page = self._make_fit(path, leaf.key, [*self._leaves(lines)] if lines else [])
-        for parent, (children, counts, bounds), place in reversed(path):
+        # Each line counts its line feed, even the last one of a leaf.
+        head.characters += len(text) - len(old) + (count + added > 0) - (count > 0)
+        page: Page = text
+        if not (0 < count + added <= LINES_MAX and len(text) <= LEAF_CHARACTERS_MAX):
+            self._store_counts()
+            parts = [*self._leaves(text.split("\n"))] if count + added else []
+            key, page = self._make_fit(path, key, parts)
+        if path:
             keys.put_page(key, page)
-            counted = [*counts]
-            counted[place] += added
-            key, page = parent, (children, tuple(counted), bounds)
-        root, small = self._put_root(key, page)
-        digest = _digest([self._text or "", *change]) if root else ""
-        characters = head.characters + len(text) + bool(lines) - leaf.characters
-        head = Head(head.kind, head.lines + added, characters, digest, root, small)
-        self._text, self._head = head.text() if head.lines else None, head
-        keys.put_head(self._key, self._text, self._expiry)
+        else:
+            head.root, head.leaf = self._put_root(key, page)
+        for key, branch, place in path:
+            if key not in recounted:
+                recounted[key] = branch[0], [*branch[1]], branch[2]
+            recounted[key][1][place] += added
+        head.lines += added
+        head.digest = _digest(self._text, change) if head.root else ""
+        self._text = head.text() if head.lines else ""
+        if not path or len(self._text) != self._stored_length:
+            self._store_head()
+
+    def _store(self) -> None:
+        self._store_counts()
+        self._store_head()
+
+    def _store_counts(self) -> None:
+        while self._recounted:
+            key, (children, counts, bounds) = self._recounted.popitem()
+            self._keys.put_page(key, (children, tuple(counts), bounds))
+
+    def _store_head(self) -> None:
+        self._keys.put_head(self._key, self._text or None, self._expiry)
+        self._stored_length = len(self._text)
 
     def _make_fit(self, path: _Path, key: str, parts: list[_Part]) -> tuple[str, Page]:
         """
@@ -211,11 +241,9 @@ class Tree:
             if parts and bounds:
                 new_bounds[0] = bounds[place]
             branch = (
-                (
-                    *children[:place],
-                    *(keys.add_page(one[0]) for one in parts),
-                    *children[place + 1 :],
-                ),
+                children[:place]
+                + keys.add_pages([one[0] for one in parts])
+                + children[place + 1 :],
                 (*counts[:place], *(one[1] for one in parts), *counts[place + 1 :]),
                 (*bounds[:place], *new_bounds, *bounds[place + 1 :]),
             )
@@ -228,7 +256,7 @@ class Tree:
         while not isinstance(page, str):
             if len(page[0]) > 1:
                 if not key:
-                    return keys.add_page(page), ""
+                    return keys.add_pages([page])[0], ""
                 keys.put_page(key, page)
                 return key, ""
             keys.free_page(key)
@@ -242,7 +270,8 @@ class Tree:
         if len(lines) <= LINES_MAX:
             text = "\n".join(lines)
             if len(text) <= LEAF_CHARACTERS_MAX or len(lines) == 1:
-                yield text, len(lines), lines[0].partition(TAB)[0] if self._is_sorted else ""
+                bound = "" if self.head.kind == LIST else lines[0].partition(TAB)[0]
+                yield text, len(lines), bound
                 return
         yield from self._leaves(lines[: len(lines) // 2])
         yield from self._leaves(lines[len(lines) // 2 :])
@@ -260,22 +289,15 @@ def _branches(branch: Branch) -> Iterator[_Part]:
         yield from _branches((children[half], counts[half], bounds[half]))
 
 
-def _search(lines: list[str], name: str) -> tuple[int, str | None]:
-    """Return the place of *name* in the sorted *lines*, and its line if it has one."""
-    place = bisect_left(lines, name)
-    is_there = place < len(lines) and (lines[place] == name or lines[place].startswith(name + TAB))
-    return place, lines[place] if is_there else None
-
-
-def _fitting(path: _Path, names: list[str]) -> int:
-    """Return how many of the sorted *names* belong in the leaf at the end of *path*, or before."""
+def _fitting(path: _Path, names: list[str], begin: int) -> int:
+    """Return where the sorted *names* from *begin* on stop belonging in the leaf of *path*."""
     for _, (_, _, bounds), place in reversed(path):
         if place + 1 < len(bounds):
-            return bisect_left(names, bounds[place + 1])
+            return bisect_left(names, bounds[place + 1], begin)
     return len(names)
 
 
-def _digest(texts: list[str]) -> str:
-    # The first text is the head so far. It may have many lines, so its length tells where it ends.
-    data = "\n".join([str(len(texts[0])), *texts]).encode()
-    return blake2b(data, digest_size=DIGEST_BYTES).hexdigest()
+def _digest(head: str, change: list[str]) -> str:
+    # The head so far may have many lines, so its length tells where it ends.
+    data = f"{len(head)}\n{head}\n" + "\n".join(change)
+    return blake2b(data.encode(), digest_size=DIGEST_BYTES).hexdigest()

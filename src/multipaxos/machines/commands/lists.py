@@ -94,8 +94,7 @@ def move(
     items = List(keys, source)
     if not items:
         return None
-    # Opened first, a list that is its own destination keeps its expiry.
-    others = List(keys, destination)
+    others = items if destination == source else List(keys, destination)
     moved = _take(items, from_side, 1)
     _add(others, to_side, moved)
     return moved[0]
@@ -145,7 +144,7 @@ def _trim(keys: Keyspace, key: str, start: int, stop: int) -> Result:
     begin, end = between(start, stop, len(items))
     if end - begin < len(items) // FEW:
         kept = items.range(begin, end)
-        keys.delete(key)
+        items.clear()
         items.splice(0, 0, kept)
     else:
         items.splice(end, len(items))

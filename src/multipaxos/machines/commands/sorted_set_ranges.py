@@ -141,7 +141,7 @@ def _remove(by: str | None, keys: Keyspace, key: str, low: str, high: str) -> Re
     members, ranks = _ranks(by, keys, key, low, high)
     if len(members) - len(ranks) < len(members) // FEW:
         kept = members.range(0, ranks.start) + members.range(ranks.stop, len(members))
-        keys.delete(key)
+        members.clear()
         members.update(kept)
     else:
         members.remove(listed(members.range(ranks.start, ranks.stop), None))

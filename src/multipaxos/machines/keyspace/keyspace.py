@@ -203,7 +203,7 @@ class Keyspace(PageStore, KeySearch):
     def put_head(self, key: str, head: str | None, expiry: Expiry) -> None:
         """Store the next *head* of the collection at *key*. It takes over the pages of the last."""
         entry = (head, *expiry) if head and expiry else head
-        self._store(key, entry, frees=not self.exists(key))
+        self._store(key, entry, frees=self.stored(key) is None)
 
     def expire(self, key: str, expiry: Expiry) -> None:
         """Give the existing *key* this *expiry*, and keep its value."""
@@ -235,7 +235,8 @@ class Keyspace(PageStore, KeySearch):
         if head is None:
             self.put(new_key, self.get(key) or "", expiry)
         else:
-            text = head._replace(root=head.root and self._copy_pages([head.root])[0]).text()
+            head.root = head.root and self._copy_pages([head.root])[0]
+            text = head.text()
             self._store(new_key, (text, *expiry) if expiry else text)
 
     def remove_due(self, keys: Iterable[str]) -> int:

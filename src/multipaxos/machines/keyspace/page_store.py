@@ -46,10 +46,6 @@ class PageStore(Draft):
         if page is not None or old is not None:
             self._put(key, old, None if page is None else (page, HIDDEN), growth)
 
-    def add_page(self, page: Page) -> str:
-        """Store a new *page*, and return its key."""
-        return self._add_pages([page])[0]
-
     def free_page(self, key: str) -> None:
         """Remove the page *key*, but not its children. The empty key stands for none."""
         if key:
@@ -57,7 +53,10 @@ class PageStore(Draft):
             waiting, (number, count), _ = self.page(ROLL)
             self._put_roll(waiting, number, count - 1)
 
-    def _add_pages(self, pages: list[Page]) -> tuple[str, ...]:
+    def add_pages(self, pages: list[Page]) -> tuple[str, ...]:
+        """Store new *pages*, and return their keys."""
+        if not pages:
+            return ()
         waiting, (number, count), _ = self.page(ROLL) or ((), (0, 0), ())
         keys = tuple([f"{PAGE}{number + place}" for place in range(len(pages))])
         self._put_new_pages(dict(zip(keys, pages, strict=True)))
@@ -78,7 +77,7 @@ class PageStore(Draft):
     def _copy_pages(self, keys: Sequence[str]) -> tuple[str, ...]:
         """Copy the pages *keys* and all under them. The copies share the texts of the leaves."""
         self.charge(PAGE_WORK * len(keys))
-        return self._add_pages(
+        return self.add_pages(
             [
                 page if isinstance(page, str) else (self._copy_pages(page[0]), page[1], page[2])
                 for page in map(self.page, keys)
@@ -89,7 +88,7 @@ class PageStore(Draft):
         """Have the pages from *root* down freed, now or by later writes."""
         waiting = self.page(ROLL)[0]
         if len(waiting) >= WAITING_MAX:
-            waiting = (self.add_page((waiting, (), ())),)
+            waiting = self.add_pages([(waiting, (), ())])
         self._put_roll((*waiting, root), *self.page(ROLL)[1])
 
     def _free_waiting(self) -> None:

@@ -8,7 +8,8 @@ collections.md gives the reasons, and :mod:`multipaxos.machines.collections.tree
 """
 
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple, TypeAlias
+from dataclasses import dataclass
+from typing import TypeAlias
 
 from immutables import Map
 
@@ -38,7 +39,8 @@ Page: TypeAlias = str | Branch
 """A leaf, which is a text of one or more lines, or a branch."""
 
 
-class Head(NamedTuple):
+@dataclass(slots=True)
+class Head:
     """
     What the key of a collection holds: its *kind*, and how many *lines* and *characters* it has.
 
@@ -56,13 +58,15 @@ class Head(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> "Head":
         """Invert :meth:`text`."""
-        kind, lines, characters, digest, root, leaf = text[len(HEAD) :].split(" ", 5)
-        return cls(kind, int(lines), int(characters), digest, root, leaf)
+        kind, lines, characters, digest, root, leaf = text.split(" ", 5)
+        return cls(kind[len(HEAD) :], int(lines), int(characters), digest, root, leaf)
 
     def text(self) -> str:
         """Return the value that stands for this head."""
-        kind, lines, characters, digest, root, leaf = self
-        return f"{HEAD}{kind} {lines} {characters} {digest} {root} {leaf}"
+        return (
+            f"{HEAD}{self.kind} {self.lines} {self.characters} "
+            f"{self.digest} {self.root} {self.leaf}"
+        )
 
     @property
     def elements(self) -> int:
