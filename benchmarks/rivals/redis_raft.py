@@ -10,6 +10,8 @@ from typing import Any, ClassVar
 
 import redis
 from benchmarks.rivals.system import START_SECONDS_MAX, Child, ChildrenSystem, RivalError, said_by
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 from typing_extensions import override
 
 from multipaxos.instruments.bench.child_process import LoadProcess
@@ -94,6 +96,9 @@ class RedisRaft(ChildrenSystem):
 
 def _ask(port: int, *command: str) -> Any:
     """Return the reply to *command*, or None if it fails."""
-    with suppress(redis.RedisError), redis.Redis(HOST, port, protocol=2, retry=None) as client:
+    with (
+        suppress(redis.RedisError),
+        redis.Redis(HOST, port, protocol=2, retry=Retry(NoBackoff(), 0)) as client,
+    ):
         return client.execute_command(*command)
     return None
