@@ -35,6 +35,7 @@ SECTIONS = {
         "handover": (CLI, "Make another server the master, without a gap in service."),
         "rules": (CLI, "Show the rules that all servers share, or change one."),
         "upgrade": (CLI, "Show how far an upgrade is, or make it final."),
+        "migrate": (CLI, "Copy the data of a Redis into a cluster, or back."),
         "backup": (CLI, "Copy the state of a running cluster into a file."),
         "inspect": (CLI, "Describe and verify a backup."),
         "restore": (CLI, "Start a new cluster from a backup."),

@@ -1,0 +1,205 @@
+"""``multipaxos migrate``: copy the data of a Redis into a cluster, or back."""
+
+import re
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.console import Console
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
+
+from multipaxos.cli.entry import BadInputError, FailedError, bad_config_refused, sentence
+from multipaxos.cli.parameters import F, FilePath, timeout_option
+from multipaxos.client import BadArgumentError
+from multipaxos.client.addresses import read_addresses
+from multipaxos.client.blocking import Connect
+from multipaxos.client.tls import RenewedContext
+from multipaxos.configuration.password import read_password
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.migration.passes import Migration, Tally
+from multipaxos.migration.store import MigrationError, Store
+from multipaxos.trace import printable
+
+OUTAGE_SECONDS = 30.0
+REPORT_SECONDS = 10.0
+"""How often progress is printed if there is no terminal."""
+MIB = 2**20
+
+FILES = {
+    "password-file": "A file with the password of the {}, instead of one in its URL.",
+    "tls-ca-file": "The CA of the {}'s certificate. Default: those of the system.",
+    "tls-certificate-file": "The certificate, with its key, to show to the {}.",
+}
+
+
+def side_options(command: F) -> F:
+    """Add the options for the FILES of each side."""
+    for role in ("target", "source"):
+        for name, text in reversed(FILES.items()):
+            add = click.option(
+                f"--{role}-{name}",
+                metavar="FILE",
+                type=FilePath(what="file"),
+                help=text.format(role),
+            )
+            command = add(command)
+    return command
+
+
+@click.command()
+@click.argument("source")
+@click.argument("target")
+@click.option("--check", is_flag=True, help="Only say whether all would fit; write nothing.")
+@click.option("--replace", is_flag=True, help="Overwrite keys that differ at TARGET.")
+@timeout_option(default=OUTAGE_SECONDS, help="Give up if a side does not serve for so long.")
+@side_options
+def migrate(
+    source: str, target: str, check: bool, replace: bool, timeout_seconds: float, **files: Any
+) -> None:
+    """
+    Copy all databases of SOURCE to TARGET, with their types and expiries.
+
+    Each is a Redis, a Valkey or a cluster, as in redis://USER@HOST:PORT, or rediss:// for TLS. Give
+    a cluster's servers with commas between them. With /N after both, only that database of SOURCE
+    is copied, to that of TARGET. Stop the programs that write to SOURCE first.
+
+    It checks that all will fit, copies, and compares both sides. It names each key that it cannot
+    copy. After an interruption, run it again.
+
+    Exit code 0: TARGET has every key as SOURCE has it. Exit code 1: it has not. Exit code 2: the
+    command is invalid.
+    """
+    (from_store, from_number), (to_store, to_number) = (
+        _side(role, url, files) for role, url in (("source", source), ("target", target))
+    )
+    if (from_number is None) != (to_number is None):
+        raise BadInputError("Name a database, as in /0, in both URLs or in neither.")
+    only = None if from_number is None or to_number is None else (from_number, to_number)
+    report = Report()
+    migration = Migration(
+        from_store,
+        to_store,
+        replaces=replace,
+        outage_seconds=timeout_seconds,
+        on_problem=report.problem,
+        on_progress=report.progress,
+    )
+    try:
+        with closing(migration):
+            report.keys = migration.begin(only)
+            (_only_check if check else _migrate)(migration, report)
+    except MigrationError as error:
+        raise FailedError(sentence(printable(str(error)))) from error
+
+
+def _only_check(migration: Migration, report: "Report") -> None:
+    tally = _check(migration, report)
+    if tally.problems:
+        raise FailedError(f"{tally.problems:,} of {tally.keys:,} keys would not be copied.")
+    click.echo("All keys would be copied.")
+
+
+def _migrate(migration: Migration, report: "Report") -> None:
+    migration.tidy()
+    _check(migration, report)
+    with report.of("copying"):
+        migration.copy()
+    migration.tidy()
+    with report.of("comparing"):
+        tally = migration.compare()
+    if tally.problems:
+        raise FailedError(
+            f"The target has {tally.keys - tally.problems:,} of {tally.keys:,} keys as the source "
+            "has them. The others are named above."
+        )
+    click.echo(f"The target has all {tally.keys:,} keys as the source has them.")
+    if (more := migration.keys_at_target() - tally.keys) > 0:
+        click.echo(f"It also has {more:,} that the source has not. They were left alone.")
+
+
+def _check(migration: Migration, report: "Report") -> Tally:
+    with report.of("checking"):
+        tally = migration.check()
+    free = migration.room.free_bytes
+    need = f"The copy needs about {tally.size / MIB:,.1f} MiB"
+    if free is not None and tally.size > free:
+        limit = "quota_mib" if migration.room.is_cluster else "maxmemory"
+        raise FailedError(
+            f"{need}, but the target has room for {free / MIB:,.1f}. Raise its {limit}. Nothing "
+            "was copied."
+        )
+    click.echo(f"{need}." if free is None else f"{need} of the {free / MIB:,.1f} that are free.")
+    return tally
+
+
+def _side(role: str, url: str, files: dict[str, Path | None]) -> tuple[Store, int | None]:
+    """Return the store that *url* names, and its database if it names one."""
+    located = re.fullmatch(r"(.*://.*?)(?:/(\d{1,9})?)?", url, re.DOTALL)
+    url, number = located.groups() if located else (url, None)
+    password_file, ca_file, certificate_file = (
+        files[f"{role}_{name.replace('-', '_')}"] for name in FILES
+    )
+    if password_file is not None:
+        url = re.sub(r"^(\w+://[^:@/]+)@", r"\1:@", url)  # A user needs no password in the URL.
+    try:
+        addresses = read_addresses(url)
+        endpoints = addresses.endpoints()
+    except BadArgumentError as error:
+        raise BadInputError(f"In {role.upper()}, {error}.") from error
+    connect: Connect = socket.create_connection
+    password = addresses.password
+    with bad_config_refused():
+        if password_file is not None:
+            password = read_password(password_file, f"--{role}-password-file")
+        if addresses.uses_tls or ca_file or certificate_file:
+            tls = TlsFiles(ca_file=ca_file, certificate_file=certificate_file)
+            connect = RenewedContext(tls).open_socket
+    words = filter(None, (addresses.user, password)) if password else ()
+    login = [word.encode(errors="surrogateescape") for word in words]
+    return Store(role, endpoints, connect, login), None if number is None else int(number)
+
+
+class Report:
+    """Shows how far a pass is among the *keys*, and names the keys with problems."""
+
+    def __init__(self) -> None:
+        """Begin with no keys."""
+        self.keys = 0
+        self.progress_of_pass: Callable[[int], None] = lambda _: None
+
+    def problem(self, database: int, key: bytes, what: str) -> None:
+        """Name a *key*, and *what* is wrong with it."""
+        name = printable(key.decode(errors="backslashreplace"))
+        click.echo(f'database {database}, key "{name}": {what}')
+
+    def progress(self, keys: int) -> None:
+        """Show that the pass has seen so many *keys*."""
+        self.progress_of_pass(keys)
+
+    @contextmanager
+    def of(self, title: str) -> Iterator[None]:
+        """Show the progress of the pass with this *title*: as a bar, or else now and then."""
+        click.echo(f"{title.capitalize()} {self.keys:,} keys.")
+        due = time.monotonic() + REPORT_SECONDS
+        columns = BarColumn(), MofNCompleteColumn(), TimeRemainingColumn()
+        is_watched = sys.stderr.isatty()
+        bar = Progress(
+            *columns, console=Console(stderr=True), transient=True, disable=not is_watched
+        )
+        task = bar.add_task(title, total=self.keys)
+
+        def show(keys: int) -> None:
+            nonlocal due
+            bar.update(task, completed=keys)
+            if not is_watched and time.monotonic() > due:
+                due = time.monotonic() + REPORT_SECONDS
+                click.echo(f"{title}: {keys:,} of {self.keys:,} keys", err=True)
+
+        self.progress_of_pass = show
+        with bar:
+            yield

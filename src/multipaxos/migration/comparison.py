@@ -1,0 +1,82 @@
+"""Finds out whether the target has the source's keys, by asking it for each of their parts."""
+
+from collections.abc import Iterator, Sequence
+from enum import Enum, auto
+
+from multipaxos.migration.parts import Elements, String
+from multipaxos.migration.reading import MISSING, Entry, end_of, strings_at
+from multipaxos.migration.store import Store
+from multipaxos.system.clock import boot_seconds
+
+SLACK_SECONDS = 5.0
+"""Two ends of a key count as equal if they are so close: each is known only to a round trip."""
+
+
+class Found(Enum):
+    """What the target has at a key of the source."""
+
+    NOTHING = auto()
+    THE_SAME = auto()
+    ANOTHER = auto()
+
+
+def compare(batch: Sequence[Entry], source: Store, target: Store) -> list[Found]:
+    """Return what *target* has at each key of *batch*."""
+    if not target.ask(b"EXISTS", *(entry.key for entry in batch)):
+        return [Found.NOTHING] * len(batch)
+    if batch[0].whole is None:
+        return [_compare_long(batch[0], source, target)]
+    lefts = target.ask_each([(b"PTTL", entry.key) for entry in batch])
+    equal = {*_equal_strings(batch, target), *_equal_collections(batch, target)}
+    return [
+        _judge(entry, left, has_value=entry.key in equal)
+        for entry, left in zip(batch, lefts, strict=True)
+    ]
+
+
+def is_ending(entry: Entry) -> bool:
+    """Tell whether *entry* is so close to its end that one side may have dropped it already."""
+    return entry.ends_at is not None and entry.ends_at < boot_seconds() + SLACK_SECONDS
+
+
+def _equal_strings(batch: Sequence[Entry], target: Store) -> Iterator[bytes]:
+    values = {one.key: one.whole.texts for one in batch if isinstance(one.whole, String)}
+    found = zip(values, strings_at(target, [*values]), strict=True)
+    return (key for key, value in found if [value] == values[key])
+
+
+def _equal_collections(batch: Sequence[Entry], target: Store) -> Iterator[bytes]:
+    values = {one.key: one.whole for one in batch if isinstance(one.whole, Elements)}
+    replies = target.replies(
+        command
+        for key, one in values.items()
+        for command in (one.question(key), (one.counter, key))
+    )
+    found = zip(values.items(), replies, replies, strict=True)
+    return (
+        key for (key, one), reply, count in found if one.is_shown_by(reply) and count == len(one)
+    )
+
+
+def _compare_long(entry: Entry, source: Store, target: Store) -> Found:
+    assert entry.counter is not None, "keys of unknown types are not compared"
+    key = entry.key
+    found = _judge(entry, target.ask(b"PTTL", key), has_value=True)
+    if found is not Found.THE_SAME:
+        return found
+    if [*target.replies([(entry.counter, key)])] != [source.ask(entry.counter, key)]:
+        return Found.ANOTHER
+    shown = (one.is_shown_by(*target.replies([one.question(key)])) for one in entry.parts(source))
+    return Found.THE_SAME if all(shown) else Found.ANOTHER
+
+
+def _judge(entry: Entry, left: int, *, has_value: bool) -> Found:
+    """Judge a key of the target by whether it *has the value*, and by its reply to PTTL, *left*."""
+    if left == MISSING:
+        return Found.NOTHING
+    ends_at = end_of(left)
+    if ends_at is None or entry.ends_at is None:
+        ends_alike = ends_at == entry.ends_at
+    else:
+        ends_alike = abs(ends_at - entry.ends_at) <= SLACK_SECONDS
+    return Found.THE_SAME if has_value and ends_alike else Found.ANOTHER

@@ -1,0 +1,109 @@
+"""Reads the source's keys in batches. A short value comes whole, and a long one part by part."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from multipaxos.migration import streams
+from multipaxos.migration.parts import COLLECTIONS, FIRST_ELEMENTS, PART_BYTES, Part, String
+from multipaxos.migration.store import Store, is_error
+from multipaxos.system.clock import boot_seconds
+
+STRING = b"string"
+BATCH_BYTES = 4 * PART_BYTES
+STRINGS_TOGETHER = 50
+"""So many of the largest values fit into a cluster's reply."""
+MISSING, FOR_EVER = -2, -1
+"""What PTTL says of a key without an end."""
+
+
+@dataclass(slots=True)
+class Entry:
+    """
+    A *key* of the source, with its *type* and, if it is short, its *whole* value.
+
+    If it expires, it *ends_at* so many seconds of our own clock. So the clocks of the two sides
+    need not agree.
+    """
+
+    key: bytes
+    type: bytes
+    ends_at: float | None
+    whole: Part | None
+
+    @property
+    def counter(self) -> bytes | None:
+        """The command that counts its elements; None if it has none, or is of an unknown type."""
+        if self.type in COLLECTIONS:
+            return COLLECTIONS[self.type].counter
+        return streams.COUNTER if self.type == streams.STREAM else None
+
+    def parts(self, source: Store) -> Iterator[Part]:
+        """Yield its value; a long one is read again."""
+        if self.whole is not None:
+            return iter([self.whole])
+        if self.type == streams.STREAM:
+            return streams.parts_of(source, self.key)
+        return COLLECTIONS[self.type].all_of(source, self.key)
+
+
+def end_of(milliseconds: int) -> float | None:
+    """Return when a key ends that has so many *milliseconds* left now, by PTTL."""
+    return None if milliseconds == FOR_EVER else boot_seconds() + milliseconds / 1000
+
+
+def strings_at(store: Store, keys: Sequence[bytes]) -> Iterator[bytes | None]:
+    """Yield the string at each of *keys*, or None. Few of them are in memory at a time."""
+    for start in range(0, len(keys), STRINGS_TOGETHER):
+        yield from store.ask(b"MGET", *keys[start : start + STRINGS_TOGETHER])
+
+
+def batches_of(source: Store, keys: Sequence[bytes]) -> Iterator[list[Entry]]:
+    """
+    Yield those of *keys* that still exist, in batches of whole values, or a long one alone.
+
+    Replies of *source* are outstanding meanwhile, so nothing else may be asked of it.
+    """
+    batch: list[Entry] = []
+    size = 0
+    for entry in _entries(source, keys):
+        if batch and (entry.whole is None or size > BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        if entry.whole is None:
+            yield [entry]
+        else:
+            batch.append(entry)
+            size += entry.whole.size
+    if batch:
+        yield batch
+
+
+def _entries(source: Store, keys: Sequence[bytes]) -> Iterator[Entry]:
+    """Yield the strings, then the short collections, then all others."""
+    ends: dict[bytes, float | None] = {}
+    # Most keys are strings, so MGET takes the place of TYPE.
+    lefts = source.ask_each([(b"PTTL", key) for key in keys])
+    all_ends = [*map(end_of, lefts)]
+    for key, left, end, value in zip(keys, lefts, all_ends, strings_at(source, keys), strict=True):
+        if left == MISSING:
+            continue
+        if value is None:
+            ends[key] = end
+        else:
+            yield Entry(key, STRING, end, String([value]))
+    types = source.ask_each([(b"TYPE", key) for key in ends])
+    others = [Entry(key, kind, ends[key], None) for key, kind in zip(ends, types, strict=True)]
+    # A key that is gone, or has become a string, has changed while it was read.
+    long = [one for one in others if one.type not in {*COLLECTIONS, STRING, b"none"}]
+    collections = [one for one in others if one.type in COLLECTIONS]
+    firsts = (COLLECTIONS[one.type].reading(one.key, 0, FIRST_ELEMENTS) for one in collections)
+    for entry, reply in zip(collections, source.replies(firsts), strict=True):
+        if is_error(reply):
+            long.append(entry)
+            continue
+        first, cursor = COLLECTIONS[entry.type].read(reply, 0, FIRST_ELEMENTS)
+        if cursor or first.size > PART_BYTES:
+            long.append(entry)
+        elif first.texts:
+            yield Entry(entry.key, entry.type, entry.ends_at, first)
+    yield from long

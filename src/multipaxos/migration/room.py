@@ -1,0 +1,89 @@
+"""What the target can hold: which keys, and how many bytes."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Self
+
+from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES
+from multipaxos.machines.texts import text_of, value_of
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, size_of_value
+from multipaxos.migration import streams
+from multipaxos.migration.parts import Part, SortedSet
+from multipaxos.migration.reading import STRING, Entry
+from multipaxos.migration.store import Store, is_error
+
+REDIS_VALUE_BYTES = 512 * 2**20
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Room:
+    """A target's limits. *free_bytes* is None if it has no limit on its size."""
+
+    is_cluster: bool
+    free_bytes: int | None
+    value_bytes_max: int
+    has_streams: bool
+
+    @classmethod
+    def of(cls, target: Store) -> Self:
+        """Ask *target* for its limits."""
+        info = target.info()
+        is_cluster = "quota_bytes" in info
+        names = ("quota_bytes", "quota_used_bytes") if is_cluster else ("maxmemory", "used_memory")
+        limit, used = (int(info.get(name, 0)) for name in names)
+        # A hosted Redis may lack CONFIG.
+        setting, length = target.replies(
+            [(b"CONFIG", b"GET", b"proto-max-bulk-len"), (streams.COUNTER, b"")]
+        )
+        return cls(
+            is_cluster=is_cluster,
+            free_bytes=max(0, limit - used) if limit else None,
+            value_bytes_max=int(setting[1])
+            if setting and not is_error(setting)
+            else REDIS_VALUE_BYTES,
+            has_streams=not (is_error(length) and "unknown command" in str(length)),
+        )
+
+    def obstacle(self, entry: Entry) -> str | None:
+        """Return why the target cannot hold *entry*, whatever its value."""
+        if entry.type != STRING and entry.counter is None:
+            return f"its type, {entry.type.decode(errors='replace')}, belongs to a module"
+        if entry.type == streams.STREAM and not self.has_streams:
+            return "the target has no streams"
+        if self.is_cluster and len(text_of(entry.key)) > KEY_CHARACTERS_MAX:
+            return f"its name has more than {KEY_CHARACTERS_MAX:,} characters"
+        return None
+
+    def obstacle_in(self, entry: Entry, part: Part) -> str | None:
+        """Return why the target cannot hold this *part* of *entry*."""
+        limit = self.value_bytes_max
+        if self.is_cluster and entry.type != STRING:
+            limit = min(limit, ELEMENT_BYTES_MAX)
+        if ESCAPE_BYTES_MAX * (part.size + 1) <= limit:
+            return None
+        size = max(map(_size_in_cluster if self.is_cluster else len, part.texts))
+        if size <= limit:
+            return None
+        what = "its value" if entry.type == STRING else "an element"
+        return f"{what} counts {size:,} bytes, and the target's limit is {limit:,}"
+
+
+def bytes_of_key(key: bytes) -> int:
+    """Return what a cluster's quota counts for *key* itself. Redis needs less."""
+    return ENTRY_BYTES + _stored_bytes([key])
+
+
+def bytes_of_part(part: Part) -> int:
+    """Return about what a cluster's quota counts for *part*. Redis needs about as much."""
+    members = part.texts[::2] * 2 if isinstance(part, SortedSet) else part.texts
+    return _stored_bytes(members) + part.overhead_bytes * len(part.texts)
+
+
+def _stored_bytes(texts: Iterable[bytes]) -> int:
+    return sum(len(value_of(text).encode()) for text in texts)
+
+
+def _size_in_cluster(text: bytes) -> int:
+    return size_of_value(value_of(text))

@@ -1,0 +1,170 @@
+"""The parts of a stream: its entries, its last id, its groups, and what their consumers hold."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.migration.parts import ELEMENTS_MAX, FIRST_ELEMENTS, Part, next_count
+from multipaxos.migration.store import Command, Store
+
+STREAM, COUNTER = b"stream", b"XLEN"
+
+
+def parts_of(store: Store, key: bytes) -> Iterator[Part]:
+    """Yield all parts of the stream at *key*, in the order in which they must be written."""
+    after, count = b"-", FIRST_ELEMENTS
+    while entries := store.ask(b"XRANGE", key, after, b"+", b"COUNT", b"%d" % count):
+        part = Entries([text for _, fields in entries for text in fields], entries)
+        yield part
+        after, count = b"(" + entries[-1][0], next_count(len(entries), part.size)
+    yield End([], _fields(store.ask(b"XINFO", b"STREAM", key)), is_empty=after == b"-")
+    for group in map(_fields, store.ask(b"XINFO", b"GROUPS", key)):
+        name = group[b"name"]
+        yield Group([name], group)
+        consumers = map(_fields, store.ask(b"XINFO", b"CONSUMERS", key, name))
+        yield Consumers([consumer[b"name"] for consumer in consumers], name)
+        yield from _pending_of(store, key, name)
+
+
+def _pending_of(store: Store, key: bytes, group: bytes) -> Iterator[Part]:
+    after = b"-"
+    while pending := store.ask(b"XPENDING", key, group, after, b"+", b"%d" % ELEMENTS_MAX):
+        after = b"(" + pending[-1][0]
+        # No command can make a deleted entry pending, and nobody could read it.
+        found = store.replies((b"XRANGE", key, row[0], row[0]) for row in pending)
+        if rows := [row for row, entry in zip(pending, found, strict=True) if entry]:
+            yield Pending([row[0] for row in rows], group, rows)
+
+
+def _fields(reply: list[Any]) -> dict[bytes, Any]:
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+@dataclass(slots=True)
+class Entries(Part):
+    """Neighbouring *entries*, each an id and its fields."""
+
+    entries: list[Any]
+
+    overhead_bytes = 16
+
+    @override
+    def writes(self, key: bytes) -> list[Command]:
+        return [(b"XADD", key, number, *fields) for number, fields in self.entries]
+
+    @override
+    def question(self, key: bytes) -> Command:
+        ends = self.entries[0][0], self.entries[-1][0]
+        return b"XRANGE", key, *ends, b"COUNT", b"%d" % len(self.entries)
+
+    @override
+    def is_shown_by(self, reply: Any) -> bool:
+        return bool(reply == self.entries)
+
+
+@dataclass(slots=True)
+class End(Part):
+    """The stream's last id and counters, from the *facts* of XINFO. They outlive its entries."""
+
+    facts: dict[bytes, Any]
+    is_empty: bool
+
+    @override
+    def writes(self, key: bytes) -> list[Command]:
+        words = [self.facts[b"last-generated-id"]]
+        if b"entries-added" in self.facts:  # Since Redis 7.0.
+            words += b"ENTRIESADDED", b"%d" % self.facts[b"entries-added"]
+            words += b"MAXDELETEDID", self.facts[b"max-deleted-entry-id"]
+        # Only a group can make a stream without giving it an id.
+        making: list[Command] = [
+            (b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"),
+            (b"XGROUP", b"DESTROY", key, b""),
+        ]
+        return [*(making if self.is_empty else []), (b"XSETID", key, *words)]
+
+    @override
+    def question(self, key: bytes) -> Command:
+        return b"XINFO", b"STREAM", key
+
+    @override
+    def is_shown_by(self, reply: Any) -> bool:
+        found = _fields(reply) if type(reply) is list else {}
+        return all(
+            found.get(name) == self.facts[name] for name in (b"last-generated-id", b"groups")
+        )
+
+
+@dataclass(slots=True)
+class Group(Part):
+    """A consumer group, with the *facts* of XINFO."""
+
+    facts: dict[bytes, Any]
+
+    @override
+    def writes(self, key: bytes) -> list[Command]:
+        read = self.facts.get(b"entries-read")
+        words = () if read is None else (b"ENTRIESREAD", b"%d" % read)
+        return [(b"XGROUP", b"CREATE", key, *self.texts, self.facts[b"last-delivered-id"], *words)]
+
+    @override
+    def question(self, key: bytes) -> Command:
+        return b"XINFO", b"GROUPS", key
+
+    @override
+    def is_shown_by(self, reply: Any) -> bool:
+        names = b"name", b"last-delivered-id"
+        groups = map(_fields, reply if type(reply) is list else ())
+        return any(all(group[name] == self.facts[name] for name in names) for group in groups)
+
+
+@dataclass(slots=True)
+class Consumers(Part):
+    """The names of the consumers of a *group*."""
+
+    group: bytes
+
+    @override
+    def writes(self, key: bytes) -> list[Command]:
+        return [(b"XGROUP", b"CREATECONSUMER", key, self.group, name) for name in self.texts]
+
+    @override
+    def question(self, key: bytes) -> Command:
+        return b"XINFO", b"CONSUMERS", key, self.group
+
+    @override
+    def is_shown_by(self, reply: Any) -> bool:
+        return type(reply) is list and {_fields(one)[b"name"] for one in reply} == {*self.texts}
+
+
+@dataclass(slots=True)
+class Pending(Part):
+    """Unacknowledged entries of a *group*. Its *rows* have id, owner, idle time and count."""
+
+    group: bytes
+    rows: list[Any]
+
+    overhead_bytes = 64
+
+    @override
+    def writes(self, key: bytes) -> list[Command]:
+        return [
+            (
+                *(b"XCLAIM", key, self.group, owner, b"0", number, b"FORCE", b"JUSTID"),
+                *(b"IDLE", b"%d" % idle, b"RETRYCOUNT", b"%d" % deliveries),
+            )
+            for number, owner, idle, deliveries in self.rows
+        ]
+
+    @override
+    def question(self, key: bytes) -> Command:
+        return b"XPENDING", key, self.group, self.texts[0], self.texts[-1], b"%d" % ELEMENTS_MAX
+
+    @override
+    def is_shown_by(self, reply: Any) -> bool:
+        return type(reply) is list and _without_times(self.rows) <= _without_times(reply)
+
+
+def _without_times(rows: list[Any]) -> set[tuple[bytes, bytes, int]]:
+    return {(number, owner, deliveries) for number, owner, _, deliveries in rows}

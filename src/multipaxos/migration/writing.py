@@ -1,0 +1,89 @@
+"""
+Writes keys to the target. Each appears whole, with its expiry, or not at all.
+
+So whatever an interruption leaves behind is either right or missing, and the next run need not
+remember anything. A write of somebody else is never overwritten unseen: a collection is watched
+while it is compared and written, and a string is set only if it is missing, which is quicker.
+"""
+
+import secrets
+from collections.abc import Sequence
+from math import ceil
+
+from multipaxos.migration.comparison import Found, compare
+from multipaxos.migration.parts import PART_BYTES
+from multipaxos.migration.reading import STRING, Entry
+from multipaxos.migration.store import Command, OutageError, Store
+from multipaxos.system.clock import boot_seconds
+
+STAGES = b"multipaxos:migrating:"
+"""Begins the name of a key under which a long value is put together."""
+
+
+def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
+    """Write the keys of *batch* that *target* lacks. If it *replaces*, also those that differ."""
+    if collections := [entry.key for entry in batch if entry.type != STRING]:
+        target.ask(b"WATCH", *collections)
+    found = compare(batch, source, target)
+    wanted = {Found.NOTHING, Found.ANOTHER} if replaces else {Found.NOTHING}
+    entries = [entry for entry, there in zip(batch, found, strict=True) if there in wanted]
+    is_long = bool(entries) and entries[0].whole is None
+    commands = _staged(entries[0], source, target) if is_long else _whole(entries)
+    if not commands:
+        target.ask(b"UNWATCH")
+        return
+    if replaces and Found.ANOTHER in found:
+        commands.insert(0, (b"DEL", *(entry.key for entry in entries)))
+    *_, results = target.ask_each([(b"MULTI",), *commands, (b"EXEC",)])
+    if results is None or (commands[-1][0], results[-1]) == (b"MSETNX", 0):
+        raise OutageError("somebody else writes the same keys at the target")
+    for command, result in zip(commands, results, strict=True):
+        target.checked(result, command[0])
+
+
+def clear_stages(target: Store) -> None:
+    """Delete the half-built values that interrupted attempts have left in *target*'s database."""
+    cursor = None
+    while cursor != b"0":
+        words = b"MATCH", STAGES + b"*", b"COUNT", b"10000"
+        cursor, stages = target.ask(b"SCAN", cursor or b"0", *words)
+        target.ask_each([(b"DEL", stage) for stage in stages])
+
+
+def _staged(entry: Entry, source: Store, target: Store) -> list[Command]:
+    """Put a long value together; return the command that names it, unless the source changed."""
+    assert entry.counter is not None, "keys of unknown types are not written"
+    # A request of an earlier attempt may still take effect, so each attempt has its own stage.
+    stage = STAGES + secrets.token_hex(8).encode()
+    for part in entry.parts(source):
+        target.ask_each(part.writes(stage))
+    is_whole = target.ask(entry.counter, stage) == source.ask(entry.counter, entry.key)
+    if is_whole and target.ask(b"EXISTS", stage):
+        return [(b"RENAME", stage, entry.key), *_expiry(entry)]
+    return []
+
+
+def _whole(entries: Sequence[Entry]) -> list[Command]:
+    commands: list[Command] = []
+    pairs: list[bytes] = []
+    for entry in entries:
+        assert entry.whole is not None, "a long value comes alone"
+        if entry.type != STRING:
+            commands += *entry.whole.writes(entry.key), *_expiry(entry)
+        elif entry.ends_at is not None:
+            words = b"NX", b"PX", _milliseconds_until(entry.ends_at)
+            commands.append((b"SET", entry.key, *entry.whole.texts, *words))
+        elif entry.whole.size > PART_BYTES:
+            commands += entry.whole.writes(entry.key)
+        else:
+            pairs += entry.key, *entry.whole.texts
+    return [*commands, (b"MSETNX", *pairs)] if pairs else commands
+
+
+def _expiry(entry: Entry) -> list[Command]:
+    ends_at = entry.ends_at
+    return [] if ends_at is None else [(b"PEXPIRE", entry.key, _milliseconds_until(ends_at))]
+
+
+def _milliseconds_until(ends_at: float) -> bytes:
+    return b"%d" % max(1, ceil(1000 * (ends_at - boot_seconds())))

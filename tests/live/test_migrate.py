@@ -1,0 +1,394 @@
+"""``multipaxos migrate``, between real Redis servers and a real server of ours."""
+
+import itertools
+import re
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+from redis import Redis, RedisError
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from typing_extensions import override
+
+from multipaxos.cli import main
+from multipaxos.instruments.cli.processes import free_ports, wait_until
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.migration import parts, passes, writing
+from multipaxos.migration.comparison import compare
+from multipaxos.migration.passes import Migration
+from multipaxos.migration.store import OutageError, Store
+from multipaxos.testing import temporary_store
+
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.skipif(
+        not shutil.which("redis-server"),
+        reason="redis-server is missing: apt-get install redis-server",
+    ),
+]
+
+DAY = 86_400
+BINARY = bytes(range(256))
+ODD = [b"", b"\0mpx64:", BINARY, "é\r\n".encode()]
+LONG = parts.FIRST_ELEMENTS + parts.ELEMENTS_MAX + 1
+"""So many elements take three reads."""
+
+
+@contextmanager
+def running_redis(directory: Path) -> Iterator[Any]:
+    """Run an empty Redis, and yield its client."""
+    (port,) = free_ports(1, socket.SOCK_STREAM)
+    words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", ""]
+    with (
+        subprocess.Popen(words, stdout=subprocess.DEVNULL, cwd=directory) as process,
+        Redis("127.0.0.1", port, protocol=2, retry=Retry(NoBackoff(), 0)) as client,
+    ):
+
+        def answers() -> bool:
+            with suppress(RedisError):
+                return bool(client.ping())
+            return False
+
+        try:
+            assert wait_until(answers, seconds=60)
+            yield client
+        finally:
+            process.kill()
+
+
+@pytest.fixture
+def redis(tmp_path: Path) -> Iterator[Any]:
+    """Return a client of a Redis."""
+    with running_redis(tmp_path) as client:
+        yield client
+
+
+@pytest.fixture
+def other(tmp_path: Path) -> Iterator[Any]:
+    """Return a client of a second Redis."""
+    with running_redis(tmp_path) as client:
+        yield client
+
+
+@pytest.fixture
+def ours() -> Iterator[Any]:
+    """Return a client of a cluster of one server."""
+    with temporary_store() as store:
+        host, port = store.addresses[0].rsplit(":", 1)
+        with Redis(host, int(port), protocol=2) as client:
+            yield client
+
+
+def endpoint_of(client: Any) -> tuple[str, int]:
+    """Return the host and port of *client*'s server."""
+    options = client.connection_pool.connection_kwargs
+    return options["host"], options["port"]
+
+
+def url_of(client: Any) -> str:
+    """Return the URL of *client*'s server."""
+    return "redis://{}:{}".format(*endpoint_of(client))
+
+
+def database(client: Any, number: int) -> Any:
+    """Return a client of another database of the same server."""
+    return Redis(*endpoint_of(client), db=number, protocol=2)
+
+
+def migrate(source: Any, target: Any, *options: str) -> Result:
+    """Run the command; each side is a client or an address."""
+    urls = [one if isinstance(one, str) else url_of(one) for one in (source, target)]
+    return CliRunner().invoke(main, ["migrate", *urls, *options], catch_exceptions=False)
+
+
+def fill(client: Any, count: int = LONG) -> None:
+    """Write each type, short and long, with odd bytes, and with and without an expiry."""
+    for size, suffix in itertools.product((0, count), (b"", b":ends:\xff")):
+        texts = [*ODD, *(b"%d" % number for number in range(size))]
+        end = b"%d" % size + suffix
+        client.set(b"string" + end, b"".join(texts))
+        client.rpush(b"list" + end, *texts, *ODD)
+        client.sadd(b"set" + end, *texts)
+        client.hset(b"hash" + end, mapping=dict(zip(texts, reversed(texts), strict=True)))
+        scores = itertools.cycle(["0.1", "-inf", "1e300", "3"])
+        client.zadd(b"zset" + end, dict(zip(texts, scores, strict=False)))
+    client.set(b"", b"")
+    for key in client.keys("*:ends:*"):
+        client.expire(key, DAY)
+
+
+def contents(client: Any) -> dict[bytes, Any]:
+    """Read everything without the code under test; expiries in hours."""
+
+    def stream(key: bytes) -> Any:
+        groups = client.xinfo_groups(key)
+        pending = [client.xpending_range(key, one["name"], "-", "+", 9999) for one in groups]
+        for row in itertools.chain(*pending):
+            row["time_since_delivered"] //= 3_600_000
+        return client.xrange(key), client.xinfo_stream(key)["last-generated-id"], groups, pending
+
+    readers = {
+        b"string": client.get,
+        b"list": lambda key: client.lrange(key, 0, -1),
+        b"set": client.smembers,
+        b"hash": client.hgetall,
+        b"zset": lambda key: client.zrange(key, 0, -1, withscores=True),
+        b"stream": stream,
+    }
+    return {
+        key: (readers[client.type(key)](key), round(client.ttl(key) / 3600))
+        for key in client.keys("*")
+    }
+
+
+def test_everything_goes_in_and_comes_back(redis: Any, ours: Any, other: Any) -> None:
+    """Wide elements are split into several requests, and the largest value fits."""
+    fill(redis)
+    redis.rpush("wide", *[bytes([letter]) * 300_000 for letter in b"abcdefghijkl"])
+    redis.set("largest", b"\xff" * (VALUE_BYTES_DEFAULT - 2))
+
+    there, back = migrate(redis, ours), migrate(ours, other)
+
+    for done in (there, back):
+        assert done.exit_code == 0, done.output
+        assert done.output.endswith("The target has all 23 keys as the source has them.\n")
+    assert contents(redis) == contents(ours) == contents(other)
+
+
+def test_streams_keep_their_groups_in_every_database(redis: Any, other: Any) -> None:
+    """Also their last id, and who holds which entry since when."""
+    with database(redis, 15) as source, database(other, 15) as target:
+        ids = [source.xadd("jobs", {BINARY: number}) for number in range(200)]
+        source.xgroup_create("jobs", "workers", "0")
+        source.xgroup_createconsumer("jobs", "workers", "idle")
+        source.xreadgroup("workers", "ann", {"jobs": ">"}, count=3)
+        source.xclaim("jobs", "workers", "bob", 0, ids[:1], idle=2 * 3_600_000)
+        source.xdel("jobs", ids[-1])
+        source.xdel("drained", source.xadd("drained", {"a": 1}))
+        source.xgroup_create("unused", "workers", "$", mkstream=True)
+
+        done = migrate(redis, other)
+
+        assert done.exit_code == 0, done.output
+        assert contents(target) == contents(source)
+        assert other.dbsize() == 0
+
+
+def test_one_database_goes_to_the_one_that_is_named(redis: Any, ours: Any) -> None:
+    """The other databases are left out."""
+    redis.set("stays", "behind")
+    with database(redis, 3) as source:
+        source.set("moves", "along")
+
+    done = migrate(f"{url_of(redis)}/3", f"{url_of(ours)}/0")
+
+    assert (done.exit_code, ours.keys()) == (0, [b"moves"])
+
+
+ENDS = b":ends:\xff"
+CHANGES = {
+    b"string0": ("APPEND", "x"),
+    b"string%d" % LONG: ("EXPIRE", DAY),
+    b"list0" + ENDS: ("PERSIST",),
+    b"set%d" % LONG + ENDS: ("EXPIRE", 2 * DAY),
+    b"hash0": ("SET", "another type"),
+    b"zset%d" % LONG: ("SET", "another type"),
+    b"list0": ("RPUSH", "more"),
+    b"list%d" % LONG: ("LSET", -1, "other"),
+    b"set0": ("SADD", "more"),
+    b"set%d" % LONG: ("SADD", "more"),
+    b"hash%d" % LONG: ("HSET", "7", "other"),
+    b"zset0": ("ZADD", "0.10000000000000002", ""),
+}
+
+
+def test_a_key_that_differs_is_named_and_replaced_only_on_request(redis: Any, other: Any) -> None:
+    """The smallest difference counts. A key that only the target has is never touched."""
+    fill(redis)
+    fill(other)
+    other.set("own", "value")
+    for key, (name, *arguments) in CHANGES.items():
+        other.execute_command(name, key, *arguments)
+    before = contents(other)
+
+    kept = migrate(redis, other)
+    assert contents(other) == before
+    replaced = migrate(redis, other, "--replace")
+
+    named = re.findall(r'database 0, key "(.*)": the target has another value', kept.output)
+    assert {*named} == {key.decode(errors="backslashreplace") for key in CHANGES}
+    assert (kept.exit_code, replaced.exit_code) == (1, 0)
+    assert "The target has 9 of 21 keys" in kept.output
+    assert "It also has 1 that the source has not" in replaced.output
+    assert contents(other) == contents(redis) | {b"own": (b"value", 0)}
+
+
+def test_keys_that_the_target_cannot_hold_are_named_and_the_rest_copied(
+    redis: Any, ours: Any
+) -> None:
+    """A quotation mark counts twice against the limit on values."""
+    redis.mset({"fine": "1", "quotes": '"' * (VALUE_BYTES_DEFAULT // 2), "k" * 5000: "1"})
+    redis.rpush("list", *range(LONG), "x" * VALUE_BYTES_DEFAULT)
+
+    checked = migrate(redis, ours, "--check")
+    assert ours.keys() == []
+    done = migrate(redis, ours)
+
+    for result in (checked, done):
+        assert result.exit_code == 1
+        assert 'key "quotes": its value counts 2,097,154 bytes' in result.output
+        assert 'key "list": an element counts 2,097,154 bytes' in result.output
+        assert 'kkk": its name has more than 4,096 characters' in result.output
+    assert ours.keys() == [b"fine"]
+
+
+def test_nothing_is_copied_unless_all_fits(redis: Any, ours: Any) -> None:
+    """The estimate is close to what the quota then counts."""
+    fill(redis, 12_000)
+    rules = ["rules", "set", "--via", url_of(ours), "quota_mib"]
+    CliRunner().invoke(main, [*rules, "1"])
+    refused = migrate(redis, ours)
+    assert ours.keys() == []
+    CliRunner().invoke(main, [*rules, "4"])
+
+    done = migrate(redis, ours)
+
+    assert "but the target has room for 1.0. Raise its quota_mib." in refused.output
+    needed = float(done.output.split("needs about ")[1].split()[0])
+    assert needed == pytest.approx(ours.info()["quota_used_bytes"] / 2**20, rel=0.15)
+
+
+class Breaking(socket.socket):
+    """Breaks after the sends that are *left* for all its kind; the last one still arrives."""
+
+    left = 0
+
+    @override
+    def sendall(self, data: Any, flags: int = 0) -> None:
+        super().sendall(data, flags)
+        Breaking.left -= 1
+        if Breaking.left == 0:
+            self.recv(1)
+            raise ConnectionResetError
+
+
+def copy_until_broken(source: Any, target: Any, sends: int, outage_seconds: float) -> None:
+    """Copy over connections of which one breaks after so many *sends* in all."""
+
+    def connect(endpoint: tuple[str, int], seconds: float) -> socket.socket:
+        return Breaking(fileno=socket.create_connection(endpoint, seconds).detach())
+
+    migration = Migration(
+        Store("source", [endpoint_of(source)], connect, ()),
+        Store("target", [endpoint_of(target)], connect, ()),
+        replaces=False,
+        outage_seconds=outage_seconds,
+        on_problem=lambda *problem: pytest.fail(str(problem)),
+        on_progress=lambda _: None,
+    )
+    Breaking.left = sends
+    with closing(migration):
+        migration.begin(None)
+        migration.copy()
+        migration.tidy()
+
+
+def test_an_interruption_anywhere_leaves_only_whole_keys(
+    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The migration goes on by itself if it may wait, and otherwise the next run finishes it."""
+    monkeypatch.setattr(passes, "PAUSE_SECONDS", 0)
+    redis.set("string", "1", ex=DAY)
+    redis.rpush("short", "a")
+    redis.rpush("long", *range(parts.FIRST_ELEMENTS + 1))
+    redis.expire("long", DAY)
+    whole = contents(redis)
+
+    for sends in itertools.count(1):
+        other.flushall()
+        copy_until_broken(redis, other, sends, outage_seconds=60)
+        assert contents(other) == whole
+        if Breaking.left > 0:
+            break
+        other.flushall()
+        with pytest.raises(OutageError):
+            copy_until_broken(redis, other, sends, outage_seconds=0)
+        found = contents(other)
+        assert all(found[key] == whole[key] for key in found.keys() & whole.keys())
+        assert migrate(redis, other).exit_code == 0
+        assert contents(other) == whole
+    assert sends > 20
+
+
+@pytest.mark.parametrize("name", ["string", "ending", "list"])
+def test_a_key_that_appears_during_the_copy_is_not_overwritten(
+    name: str, redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Somebody writes it just after the migration has found it missing."""
+    redis.mset({"string": "1", "neighbour": "1"})
+    redis.set("ending", "1", ex=DAY)
+    redis.rpush("list", "1")
+
+    def compare_and_interfere(*arguments: Any) -> Any:
+        found = compare(*arguments)
+        other.setnx(name, "theirs")
+        return found
+
+    monkeypatch.setattr(writing, "compare", compare_and_interfere)
+
+    done = migrate(redis, other)
+
+    assert (done.exit_code, "The target has 3 of 4 keys" in done.output) == (1, True)
+    assert contents(other) == contents(redis) | {name.encode(): (b"theirs", 0)}
+
+
+def test_it_logs_in_and_never_prints_the_password(redis: Any, other: Any, tmp_path: Path) -> None:
+    """The password stands in the URL or in a file."""
+    redis.set("key", "value")
+    other.execute_command("ACL", "SETUSER", "ann", "on", ">sesame", "~*", "+@all")
+    other.config_set("requirepass", "another")
+    file = tmp_path / "password"
+    file.write_text("sesame\n")
+    file.chmod(0o600)
+    address = "{}:{}".format(*endpoint_of(other))
+
+    without = migrate(redis, other)
+    wrong = migrate(redis, f"redis://ann:barley@{address}")
+    right = migrate(redis, f"redis://ann@{address}", "--target-password-file", str(file))
+
+    assert (without.exit_code, wrong.exit_code, right.exit_code) == (1, 1, 0)
+    assert "NOAUTH" in without.output
+    assert "The target refuses AUTH: WRONGPASS" in wrong.output
+    assert "barley" not in wrong.output
+
+
+def test_a_side_that_does_not_answer_is_named(redis: Any) -> None:
+    """The error says which side, and at which address."""
+    (port,) = free_ports(1, socket.SOCK_STREAM)
+
+    done = migrate(redis, f"127.0.0.1:{port}", "--timeout", "0.01")
+
+    assert done.exit_code == 1
+    assert f"The target at 127.0.0.1:{port} does not serve" in done.output
+
+
+@pytest.mark.parametrize(
+    "source, target, said",
+    [
+        ("redis://127.0.0.1:1/1", "redis://127.0.0.1:1", "in both URLs or in neither"),
+        ("http://127.0.0.1:1", "127.0.0.1:1", "In SOURCE, addresses that are URLs must begin"),
+        ("127.0.0.1:1", "dump.rdb", "In TARGET"),
+    ],
+)
+def test_invalid_addresses_are_refused(source: str, target: str, said: str) -> None:
+    """No connection is opened."""
+    done = migrate(source, target)
+
+    assert (done.exit_code, said in done.output) == (2, True), done.output
