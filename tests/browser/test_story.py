@@ -9,6 +9,8 @@ from multipaxos.instruments.lab.story.site import write_site
 from multipaxos.instruments.lab.story.telling import told
 
 PHONE = (390, 844)
+SHORT_PHONE = (374, 666)
+"""375 by 667, rounded down to what a test can set."""
 PROJECTOR = (1366, 768)
 
 
@@ -116,10 +118,10 @@ def test_a_solution_is_told_step_by_step_and_the_verdict_comes_last(page: Page) 
 
 def test_a_side_trip_returns_to_the_main_road_and_an_old_link_opens(page: Page) -> None:
     """Next passes the side trip by."""
-    open_story(page, "#3.9")
+    open_story(page, "#7.13")
     page.click("#more a")
-    is_at(page, "3.10")
-    for name in ("3.11", "3.9", "3.13"):
+    is_at(page, "7.14")
+    for name in ("7.13", "7.15"):
         page.click("#next")
         is_at(page, name)
 
@@ -135,7 +137,7 @@ return Math.min(...[...document.querySelectorAll("#picture text")].map((text) =>
 
 def test_text_stays_readable_with_five_servers_on_a_short_phone(page: Page) -> None:
     """A crowded picture scrolls instead."""
-    page.resize(390, 664)
+    page.resize(*SHORT_PHONE)
     open_story(page, "#4.6")
     assert page.run(SMALLEST_TEXT) >= 10
 
@@ -171,7 +173,7 @@ def test_a_frame_shows_its_code_on_request(page: Page) -> None:
 
 
 FLAWS = """
-const [names, done] = arguments;
+const [frames, done] = arguments;
 const all = (selector) => [...document.querySelectorAll(selector)];
 const box = (element) => element.getBoundingClientRect();
 const boxes = (selector) =>
@@ -186,6 +188,8 @@ const isTouched = (shape, gap) => all(".outline").some((line) => {
 const checks = {
   "off the screen": () => boxes("#say > *, #next, #back, #to-lab, #picture").some((one) =>
     one.left < -1 || one.top < -1 || one.right > innerWidth + 1 || one.bottom > innerHeight + 1),
+  "server or rule out of view": () => boxes(".face, .card, #rules a").some((one) =>
+    one.top < boxes("figure")[0].top - 1 || one.bottom > boxes("figure")[0].bottom + 1),
   "under the buttons": () => boxes("#say > *").some((one) => one.bottom > boxes("#way")[0].top),
   "picture on the words": () =>
     boxes(".outline, .card").some((one) => one.bottom > boxes("#words")[0].top),
@@ -197,17 +201,20 @@ const checks = {
     others.slice(0, index).some(({ left, right, top, bottom }) =>
       one.left < right && left < one.right && one.top < bottom && top < one.bottom)),
 };
-const show = (name) => new Promise((resolve) => {
-  if (document.body.dataset.frame === name) return resolve();
+const after = (action) => new Promise((resolve) => {
   const observer = new MutationObserver(() => resolve(observer.disconnect()));
   observer.observe(document.body, { attributeFilter: ["data-frame"] });
+  action();
+});
+const show = (name) => document.body.dataset.frame === name || after(() => {
   history.replaceState(null, "", `#${name}`);
   dispatchEvent(new Event("hashchange"));
 });
 (async () => {
   const flaws = [];
-  for (const name of names) {
-    await show(name);
+  for (const [name, asked, answer] of frames) {
+    await show(asked ?? name);
+    if (asked) await after(() => document.querySelector(`[data-answer="${answer}"]`).click());
     for (const [flaw, has] of Object.entries(checks)) if (has()) flaws.push(`${name}: ${flaw}`);
   }
   return flaws;
@@ -216,14 +223,34 @@ const show = (name) => new Promise((resolve) => {
 
 
 def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
-    """Nothing to scroll, targets of 44 pixels, and no majority's line on a customer or a card."""
-    chapters = map(told, range(1, len(reading.chapters()) + 1))
-    names = [frame["name"] for chapter in chapters for frame in chapter["frames"]]
+    """
+    Every server is in view, targets have 44 pixels, and no majority's line touches anything.
+
+    A frame that follows an answer is reached by it, since it then repeats the answer.
+    """
+    frames = [frame for one in reading.chapters() for frame in told(one.number)["frames"]]
+    ways = {frame["name"]: [frame["name"]] for frame in frames}
+    for frame in frames:
+        for answer in frame.get("question", {"answers": []})["answers"]:
+            ways[answer["to"]] = [answer["to"], frame["name"], answer["words"]]
     open_story(page)
 
-    for size in (PHONE, PROJECTOR):
+    for size in (SHORT_PHONE, PHONE, PROJECTOR):
         page.resize(*size)
-        assert page.driver.execute_async_script(FLAWS, names) == [], size
+        assert page.driver.execute_async_script(FLAWS, [*ways.values()]) == [], size
+
+
+def test_a_rule_at_the_end_leads_back_to_its_picture(page: Page) -> None:
+    """The rules stand in place of a picture, and only there."""
+    open_story(page, "#10.5")
+    page.click("#next")
+    is_at(page, "10.6")
+    assert page.all("#picture .server") == []
+
+    page.click("#rules li:first-child a")
+    is_at(page, "2.4")
+
+    assert (page.all("#rules li"), page.one("#picture .server").is_displayed()) == ([], True)
 
 
 def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None:

@@ -15,7 +15,7 @@ from multipaxos.instruments.lab.story.reading import chapters
 from multipaxos.instruments.lab.story.telling import told, touched
 
 WORDS_MAX = 25
-MAIN_ROAD_MAX = 80
+MAIN_ROAD_MAX = 90
 PASSIVE_MAX = 6
 NAMES = [chapter.name for chapter in chapters()]
 NUMBER = re.compile(r"\b\d\.[A-E]\b")
@@ -91,15 +91,26 @@ def road_from(name: str) -> list[Mapping[str, Any]]:
     return road
 
 
-def test_the_main_road_is_short_and_ends_at_the_example() -> None:
-    """Nobody has to leave it."""
-    road = road_from("1.1")
+def test_the_main_road_is_short_and_ends_with_the_example_and_the_rules() -> None:
+    """Nobody has to leave it, not even to see why a rule holds."""
+    *road, example, last = road_from("1.1")
 
-    assert len(road) <= MAIN_ROAD_MAX
-    assert ("next" in road[-1], "multipaxos example" in road[-1]["words"]) == (False, True)
+    assert last["place"][0] <= MAIN_ROAD_MAX
+    assert ("multipaxos example" in example["words"], "next" in last) == (True, False)
+    assert len(last["rules"]) == 10
+    assert {rule["to"] for rule in last["rules"]} <= {frame["name"] for frame in road}
 
 
 REASONS = {
+    "why a majority": "Any two majorities share a server",
+    "how numbers are ordered": "Higher counts win; names break ties",
+    "when a proposer is free": "x was not chosen, and 2.A can no longer win",
+    "why a duel is safe": "A refusal only withholds a vote",
+    "why one server's word is enough": "only what it knows to be chosen",
+    "what a timeout means": "the order may or may not be placed",
+    "why a retry is safe": "They place the order once",
+    "what stops others under a lease": "propose nothing, and refuse any rival",
+    "why only a read needs the lease": "a sale needs no lease: a majority checks it",
     "why a reported value wins": "It *may* have been",
     "why the highest": "later ones carry the chosen value",
     "when a value is chosen": "Votes add up only under the same number",
@@ -215,8 +226,8 @@ def test_a_master_that_trusts_its_lease_has_time_left_on_its_clock() -> None:
 
 
 TERMS = (
-    "server majority quorum value promise disk Prepare proposer accept acceptor chosen learner "
-    "backoff slot multi-Paxos link lease read"
+    "server majority quorum value number promise disk Prepare propose proposer vote accept "
+    "acceptor chosen learner duel backoff slot multi-Paxos link timeout master lease read"
 )
 
 

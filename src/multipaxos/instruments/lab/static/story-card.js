@@ -15,6 +15,7 @@ function storyRows(server, { view, hasClocks, hasSlots }, size) {
   const line = (...parts) => ({ key: JSON.stringify(parts), draw: (x, y) => storyLine(parts, x, y, { size }).nodes });
   const rows = {
     tickets: () => [storyTicketRow(server, size)],
+    attempts: () => [server.promised && line(`number ${server.promised}`)],
     members: () => [storyTextRow(`members ${server.members?.join(" ") ?? ""}`, size), storyChangeRow(server, size)],
     list: () => [storySlotsRow(server, size), hasClocks && server.lease && storyLeaseRow(server.lease, size)],
   }[view] ?? (() => [
@@ -55,7 +56,7 @@ function storySlotsRow({ list }, size) {
 }
 
 function storySlot(slot, value, x, y, size) {
-  const number = storyText(slot, x, y + 25, { size: size * 0.8, anchor: "middle", class: "faint" });
+  const number = storyText(slot, x, y + 25, { size: size * 0.86, anchor: "middle", class: "faint" });
   return [storyChip(value, x, y), number];
 }
 

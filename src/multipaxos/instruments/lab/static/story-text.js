@@ -22,11 +22,11 @@ export function storyMarked(text) {
 }
 
 /** Return what *frame* has for a reader who wants more: side trips, its code, and its note. */
-function storyMore({ trips, note, code, next }) {
+function storyMore({ trips, note, code, rules }) {
   return [
     ...trips.map(({ title, to }) => domNode("a", { href: `#${to}`, text: `Side trip: ${title}` })),
     code && domNode("button", { type: "button", id: "show-code", text: "Show the code", onclick: () => storyShowCode(domPart("code"), code) }),
-    code && !next ? storyGuideLink() : null,
+    rules && storyGuideLink(),
     note && domNode("details", {}, domNode("summary", { text: "More" }), domNode("p", {}, ...storyMarked(note))),
   ].filter(Boolean);
 }
@@ -50,6 +50,12 @@ export function storySayFrame(frame, answered) {
   const { words, question, dare } = frame;
   const [said, verdict] = !answered ? [dare && "Your turn"] : answered.right ? [`Right: ${answered.words}`, "is-right"] : [`You said: ${answered.words}`, "is-wrong"];
   storySay({ said, verdict, words, question, more: storyMore(frame) });
+}
+
+/** List the *rules* in place of the picture, each as a link to its frame; most frames have none. */
+export function storyShowRules({ rules = [] }) {
+  domPart("rules").hidden = rules.length === 0;
+  domPart("rules").replaceChildren(...rules.map(({ words, to }) => domNode("li", {}, domNode("a", { href: `#${to}`, text: words }))));
 }
 
 /** Return the answers to the question of *frame*, as buttons that call *answer*. */

@@ -52,6 +52,7 @@ function storyCardSaid({ blank, promised, accepted, list, members }, view) {
     const buyer = list?.[0][1] ?? accepted?.[1];
     return [buyer ? `${list ? "has sold the ticket to" : "keeps the ticket for"} ${buyer}` : "has one ticket"];
   }
+  if (view === "attempts") return [promised && `has the number ${promised}`];
   const slots = list && `has ${list.map(([slot, value]) => `“${value}” in slot ${slot}`).join(", ")}`;
   if (view === "list") return [slots];
   if (view === "members") return [members && `counts ${members.join(", ")} as members`, slots];

@@ -11,7 +11,7 @@ import { createStoryKeys } from "./story-keys.js";
 import { createStoryMenu } from "./story-menu.js";
 import { StoryMoves } from "./story-moves.js";
 import { StoryScreen } from "./story-screen.js";
-import { storyAnswers, storyControls, storySay, storySayFrame } from "./story-text.js";
+import { storyAnswers, storyControls, storySay, storySayFrame, storyShowRules } from "./story-text.js";
 
 const STORY_MAIN = /^\d+\.\d+$/; // the name of a frame that does not play out a wrong answer
 
@@ -65,6 +65,11 @@ class Story {
   /** Draw the picture, in motion if *isAnimated* is true, and what can be pressed or dragged below it. */
   showParts(isAnimated) {
     const { chapter, frame, screen, moves } = this;
+    storyShowRules(frame);
+    if (frame.rules) {
+      screen.use(() => screen.svg.replaceChildren());
+      return storyControls([]);
+    }
     if (frame.drag === "majorities") return storyControls(storyMajorities(screen));
     if (frame.slider) return storyControls(storySlider(frame.slider, (stop, place) => this.showStop(stop, place)));
     const answer = (one) => {
@@ -102,7 +107,7 @@ class Story {
     next.hidden = !isAway && (frame.question !== undefined || !frame.next);
     domSay(next, isAway ? "Back to the story" : isWrong ? "Take it back" : isTripOver ? "To the main road" : "Next");
     document.body.classList.toggle("is-away", isAway);
-    domSay(domPart("hint"), moves.hint());
+    domSay(domPart("hint"), frame.rules ? "" : moves.hint());
     if (!frame.slider && !moves.isPlaying) this.linkLab();
     const [here, all] = frame.place;
     domPart("progress").style.setProperty("--done", `${100 * here / all}%`);

@@ -23,6 +23,7 @@ A chapter as it is written: a Markdown page that can be read as it is.
     > dare twice                            the reader delivers each message, to reach this goal
     > solution crash A; run                 commands that reach it
     > bite I3 It had to refuse.             what to say when the missing rule breaks this invariant
+    > rule Save, then answer.               a rule that this frame shows; "show rules" lists all
     > side trip A duel                      a side trip, up to the chapter's end or "main road"
     > frame 15 14                           its number, if not the next; then former ones
     (More about that.)                      a note, for who wants to know
@@ -44,10 +45,10 @@ from multipaxos.instruments.lab.story.chapter import Answer, Chapter, Frame, Que
 INDENT = "    "
 RULE = "---"
 POINT = re.compile(
-    r"around( \w+)+(: .+)?|look at( \w+)+|show (votes|tickets|numbers|list|members)|"
+    r"around( \w+)+(: .+)?|look at( \w+)+|show (votes|tickets|attempts|numbers|list|members|rules)|"
     r"customer [w-z] at \w+|plain words|without (clocks|stars)|in short|code [\w.]+|"
     r"drag (majorities|clock|backoff)|dare (twice|double|duel)|solution .+|"
-    r"bite I\d+ .+|side trip .+|main road|frame( \d+)+"
+    r"bite I\d+ .+|rule .+|side trip .+|main road|frame( \d+)+"
 )
 NAME = re.compile(r"(\d+)-[\w-]+")
 

@@ -46,3 +46,10 @@ def contents(chapters: Sequence[Chapter]) -> Iterator[dict[str, Any]]:
             if frame.trip or not place:
                 title = frame.trip if place else f"{chapter.number} · {chapter.title}"
                 yield {"title": title, "to": names[0], "is_trip": bool(frame.trip)}
+
+
+def rules(chapters: Sequence[Chapter]) -> Iterator[dict[str, str]]:
+    """Yield the *words* of each rule, and the frame that shows it."""
+    for chapter in chapters:
+        for frame, names in zip(chapter.frames, names_of(chapter), strict=True):
+            yield from ({"words": words, "to": names[0]} for words in frame.pointed("rule"))

@@ -18,7 +18,7 @@ from multipaxos.instruments.lab.story.moves import offers
 from multipaxos.instruments.lab.story.playground import Playground, is_drawn
 from multipaxos.instruments.lab.story.playing import Beat, Playing, settings_of
 from multipaxos.instruments.lab.story.reading import chapters
-from multipaxos.instruments.lab.story.road import contents, names_of, ways
+from multipaxos.instruments.lab.story.road import contents, names_of, rules, ways
 from multipaxos.instruments.lab.story.sliders import SLIDERS
 
 LETTERS = "abcdefgh"
@@ -91,6 +91,7 @@ def tell(chapter: Chapter, story: Sequence[Chapter]) -> Mapping[str, Any]:
         _plain(shot)
         | _way(road, shot, name, [*shots])
         | {"run": runs.index(shot.run), "since": shot.since and names[shot.since]}
+        | ({"rules": list(rules(story))} if shot.frame.view == "rules" else {})
         for name, shot in shots.items()
     ]
     return {
