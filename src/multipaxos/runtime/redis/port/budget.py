@@ -36,6 +36,10 @@ class Budget(Generic[K]):
         self._parts: dict[K, tuple[Result, dict[int, int]]] = {}
         self._referrers: Counter[int] = Counter()
 
+    def __contains__(self, client: K) -> bool:
+        """Tell whether *client* was last known to hold enough to count."""
+        return client in self._held
+
     def hold(self, client: K, size: int) -> None:
         """Record that *client* now holds *size* bytes."""
         self.used_bytes -= self._held.pop(client, 0)

@@ -33,6 +33,7 @@ from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.dispatch import Dispatcher
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals
+from multipaxos.runtime.redis.port.waiters import KEY_BYTES
 
 IDLE_SECONDS_MAX = 300
 """The idle timeout of a connection."""
@@ -201,7 +202,7 @@ class ClientConnection(Protocol):
             self.subscriber.flush()
         if self._is_serving:
             return
-        if self._served_bytes > FREE_BYTES or self.output.is_full:
+        if self._served_bytes > FREE_BYTES or self.output.is_full or self in self.port.budget:
             self._count_memory()
         if self.intake.ahead or len(self.intake):
             # Defer it: the driver is in the middle of the event that produced this answer.
@@ -334,6 +335,8 @@ class ClientConnection(Protocol):
             self._served_bytes = 0
         held = len(self.intake) + self.intake.session.transaction_bytes + self.output.held_bytes
         held += self._served_bytes + self.subscriber.held_bytes
+        if self._dispatcher.waiter is not None:
+            held += KEY_BYTES * len(self._dispatcher.waiter.wait.keys)
         self.port.budget.hold(self, 0 if self._is_closing else held)
         if self.subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
             self.port.budget.evict(self)

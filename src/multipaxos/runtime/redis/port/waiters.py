@@ -19,13 +19,17 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.commands.blocking_pops import Wait
 from multipaxos.machines.keyspace.entries import by_key
 from multipaxos.machines.keyspace.pages import elements_at
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
+from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Submitter
 from multipaxos.runtime.redis.port.pops import OnOutcome, Pop, Pops
 
+KEY_BYTES = 700
+"""About how much memory a waiter takes for each of its keys."""
 POPS_TOGETHER = 128
 """So many waiters of a server have a pop under way. More would fill the protocol's queue."""
 
@@ -55,7 +59,8 @@ class Waiters:
 
     State: all of them; the line at each key, for each type; the keys whose lines are to be served;
     those whose turn it is, and those whose pop is under way; those who are new to the next
-    read; and whether a read or the next step is on its way.
+    read, and those whose keys are due to be looked at; whether a read is on its way; and whether
+    rounds are running, and another is needed.
     """
 
     def __init__(self, server: Node, clock: Scheduler) -> None:
@@ -69,7 +74,9 @@ class Waiters:
         self._called: OrderedDict[Waiter, None] = OrderedDict()
         self._popping: set[Waiter] = set()
         self._new: dict[Waiter, None] = {}
-        self._is_reading = self._is_planned = False
+        self._due: list[tuple[Waiter, Callable[[Waiter], None]]] = []
+        self._slices = Slices(clock)
+        self._is_reading = self._is_running = self._has_work = False
 
     def __len__(self) -> int:
         """Return how many wait."""
@@ -106,10 +113,8 @@ class Waiters:
         if self._lines:
             waited_for = self._lines if keys is None else filter(self._lines.__contains__, keys)
             self._stirred.update(dict.fromkeys(waited_for))
-            if (self._stirred or self._called) and not self._is_planned:
-                # Deferred: the driver may be in the middle of an event.
-                self._is_planned = True
-                self._clock.callLater(0, self._step)
+            if self._stirred or self._called:
+                self._plan()
 
     def refuse_unread(self, reason: str) -> None:
         """Refuse those who have not had their read, like any other reader."""
@@ -123,17 +128,39 @@ class Waiters:
 
     # -- whose turn it is --------------------------------------------------------------------------
 
-    def _step(self) -> None:
-        self._is_planned = False
-        stirred, self._stirred = self._stirred, {}
-        for key in filter(self._lines.__contains__, stirred):
-            found, count = self._elements_at(key)
-            for waiter in islice(self._lines[key].get(found or "", ()), count):
-                if waiter.pop is None:
-                    self._called[waiter] = None
-        while self._called and len(self._popping) < POPS_TOGETHER:
-            self._pop(self._called.popitem(last=False)[0])
-        self._read()
+    def _plan(self) -> None:
+        """Have a round run soon, in slices: the driver may be in the middle of an event."""
+        if not self._is_running:
+            self._slices.begin(self._rounds(), lambda _: None)
+        self._is_running = self._has_work = True
+
+    def _rounds(self) -> Steps[None]:
+        while self._has_work:
+            self._has_work, stirred, self._stirred = False, self._stirred, {}
+            for key in stirred:
+                self._call_first(key)
+                yield
+            while self._called and len(self._popping) < POPS_TOGETHER:
+                self._pop(self._called.popitem(last=False)[0])
+                yield
+            due, self._due = self._due, []
+            for waiter, look in due:
+                if waiter in self._all and waiter.pop is None:  # A pop's outcome decides instead.
+                    look(waiter)
+                    yield
+            self._read()
+        self._is_running = False
+
+    def _look_soon(self, waiter: Waiter, look: Callable[[Waiter], None]) -> None:
+        self._due.append((waiter, look))
+        self._plan()
+
+    def _call_first(self, key: str) -> None:
+        """Call as many from the line at *key* as it has elements."""
+        found, count = self._elements_at(key)
+        for waiter in islice(self._lines.get(key, {}).get(found or "", ()), count):
+            if waiter.pop is None:
+                self._called[waiter] = None
 
     def _elements_at(self, key: str) -> tuple[str | None, int]:
         snapshot = self._server.replica.snapshot
@@ -171,7 +198,7 @@ class Waiters:
             # A read would take a link, so it is left until nil is to be answered.
             for waiter in [one for one in self._new if not one.is_up]:
                 del self._new[waiter]
-                self._look_at_keys(waiter)
+                self._look_soon(waiter, self._look_at_keys)
         if self._new and not self._is_reading:
             self._is_reading, new, self._new = True, self._new, {}
             self._reader.submit(LOOK, partial(self._has_read, new))
@@ -182,7 +209,7 @@ class Waiters:
             if waiter in self._all and waiter.pop is None and not waiter.is_current:
                 waiter.is_current = True
                 if isinstance(outcome, Chosen):
-                    self._look_at_keys(waiter)
+                    self._look_soon(waiter, self._look_at_keys)
                 else:
                     self._end(waiter, outcome)
         self._read()
@@ -192,15 +219,15 @@ class Waiters:
         if self._types_at(waiter) - {waiter.wait.type} or not is_known:
             self._call(waiter)  # Its pop will have the error.
         elif waiter.is_up:
-            self._time_up(waiter)
+            self._give_up(waiter)
 
     def _time_up(self, waiter: Waiter) -> None:
         waiter.is_up = True
-        if waiter.pop is not None:
-            return  # Its outcome ends the wait.
+        self._look_soon(waiter, self._give_up)
+
+    def _give_up(self, waiter: Waiter) -> None:
         if not waiter.is_current:
             self._new[waiter] = None
-            self.stir(waiter.wait.keys)
         elif waiter.wait.type in self._types_at(waiter):
             self._call(waiter)
         else:
