@@ -1,85 +1,145 @@
 """
-How long short requests can hold up a real server: ``python benchmarks/stalls.py``. It needs Linux.
+How long a request can hold up a real server: ``python -m benchmarks.stalls``. It needs Linux.
 
-The state has a million keys, half of which expire, and values of 2 MB. Each row repeats some
-commands in just under 64 KiB: as a pipeline, or in a transaction that writes. Meanwhile one client
-watches all keys, and another sends PING. A stall is the server's processor time between two PONGs.
-The exit code is 1 if one is longer than 0.25 s.
+The server has 2 GiB. Its state has a million keys, half of which expire, values and elements of
+2 MB, and large collections. The requests are the costliest that ``tests/commands/costly.py`` finds
+for each declaration, and some for the port's own commands. Each is sent with the most arguments,
+and repeated in a pipeline, a transaction and a script. Then come crowds of clients. Meanwhile one
+client watches all keys, and another sends PING. A stall is the server's processor time between two
+PONGs. The exit code is 1 if one is longer than 0.25 s, or if the server ends.
 """
 
 import argparse
+import re
+import resource
 import select
 import socket
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from math import inf
 from pathlib import Path
-from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import hiredis
-from redis import Redis
+from redis import Redis, RedisError
+from tests.commands.costly import KEYS, SMALL, Scale, costliest, fillings
+from tests.commands.drawing import Words
 
 from multipaxos import connect
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
+    PROGRAM,
     ServerProcess,
     end_all,
     loopback_servers,
     write_config,
 )
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.runtime.redis.commands.request_reader import ARGUMENTS_MAX
 
 SECONDS_MAX = 0.25
+TRIES = 3
+"""A longer stall counts only if it recurs: on a busy machine, a PING may be sent late."""
+MEMORY_KIB = 2 * 2**20
 REQUEST_BYTES = 64_000
-AFTERMATH_SECONDS = 5.0
-"""How long the last row is watched after its reply: the old state is freed later."""
-SLOW_REPEATS = 100
-"""A server divides a pipeline, so more commands on a long value would only take longer."""
-SIZE = 2_000_000
-VALUES = {
-    "text": b"x" * SIZE,
-    "accents": "é".encode() * (SIZE // 2),
-    "emoji": "😀x".encode() * (SIZE // 5),
-    "binary": Random(1).randbytes(SIZE),
-}
+AFTERMATH_SECONDS = 3.0
+"""How long the server is watched after a reply, if it has work left."""
+PIPELINED = 20
+"""A server divides a pipeline, so more costly commands would only take longer."""
+SCRIPT = b"for _ = 1, 200 do redis.pcall(unpack(ARGV)) end"
+LIMITS = Scale(size=2_000_000, elements=100_000, words=ARGUMENTS_MAX)
 WIDE = "[\x01-\uffff]"
-ON_A_VALUE = (
-    *("APPEND {} x", "SETRANGE {} 5 x", "GETRANGE {} -3 -2", "STRLEN {}", "FINGERPRINT {}"),
-    *("RENAME {} r; RENAME r {}", "COPY {} c REPLACE", "EXPIRE {} 9999; PERSIST {}", "INCR {}"),
-    *("LOCK l {} t v 9", "SETNX {} x", "MEMORY USAGE {}", "MULTIPAXOS STALE FINGERPRINT {}"),
-)
 OTHERS = (
-    *("DBSIZE", "INCRBYFLOAT digits 1", "INCRBYFLOAT junk 1", "INCRBYFLOAT tiny 1e-99999"),
+    *("INCRBYFLOAT junk 1", "INCRBYFLOAT tiny 1e-99999", "RENAME s:binary r; RENAME r s:binary"),
+    *("COPY text other#", "COPY s:binary other#", "COPY s:several other#", "COPY s:many other#"),
     *("DEL s; SETRANGE s 1999999 x", "COMMAND", "COMMAND DOCS", "COMMAND COUNT", "INFO"),
     *("MULTIPAXOS STATUS", "MULTIPAXOS MEMBERS", "CLIENT LIST", "CONFIG GET *"),
     *(f"COMMAND LIST FILTERBY PATTERN {WIDE * 18}#", "COMMAND INFO" + " get" * 7000),
     "PSUBSCRIBE" + f" {WIDE * 50}#" * 128,
     "PSUBSCRIBE" + f" {'*?' * 125}#" * 128,
-    "WATCH" + " text accents emoji binary" * 60,
+    "WATCH" + " text emoji binary" * 60,
+    "MULTIPAXOS STALE FINGERPRINT binary",
 )
 WALKS = (
     *("KEYS nothing", "RANDOMKEY", "SCAN 0", "GETPREFIX nothing", "MULTIPAXOS STALE KEYS nothing"),
     *(f"KEYS {WIDE * 200}", "KEYS " + "[" * 1024, "KEYS *" + "x" * 1000 + "y"),
 )
 """These are sent twice only: a pipeline of them would take an hour, though it holds up nobody."""
-LAST = "FLUSHDB"
+LAST = (b"FLUSHDB",)
+CROWDS = (
+    (2000, "SUBSCRIBE a", "PUBLISH a x"),
+    (500, "SUBSCRIBE a b", "PUBLISH a x; PUBLISH b x"),
+    (2000, "SUBSCRIBE a", "PUBLISH a " + "x" * 1_000_000),
+    (1000, f"PSUBSCRIBE *{'x' * 240}#*", "PUBLISH " + "x" * 4000 + "# x"),
+    (1000, "PSUBSCRIBE *#*", "PUBLISH # x"),
+    (2000, "MULTIPAXOS WATCH @ 0 PREFIX other", "SET other# x"),
+    (4, "MULTIPAXOS WATCH @ 0", "COPY binary other#; DEL other#; COPY binary other REPLACE"),
+    (2000, "BLPOP other 0", "RPUSH other x"),
+    (2000, "BLPOP other 1", "PING"),
+    (2000, "BLMOVE r:text r:text LEFT LEFT 0", "PING"),
+    (100, "BLPOP" + "".join(f" other{number}" for number in range(16_000)) + " 1", "PING"),
+    (2000, "HGET h:text 0", "PING"),
+    (500, "HGET h:binary 0", "PING"),
+    (500, "SADD s:binary #; SREM s:binary #", "PING"),
+    (100, "HMGET h:text" + " 0" * 60, "PING"),
+    (100, "SMEMBERS s:many", "PING"),
+)
+"""So many clients send this and never read; then comes a transaction. @ is the next link."""
 
 pack: Callable[[tuple[Any, ...]], bytes] = hiredis.pack_command
 
 
-def request_of(commands: str, *, is_transaction: bool, at_most: int) -> tuple[bytes, int]:
-    """Return *commands*, repeated to fill 64 KiB, and the number of replies. Each # differs."""
-    numbers = iter(range(10**6))
-    words = [one.split() for one in commands.split(";")]
-    count = REQUEST_BYTES // sum(4 + sum(len(word.encode()) + 7 for word in one) for one in words)
-    each = [
-        tuple(word.replace("#", str(next(numbers))) for word in one)
-        for one in words * min(max(1, count), at_most)
-    ]
-    if is_transaction:
-        each = [("MULTI",), ("INCR", "n"), *each, ("EXEC",)]
-    return b"".join(map(pack, each)), len(each)
+class Row(NamedTuple):
+    """A request of *commands*, sent in some *way*, and the commands of each in its *crowd*."""
+
+    way: str
+    commands: Sequence[Words]
+    crowd: Sequence[Sequence[Words]] = ()
+
+
+def parsed(text: str, number: int) -> list[Words]:
+    """Return the commands in *text*, with *number* in place of each #."""
+    return [tuple(one.encode().split()) for one in text.replace("#", str(number)).split(";")]
+
+
+def repeated(commands: Callable[[int], Sequence[Words]]) -> list[Words]:
+    """Return the *commands* for 0, 1, 2 and so on, as many as fit in a short request."""
+    size = sum(2 + sum(map(len, one)) for one in commands(1000))
+    return [one for number in range(max(1, REQUEST_BYTES // size)) for one in commands(number)]
+
+
+def in_transaction(commands: Iterable[Words]) -> list[Words]:
+    """Return *commands* in a transaction that writes."""
+    return [(b"MULTI",), (b"INCR", b"n"), *commands, (b"EXEC",)]
+
+
+def declared_rows(name: str) -> Iterator[Row]:
+    """Yield the costliest requests with the command *name*."""
+    declared = COMMANDS[name]
+    for case in costliest(name):
+        longest, short = case.words(LIMITS), case.words(LIMITS._replace(words=SMALL.words))
+        # A write may leave nothing to work on, so the key is put back each time.
+        refill = [] if declared.reads else [(b"COPY", b"kept " + case.key, case.key, b"REPLACE")]
+        yield Row("alone", [longest])
+        yield Row("pipeline", [short] * (2 if declared.walks else PIPELINED))
+        for commands in ([short], [*refill, short])[: 1 + bool(refill)]:
+            yield Row("MULTI", in_transaction(repeated(lambda _: commands)))  # noqa: B023
+        yield Row("script", [(b"EVAL", SCRIPT, b"0", *short)])
+
+
+def listed_rows() -> Iterator[Row]:
+    """Yield the requests that no declaration of the machine leads to."""
+    for text in (*OTHERS, *WALKS):
+        commands = repeated(lambda number: parsed(text, number))[: 2 if text in WALKS else None]  # noqa: B023
+        yield Row("pipeline", commands)
+        yield Row("MULTI", in_transaction(commands))
+    for count, first, text in CROWDS:
+        commands = in_transaction(repeated(lambda number: parsed(text, number)))  # noqa: B023
+        yield Row("crowd", commands, [parsed(first, number) for number in range(count)])
+    yield Row("alone", [LAST])
 
 
 class Probe:
@@ -87,85 +147,144 @@ class Probe:
 
     def __init__(self, pid: int, port: int) -> None:
         """Connect the client that sends PING, and the one that watches."""
+        self.client: Any = Redis(port=port, socket_timeout=600)
         self._clock = ~pid << 3 | 2  # What clock_getcpuclockid returns.
         self._address = "127.0.0.1", port
         self._ping = socket.create_connection(self._address)
         self._watcher = socket.create_connection(self._address)
 
-    def watch(self, link: int) -> None:
+    def watch(self) -> None:
         """Begin to watch a prefix, which makes the server work out all changes."""
-        words = ("MULTIPAXOS", "WATCH", link + 1, 0, "PREFIX", "watched")
+        words = ("MULTIPAXOS", "WATCH", self._next_link(), 0, "PREFIX", "watched")
         self._watcher.sendall(pack(words))
 
-    def stalls(self, request: bytes, replies: int, seconds: float) -> Iterator[float]:
-        """Send *request*; yield stalls until it has its *replies*, and for at least *seconds*."""
-        reader, until = hiredis.Reader(), time.monotonic() + seconds
-        with socket.create_connection(self._address) as client:
-            last = time.clock_gettime(self._clock)
-            client.sendall(request)
+    def longest_stall(self, row: Row) -> float:
+        """Send *row*, and put back what it has changed."""
+        with ExitStack() as stack:
+            crowd = [stack.enter_context(self._connect()) for _ in row.crowd]
+            link = self._next_link() if crowd else b""
+            requests = [
+                b"".join(pack((*(link if w == b"@" else w for w in one),)) for one in commands)
+                for commands in row.crowd
+            ]
+            for client, request in zip(crowd, requests, strict=True):
+                client.sendall(request)
+            has_aftermath = crowd or LAST in row.commands
+            longest = max(self._stalls(row.commands, AFTERMATH_SECONDS * bool(has_aftermath)))
+        longest = max(longest, *self._stalls([(b"PING",)], AFTERMATH_SECONDS * bool(crowd)))
+        named = {word for one in row.commands for word in one}
+        self.client.delete("other", *(word for word in named if word.startswith(b"other")))
+        for key in KEYS if crowd else named.intersection(KEYS):
+            self.client.copy(b"kept " + key, key, replace=True)
+        return longest
+
+    def _connect(self) -> socket.socket:
+        return socket.create_connection(self._address)
+
+    def _next_link(self) -> bytes:
+        return b"%d" % (self.client.info()["link"] + 1)
+
+    def _stalls(self, commands: Sequence[Words], seconds: float) -> Iterator[float]:
+        """Send *commands*; yield stalls until they have replies, and for at least *seconds*."""
+        reader, replies, until = hiredis.Reader(), len(commands), time.monotonic() + seconds
+        unsent = memoryview(b"".join(map(pack, commands)))
+        with self._connect() as client, select.epoll() as poll:
+            client.setblocking(False)  # noqa: FBT003
+            poll.register(client, select.EPOLLIN)
             while replies > 0 or time.monotonic() < until:
-                if select.select([client], [], [], 0.002)[0]:
-                    reader.feed(client.recv(2**22))
+                before = time.clock_gettime(self._clock)
+                with suppress(BlockingIOError):
+                    unsent = unsent[client.send(unsent) :] if unsent else unsent
+                is_readable = poll.poll(0.001)
+                self._ping.sendall(b"PING\r\n")
+                if not self._ping.recv(64):
+                    raise ConnectionError
+                yield time.clock_gettime(self._clock) - before
+                if is_readable:
+                    reader.feed(client.recv(2**24) or b"?")
                     while reader.gets() is not False:
                         replies -= 1
-                self._ping.sendall(b"PING\r\n")
-                self._ping.recv(64)
-                before, last = last, time.clock_gettime(self._clock)
-                yield last - before
 
 
 def fill(client: Any, count: int) -> None:
-    """Write *count* keys, a held lock and the long values."""
+    """Write *count* keys, a held lock, and the keys of the search with a copy of each."""
     for begin in range(0, count, 8000):
         client.mset({f"key{number}": f"v{number}" for number in range(begin, begin + 8000)})
         expiring = [("3", "EXPIRE", f"key{at}", "9999") for at in range(begin, begin + 8000, 2)]
         client.execute_command("TRANSACTION", *(word for one in expiring for word in one))
     client.mset({"x" * 4000 + str(number): "v" for number in range(700)})
-    for key, value in {**VALUES, "digits": "1" * 4900, "junk": "1" * 5000 + "x"}.items():
-        client.set(key, value)
+    client.set("junk", "1" * 5000 + "x")
     client.set("lock", '{"holder": "ann", "hold": "5f"}', ex=9999)
+    for words in fillings(LIMITS):
+        client.execute_command(*words)
+    for key in KEYS:
+        client.copy(key, b"kept " + key)
 
 
-def measure(probe: Probe, wanted: str) -> Sequence[tuple[float, str, str]]:
-    """Return the longest stall of each row whose commands contain *wanted*."""
-    on_values = [one.replace("{}", key) for one in ON_A_VALUE for key in VALUES]
-    rows = []
-    for commands in (one for one in (*on_values, *OTHERS, *WALKS, LAST) if wanted in one.upper()):
-        for way in ("pipeline", "MULTI"):
-            is_slow = commands in on_values and way == "pipeline"
-            at_most = 2 if commands in WALKS else SLOW_REPEATS if is_slow else REQUEST_BYTES
-            request = request_of(commands, is_transaction=way == "MULTI", at_most=at_most)
-            seconds = AFTERMATH_SECONDS if commands == LAST else 0
-            rows.append((max(probe.stalls(*request, seconds)), way, commands))
-    return rows
-
-
-def main() -> int:
-    """Print the longest stalls."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--only", default="", help="send only the rows with this word")
-    options = parser.parse_args()
+@contextmanager
+def probed_server(keys: int) -> Iterator[Probe]:
+    """Start a server, and fill it with so many *keys*."""
     servers = loopback_servers("A")
     address = servers["A"].client
     with tempfile.TemporaryDirectory() as directory:
         config = Path(directory, "cluster.toml")
         write_config(config, Config(cluster="stalls", servers=servers))
         arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
-        process = ServerProcess("A", arguments)
+        capped = ("sh", "-c", f'ulimit -v {MEMORY_KIB} && exec "$@"', "sh", *PROGRAM)
+        process = ServerProcess("A", arguments, program=capped)
         try:
             with connect(str(address), timeout_seconds=60) as store:
                 store.set("ready", "yes")
-            with Redis(port=address.port, socket_timeout=600) as client:
-                fill(client, options.keys)
-                probe = Probe(process.pid, address.port)
-                probe.watch(int(client.info()["link"]))
-            rows = measure(probe, options.only.upper())
+            probe = Probe(process.pid, address.port)
+            fill(probe.client, keys)
+            probe.watch()
+            yield probe
         finally:
             end_all([process])
-    for seconds, way, commands in sorted(rows, reverse=True)[:12]:
-        sys.stdout.write(f"{seconds:6.3f} s  {way:9}{commands[:40]!a}\n")
-    return int(max(rows)[0] > SECONDS_MAX)
+
+
+def described(row: Row) -> str:
+    """Return the way of *row*, and the beginning of its commands."""
+    commands = row.commands[2:4] if row.way in ("MULTI", "crowd") else row.commands[:1]
+    words = (
+        one[3:] if row.way == "script" else one
+        for one in (*(row.crowd[0] if row.crowd else ()), *commands)
+    )
+    return f"{row.way:9}{b'; '.join(b' '.join(one)[:40] for one in words)!r}"
+
+
+def measure(rows: list[Row], keys: int) -> Iterator[tuple[float, Row]]:
+    """Yield the longest stall of each row; infinity if the server ends, and then start another."""
+    while rows:
+        with probed_server(keys) as probe:
+            try:
+                while rows:
+                    seconds = probe.longest_stall(row := rows.pop(0))
+                    for _ in range(TRIES - 1):
+                        if seconds > SECONDS_MAX and LAST not in row.commands:
+                            seconds = min(seconds, probe.longest_stall(row))
+                    yield seconds, row
+            except (OSError, RedisError, hiredis.ProtocolError):
+                yield inf, row
+
+
+def main() -> int:
+    """Print the longest stalls; each row goes to standard error as it is measured."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--only", default="", help="send only rows that match this expression")
+    options = parser.parse_args()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    wanted = re.compile(options.only).search
+    names = [name for name, declared in COMMANDS.items() if not declared.clears]
+    names = [] if options.only.startswith("crowd") else names  # The search takes a while.
+    rows = [*(row for name in names for row in declared_rows(name)), *listed_rows()]
+    found = []
+    for seconds, row in measure([row for row in rows if wanted(described(row))], options.keys):
+        found.append(f"{seconds:6.3f} s  {described(row)}")
+        sys.stderr.write(f"{found[-1]}\n")
+    sys.stdout.write("\n".join([f"The longest of {len(found)}:", *sorted(found)[:-13:-1], ""]))
+    return int(any(float(line.split()[0]) > SECONDS_MAX for line in found))
 
 
 if __name__ == "__main__":

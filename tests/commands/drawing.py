@@ -123,8 +123,8 @@ class Drawing:
 
     def _names(self, syntax: Syntax) -> list[str]:
         """Return the names of a command's arguments. A number or a word in capitals stays."""
-        rng, numkeys = self.rng, self.rng.randint(1, 3) if NUMKEYS in syntax.needed else 0
-        repeated = syntax.repeated * rng.randrange(3)
+        rng, numkeys = self.rng, 1 + self._repetitions() if NUMKEYS in syntax.needed else 0
+        repeated = syntax.repeated * self._repetitions()
         is_given = syntax.optional and not syntax.supplied and rng.random() < 0.6
         optional = [syntax.optional or ""] if is_given else []
         words = [word for word in syntax.options if word != DRAW]
@@ -138,6 +138,9 @@ class Drawing:
             for one in (*first, *optional, *repeated, *last, *drawn)
             for part in ([str(numkeys), *["key"] * numkeys] if one == NUMKEYS else [one])
         ]
+
+    def _repetitions(self) -> int:
+        return self.rng.randrange(3)
 
     def _argument(self, syntax: Syntax, name: str) -> bytes:
         rng, kind = self.rng, syntax.kinds.get(name)

@@ -24,7 +24,7 @@ from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
-from multipaxos.machines.keyspace.work import KEY_WORK, TooCostlyError
+from multipaxos.machines.keyspace.work import BYTES_PER_WORK, KEY_WORK, TooCostlyError
 from multipaxos.machines.pipelines import (
     AT,
     CONDITIONS,
@@ -50,6 +50,7 @@ from multipaxos.machines.pipelines import (
 )
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
+    SEVENTH_VERSION,
     Change,
     Command,
     Failure,
@@ -69,6 +70,12 @@ SHORT_CHARACTERS = 64 * 1024
 """A longer request may spend more in proportion ..."""
 WORK_OF_LONGEST = 100 * WORK_MAX
 """... up to this."""
+BUILT_BYTES_MAX = BYTES_PER_WORK * WORK_MAX
+"""But it may build no more than a short one can, in its results and in the state ..."""
+BYTES_PER_CHARACTER = 4
+"""... and the most that its own characters can take."""
+ITEM_BYTES = 128
+"""The most that an item of a result takes beside its characters."""
 MEASURED_TOGETHER = 16
 """A transaction with more commands than a pipeline measures its results after each so many."""
 
@@ -125,7 +132,26 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
             keys.work_max = keys.allowance = inf
             machine.results_in(keys, commands)
             return conditions[0][1:]
-    return _results(machine, command[0], commands, partial(machine.results_in, keys))
+    perform = partial(machine.results_in, keys)
+    if keys.work_max > WORK_MAX and machine.is_built_in and machine.version >= SEVENTH_VERSION:
+        keys.room = BUILT_BYTES_MAX + BYTES_PER_CHARACTER * sum(map(len, command))
+        perform = partial(_results_in_room, machine, keys)
+    return _results(machine, command[0], commands, perform)
+
+
+def _results_in_room(
+    machine: KeyedMachine, keys: Keyspace, commands: Iterable[Command]
+) -> list[Result]:
+    """Run *commands* of a long request, whose limit on work would let it fill the memory."""
+    results = []
+    for command in commands:
+        spent, growth = keys.spent, keys.growth
+        results.append(result := machine.result_in(keys, command))
+        if keys.spent > spent:  # Otherwise its texts were given, or are shared.
+            size = BYTES_PER_CHARACTER * (max(0, keys.growth - growth) + characters_of(result))
+            size += ITEM_BYTES * len(result) if type(result) is tuple else 0
+            keys.build(min(size, BYTES_PER_WORK * (keys.spent - spent)))
+    return results
 
 
 def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:

@@ -17,7 +17,7 @@ from typing import Any, TypeAlias
 from multipaxos.machines.collections.leaves import TAB, cut, line_at, merged, seek
 from multipaxos.machines.keyspace.entries import Expiry, text_at
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
-from multipaxos.machines.keyspace.pages import HEAD, Branch, Head, Page
+from multipaxos.machines.keyspace.pages import HEAD, Branch, Head, Page, leaf_in
 from multipaxos.machines.keyspace.work import PAGE_WORK
 from multipaxos.machines.state_machine import FailedError
 
@@ -117,7 +117,7 @@ class Tree:
         keys, recounted, head = self._keys, self._recounted, self.head
         path: _Path = []
         key, total = head.root, head.lines
-        page: Any = (recounted.get(key) or keys.page(key)) if key else head.leaf
+        page: Any = (recounted.get(key) or keys.page(key)) if key else leaf_in(self._text)
         while type(page) is not str:
             children, counts, _ = page
             if position < counts[0]:
@@ -173,7 +173,7 @@ class Tree:
         keys, recounted, head = self._keys, self._recounted, self.head
         path: _Path = []
         key, count = head.root, head.lines
-        page: Any = (recounted.get(key) or keys.page(key)) if key else head.leaf
+        page: Any = (recounted.get(key) or keys.page(key)) if key else leaf_in(self._text)
         while type(page) is not str:
             # The first child takes all lower names too, so its bound is never looked at.
             place = bisect_right(page[2], name, 1) - 1
@@ -193,6 +193,7 @@ class Tree:
         # Each line counts its line feed, even the last one of a leaf.
         head.characters += len(text) - len(old) + (count + added > 0) - (count > 0)
         page: Page = text
+        own_leaf = ""
         if not (0 < count + added <= LINES_MAX and len(text) <= LEAF_CHARACTERS_MAX):
             self._store_counts()
             parts = [*self._leaves(text.split("\n"))] if count + added else []
@@ -200,14 +201,14 @@ class Tree:
         if path:
             keys.put_page(key, page)
         else:
-            head.root, head.leaf = self._put_root(key, page)
+            head.root, own_leaf = self._put_root(key, page)
         for key, branch, place in path:
             if key not in recounted:
                 recounted[key] = branch[0], [*branch[1]], branch[2]
             recounted[key][1][place] += added
         head.lines += added
         head.digest = _digest(self._text, change) if head.root else ""
-        self._text = head.text() if head.lines else ""
+        self._text = head.text(own_leaf) if head.lines else ""
         if not path or len(self._text) != self._stored_length:
             self._store_head()
 

@@ -25,6 +25,8 @@ class Coding(NamedTuple):
     size_max: float = VALUE_BYTES_DEFAULT
     search_work_max: float = 64_000_000
     """What a search of a lock's line may spend: enough for a full line of the recipes' names."""
+    long_bytes: float = 8192
+    """A write that adds more than this spends work for it, even if the text is only shared."""
     heads: tuple[str, ...] = (HEAD,)
     """What the head of a collection begins with; nothing, in a version that has no collections."""
 
@@ -40,7 +42,10 @@ class Coding(NamedTuple):
 
 TODAY = Coding()
 
-STRINGS_ONLY = TODAY._replace(heads=())
+FREE_COPIES = TODAY._replace(long_bytes=inf)
+"""In version 6, it took no work to give a long text to another key."""
+
+STRINGS_ONLY = FREE_COPIES._replace(heads=())
 """Version 5 had no collections."""
 
 BY_CHARACTER = STRINGS_ONLY._replace(

@@ -8,7 +8,7 @@ from multipaxos.machines.keyspace.entries import (
     Entry,
     text_at,
 )
-from multipaxos.machines.keyspace.work import Meter
+from multipaxos.machines.keyspace.work import Meter, work_to_keep
 
 
 class Draft(Meter):
@@ -53,6 +53,8 @@ class Draft(Meter):
         if growth:
             self.growth += growth
             self.peak = max(self.peak, self.growth)
+            if growth > self.coding.long_bytes:
+                self.spend(work_to_keep(text_at(0, entry)))
 
     def _all(self) -> Entries:
         if self._entries is self._changed:

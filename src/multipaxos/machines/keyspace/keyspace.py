@@ -235,8 +235,10 @@ class Keyspace(PageStore, KeySearch):
         if head is None:
             self.put(new_key, self.get(key) or "", expiry)
         else:
-            head.root = head.root and self._copy_pages([head.root])[0]
-            text = head.text()
+            text = self.stored(key) or ""
+            if head.root:
+                (head.root,) = self._copy_pages([head.root])
+                text = head.text()
             self._store(new_key, (text, *expiry) if expiry else text)
 
     def remove_due(self, keys: Iterable[str]) -> int:

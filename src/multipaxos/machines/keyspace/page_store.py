@@ -15,7 +15,7 @@ from multipaxos.machines.keyspace.pages import (
 from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
 )
-from multipaxos.machines.keyspace.work import PAGE_WORK
+from multipaxos.machines.keyspace.work import BYTES_PER_WORK, PAGE_WORK
 
 FREED_TOGETHER = 2000
 """A write frees so many pages of deleted collections, beside one for each that it adds."""
@@ -76,7 +76,8 @@ class PageStore(Draft):
 
     def _copy_pages(self, keys: Sequence[str]) -> tuple[str, ...]:
         """Copy the pages *keys* and all under them. The copies share the texts of the leaves."""
-        self.charge(PAGE_WORK * len(keys))
+        sizes, long_bytes = map(size_of_page, map(self.page, keys)), self.coding.long_bytes
+        self.charge(sum(PAGE_WORK + (size > long_bytes) * size // BYTES_PER_WORK for size in sizes))
         return self.add_pages(
             [
                 page if isinstance(page, str) else (self._copy_pages(page[0]), page[1], page[2])

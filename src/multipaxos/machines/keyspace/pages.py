@@ -31,6 +31,9 @@ HIDDEN = 0
 """The end in a page's entry. It has always passed, so whatever lists keys skips pages."""
 CHILD_BYTES = 32
 """What a branch counts against the quota for each child, beside its bound."""
+FIELDS_CHARACTERS = 160
+"""All of a head before its leaf is shorter than this."""
+JOINED_BOUNDS_MIN = 8
 STRING = "string"
 
 Branch: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
@@ -44,8 +47,9 @@ class Head:
     """
     What the key of a collection holds: its *kind*, and how many *lines* and *characters* it has.
 
-    A small collection is a single *leaf*, which is part of the head. Any other has the key of its
-    *root* page, and a *digest* of all its changes. So equal heads mean equal collections.
+    A small collection is a single leaf, which ends the head's text: see :func:`leaf_in`. Any other
+    has the key of its *root* page, and a *digest* of all its changes. So equal texts mean equal
+    collections.
     """
 
     kind: str
@@ -53,25 +57,26 @@ class Head:
     characters: int = 0
     digest: str = ""
     root: str = ""
-    leaf: str = ""
 
     @classmethod
     def parse(cls, text: str) -> "Head":
-        """Invert :meth:`text`."""
-        kind, lines, characters, digest, root, leaf = text.split(" ", 5)
-        return cls(kind[len(HEAD) :], int(lines), int(characters), digest, root, leaf)
+        """Invert :meth:`text`. The leaf is not copied: a single element may have megabytes."""
+        kind, lines, characters, digest, root, _ = text[:FIELDS_CHARACTERS].split(" ", 5)
+        return cls(kind[len(HEAD) :], int(lines), int(characters), digest, root)
 
-    def text(self) -> str:
-        """Return the value that stands for this head."""
-        return (
-            f"{HEAD}{self.kind} {self.lines} {self.characters} "
-            f"{self.digest} {self.root} {self.leaf}"
-        )
+    def text(self, leaf: str = "") -> str:
+        """Return the value that stands for this head with this *leaf*."""
+        return f"{HEAD}{self.kind} {self.lines} {self.characters} {self.digest} {self.root} {leaf}"
 
     @property
     def elements(self) -> int:
         """How many elements there are. A sorted set has two lines for each."""
         return self.lines // 2 if self.kind == "zset" else self.lines
+
+
+def leaf_in(text: str) -> str:
+    """Return the leaf in the *text* of a head; nothing, if that is empty."""
+    return text.split(" ", 5)[-1]
 
 
 def is_page(key: str, entry: State) -> bool:
@@ -83,7 +88,12 @@ def size_of_page(page: Page) -> int:
     """Return what the content of *page* counts against the quota."""
     if isinstance(page, str):
         return len(page)
-    return CHILD_BYTES * len(page[0]) + len("".join(page[2]))
+    children, _, bounds = page
+    # To join is quicker than to add, but the bounds of a few children may have megabytes.
+    are_few = len(bounds) < JOINED_BOUNDS_MIN
+    return CHILD_BYTES * len(children) + (
+        sum(map(len, bounds)) if are_few else len("".join(bounds))
+    )
 
 
 def key_count(state: State) -> int:

@@ -14,6 +14,8 @@ ESCAPE_WORK = 50
 """The work of converting a character of a text with escapes."""
 PAGE_WORK = 4000
 """The work of adding a page to a collection."""
+BYTES_PER_WORK = 2
+"""No unit of work builds more bytes, in a result or in the state."""
 CHARGE_MAX = 150_000_000
 """What one command may spend on collections ..."""
 GIVEN_WORK = 25
@@ -38,6 +40,8 @@ class Meter:
 
     spent = charged = 0
     work_max: float = inf
+    room: float = inf
+    """How many more bytes the commands may build."""
     allowance: float = 0
     """What a script's command may be charged beyond the usual limit."""
     command: Command = ()
@@ -47,6 +51,12 @@ class Meter:
         """Record *work*; raise TooCostlyError once there is more than *work_max* in all."""
         self.spent += work
         if self.spent > self.work_max:
+            raise TooCostlyError
+
+    def build(self, size: int) -> None:
+        """Take *size* bytes of the room; raise TooCostlyError if there are not so many."""
+        self.room -= size
+        if self.room < 0:
             raise TooCostlyError
 
     def charge(self, work: int) -> None:
@@ -63,3 +73,10 @@ class Meter:
 def work_to_copy(text: str) -> int:
     """Return the work of turning *text* into bytes, or back."""
     return len(text) // 4 if text.isascii() else WIDE_WORK * len(text)
+
+
+def work_to_keep(text: object) -> int:
+    """Return the work of adding *text* to the state: it is measured, and later saved and loaded."""
+    if not isinstance(text, str):
+        return 0
+    return len(text) // BYTES_PER_WORK if text.isascii() else WIDE_WORK * len(text)

@@ -42,6 +42,7 @@ from multipaxos.machines.declaring.syntax import (
 from multipaxos.machines.keyspace.codings import (
     BY_CHARACTER,
     ESCAPED,
+    FREE_COPIES,
     STRINGS_ONLY,
     TODAY,
     VERBATIM,
@@ -144,7 +145,7 @@ def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *number
 
 # ---------------------------------------------------------------------------------------- version 6
 
-SIXTH = _before(" ".join(_TODAY), TODAY)
+SIXTH = _before(" ".join(_TODAY), FREE_COPIES)
 
 # ---------------------------------------------------------------------------------------- version 5
 

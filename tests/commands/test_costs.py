@@ -1,0 +1,83 @@
+"""Whatever a command really does, it has paid for. So the limits on work bound time and memory."""
+
+import tracemalloc
+
+import pytest
+from tests.commands.costly import BYTES_PER_UNIT, MACHINE, SMALL, as_command, filled, search
+
+from multipaxos.machines import execution
+from multipaxos.machines.execution import TOO_COSTLY, Pipelined, apply_within
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyspace import page_store, work
+from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.state_machine import SIXTH_VERSION, Command, Failure
+
+CALLS_PER_WORD = 100
+UNITS_PER_CALL = 25
+"""A call is free if the request is longer for it, and otherwise costs at least so much work."""
+PASSES_AHEAD = 4
+"""One value may be copied just before that is paid for, but not one for each operand."""
+PASSES_TO_FREE = 3
+"""What leaves the state is measured once more. That was paid for when it was added."""
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize("name", COMMANDS)
+def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
+    """With repeated operands, large elements of each kind, extreme counts and slow patterns."""
+    for case, cost in search(name):
+        words = case.words(SMALL)
+
+        assert cost.calls <= CALLS_PER_WORD * (1 + len(words)) + cost.spent / UNITS_PER_CALL, words
+        free_bytes = SMALL.size / 2 + PASSES_TO_FREE * max(0, -cost.growth)
+        assert cost.bytes <= BYTES_PER_UNIT * cost.spent + free_bytes, words
+        assert cost.unpaid_bytes <= PASSES_AHEAD * SMALL.size + free_bytes, words
+        assert cost.growth <= work.BYTES_PER_WORK * cost.spent + SMALL.size / 2, words
+
+
+def padded(*texts: str) -> Command:
+    """Return a transaction that may spend the most. It repeats *texts*, with a number for #."""
+    each = (text.replace("#", str(number)) for number in range(120 // len(texts)) for text in texts)
+    padding = ("EXISTS", *["x" * 4096] * 100)
+    return pack_conditional([], [padding, *(as_command((*one.encode().split(),)) for one in each)])
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        ("COPY text #",),
+        ("COPY emoji #", "APPEND # x"),
+        ("COPY r:several #",),
+        ("SETRANGE # 100000 x",),
+        ("SUNIONSTORE # s:binary s:several",),
+        ("LRANGE r:several 0 -1",),
+        ("HRANDFIELD h:many -1000",),
+    ],
+    ids=lambda texts: texts[0],
+)
+def test_a_long_request_builds_no_more_than_a_short_one(
+    texts: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The machine itself stops it, so it also cannot end a server that applies or replays it."""
+    request, state = padded(*texts), filled()
+    monkeypatch.setattr(execution, "BUILT_BYTES_MAX", SMALL.size)
+
+    tracemalloc.start()
+    after, result, _ = apply_within(0, Pipelined(MACHINE), state, request, 0)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+
+    assert (after.state, result) == (state.state, TOO_COSTLY)
+    assert peak < 3 * execution.BYTES_PER_CHARACTER * sum(map(len, request))
+
+
+def test_version_6_copies_for_free_as_its_release_does(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All servers of a chain must refuse the same requests."""
+    monkeypatch.setattr(execution, "BUILT_BYTES_MAX", 0)
+    monkeypatch.setattr(work, "CHARGE_MAX", 20 * page_store.PAGE_WORK)
+    request = padded("COPY text #", "COPY r:several l#")
+
+    for machine, is_done in ((MACHINE.of_version(SIXTH_VERSION), True), (MACHINE, False)):
+        _, result, _ = apply_within(0, Pipelined(machine), filled(), request, 0)
+
+        assert (result == (0, *[1] * 120)) if is_done else isinstance(result, Failure)
