@@ -38,6 +38,8 @@ CHANGE_WORK = 20_000
 """... of replacing it and the branches above it ..."""
 LINE_WORK = 1500
 """... and of finding a line in it by name."""
+WIDE_HEAD_WORK = 15
+"""The work of measuring and digesting a character of a long head that is not ASCII."""
 
 _Path: TypeAlias = list[tuple[str, Any, int]]
 """The branches from the root down, each with its key and the place of the next one in it."""
@@ -201,6 +203,8 @@ class Tree:
         if path:
             keys.put_page(key, page)
         else:
+            if len(old) > keys.coding.long_bytes and not old.isascii():
+                keys.spend(WIDE_HEAD_WORK * len(old))
             head.root, own_leaf = self._put_root(key, page)
         for key, branch, place in path:
             if key not in recounted:
