@@ -45,7 +45,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "The [work](quota.md#costly-commands) of a transaction: <machines.execution.WORK_MAX> "
             "units for each <machines.execution.SHORT_CHARACTERS> characters in it, and "
-            "<machines.execution.WORK_OF_LONGEST> in all."
+            "<machines.execution.WORK_OF_LONGEST> in all. It builds at most "
+            "<machines.execution.BUILT_BYTES_MAX> bytes, and 4 for each of its characters."
         ),
         (
             "Characters in a key: <machines.declaring.syntax.KEY_CHARACTERS_MAX>; in a `KEYS` or "
