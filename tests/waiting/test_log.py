@@ -64,6 +64,7 @@ def test_only_a_start_after_a_crash_says_so(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A copy of the files of running servers is what a crash leaves."""
+    caplog.set_level(logging.INFO, "multipaxos")
     with running(tmp_path / "stopped"):
         shutil.copytree(tmp_path / "stopped", tmp_path / "crashed")
 

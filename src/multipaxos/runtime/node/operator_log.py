@@ -68,7 +68,8 @@ class OperatorLog:
         holding = ", and holds the chain at its version" * self._replica.holds_version
         self.note("start", f"starts with release {release()}{holding}", release=release())
         if has_crashed:
-            self.alert("crash", "starts after a crash: it was killed, or its host went down")
+            # No warning: a program that embeds a server may just exit.
+            self.note("crash", "starts after a crash: its last run ended without a stop")
         if (backup := self._replica.backup) is not None:
             text = f"will restore a backup of chain {backup.chain_id}"
             self.note("restore", text, chain=backup.chain_id)
