@@ -3,16 +3,19 @@
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import kombu
 import pytest
 import redis
+from celery import Celery
 from tests.docs.documents import ROOT
 from tests.live.forked import PYTHON_WITH_PROGRAM
 from tools.celery import celery_multipaxos
 from tools.celery.servers import CLUSTER, Multipaxos, Processes, wait_for
 
+import multipaxos
 from multipaxos.instruments.cli import processes
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -106,3 +109,22 @@ def test_only_the_adapter_keeps_a_task_whose_reply_is_lost(
 
     assert store.llen(f"{PREFIX}a") == kept
     assert not store.exists(f"{PREFIX}taken")
+
+
+def test_the_adapter_waits_for_room_for_a_result(
+    port: int, store: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An error would make the worker run the task again."""
+    with multipaxos.connect(f"127.0.0.1:{port}") as admin:
+        admin.set_rule("quota_mib", 1)
+    store.set("large", "x" * 1_000_000)
+    freed: list[object] = []
+    pauses = SimpleNamespace(sleep=lambda _: freed.append(store.delete("large")))
+    monkeypatch.setattr(celery_multipaxos, "time", pauses)
+    app = Celery(set_as_current=False)
+    app.conf.result_backend_transport_options = {"master_name": CLUSTER}
+    backend = celery_multipaxos.Backend(url=f"sentinel://127.0.0.1:{port}", app=app)
+
+    backend.set("result", "x" * 200_000)
+
+    assert (freed, store.strlen("result")) == ([1], 200_000)

@@ -10,6 +10,7 @@ from tests.recipes.stage import Call, Stage
 from multipaxos.client import CommandError
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.keyspace.quota import MIB, size_of
+from multipaxos.machines.keyspace.reserve import RESERVE_PARTS
 from multipaxos.recipes import (
     AsyncBarrier,
     AsyncElection,
@@ -39,7 +40,7 @@ def visit(stage: Stage, kind: Callable[..., Any], seconds: float, **options: Any
 
 
 def fill(stage: Stage, *, beyond: int = 0) -> None:
-    """Fill the store to its quota, and so many bytes *beyond*."""
+    """Fill the store as far as holds may, and so many bytes *beyond*."""
 
     def set_quota(mib: str) -> None:
         assert stage.cluster.charter is not None
@@ -47,7 +48,7 @@ def fill(stage: Stage, *, beyond: int = 0) -> None:
 
     set_quota("2")
     used = size_of(stage.feed.state.set("ballast", ""))
-    stage.call("SET", "ballast", "x" * (MIB - used + beyond))
+    stage.call("SET", "ballast", "x" * (MIB + MIB // RESERVE_PARTS // 2 - used + beyond))
     set_quota("1")
 
 

@@ -100,6 +100,19 @@ def test_a_server_that_is_short_of_memory_refuses_only_what_may_grow_the_state()
     assert isinstance(outcomes_of(requests, reactor, "SET a 1")[0], Chosen)
 
 
+def test_a_server_that_is_short_of_memory_keeps_a_reserve_for_workers() -> None:
+    """As the quota does: a task can be moved, and none is added."""
+    requests, reactor = serving()
+    requests.headroom = Headroom(40_000, lambda _: 0)
+    outcomes_of(requests, reactor, "RPUSH queue a b")
+    outcomes_of(requests, reactor, f"SET k {'x' * 9800}")
+
+    lines = ("RPUSH queue c", "RPOPLPUSH queue taken", f"SETEX result 9 {'x' * 1000}")
+    told = outcomes_of(requests, reactor, *lines)
+
+    assert [each == SHORT_OF_MEMORY for each in told] == [True, False, True]
+
+
 def test_costly_requests_take_turns_and_cheap_ones_pass_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -1,5 +1,5 @@
 """
-Celery's Sentinel transport and result backend, with four gaps closed. See docs/celery.md.
+Celery's Sentinel transport and result backend, with five gaps closed. See docs/celery.md.
 
 1. Celery pops a task with BRPOP, and then records it as unacknowledged. If the worker or its
    connection dies in between, the task is gone. Here, BLMOVE keeps the task in the list ``taken``
@@ -9,6 +9,7 @@ Celery's Sentinel transport and result backend, with four gaps closed. See docs/
    come from elsewhere. Here, it connects again.
 4. A chord never ends if the connection breaks while a finished task is counted. Here, the worker
    counts the task again.
+5. If a full store refuses a result, Celery runs the task again. Here, the worker waits for room.
 
 Copy this file beside your application, and call :func:`install`. It needs only Celery 5.7, and
 overrides private methods of its kombu. It works with Redis too.
@@ -31,6 +32,18 @@ POLL_SECONDS = 0.25
 """BLMOVE waits at only one list, so an idle worker looks at its other lists this often."""
 ABANDONED_SECONDS = 5.0
 """A task that stays in ``taken`` for this long has not reached its worker."""
+FULL_SECONDS = 1.0
+"""How often a worker tries again what a full store has refused."""
+
+
+@contextmanager
+def _unless_full() -> Iterator[None]:
+    """End the block without an error if the quota, or the server's memory, refuses a write."""
+    try:
+        yield
+    except exceptions.ResponseError as error:
+        if not (isinstance(error, exceptions.OutOfMemoryError) or "has no room" in str(error)):
+            raise
 
 
 def install() -> None:
@@ -72,9 +85,16 @@ class Backend(SentinelBackend):
         # A count whose reply was lost may have claimed the chord's callback, for so long.
         claim_seconds = max(5, 2 * (self.app.conf.result_chord_join_timeout or 5))
         while True:
-            with suppress(exceptions.ConnectionError, exceptions.TimeoutError):
+            with _unless_full(), suppress(exceptions.ConnectionError, exceptions.TimeoutError):
                 return super().on_chord_part_return(*arguments, **options)
             time.sleep(claim_seconds + 1)
+
+    def _set(self, *arguments: Any, **options: Any) -> None:
+        while True:
+            with _unless_full():
+                super()._set(*arguments, **options)
+                return
+            time.sleep(FULL_SECONDS)  # type: ignore[unreachable]
 
     def _get_pool(self, **options: Any) -> Any:
         return super()._get_pool(**{"connection_class": Connection, **options})
@@ -107,10 +127,11 @@ class QoS(redis.QoS):
         with self.channel.conn_or_acquire() as client:
             tasks = client.lrange(self.channel.taken, 0, -1)
         self._seen_at = {task: self._seen_at.get(task, now) for task in tasks}
-        for task, seen_at in self._seen_at.items():
-            if now - seen_at > ABANDONED_SECONDS:
-                self._record_as_overdue(task)
-        super().restore_visible(*arguments, **options)
+        with _unless_full():  # An error would restart the worker, and repeat its tasks.
+            for task, seen_at in self._seen_at.items():
+                if now - seen_at > ABANDONED_SECONDS:
+                    self._record_as_overdue(task)
+            super().restore_visible(*arguments, **options)
 
     def _record_as_overdue(self, task: bytes) -> None:
         message = loads(task)

@@ -20,9 +20,11 @@ from typing_extensions import override
 from multipaxos.machines.commands.publishing import has_published
 from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
+from multipaxos.machines.keyspace.entries import by_key
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
+from multipaxos.machines.keyspace.reserve import reserve_for
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.keyspace.work import BYTES_PER_WORK, KEY_WORK, TooCostlyError
 from multipaxos.machines.pipelines import (
@@ -108,6 +110,11 @@ _TIME = re.compile("[0-9]{1,18}")
 def inner(machine: StateMachine) -> StateMachine:
     """Return the machine whose commands *machine* pipelines, or itself if it pipelines none."""
     return machine.machine if isinstance(machine, Pipelined) else machine
+
+
+def has_reserve(machine: StateMachine) -> bool:
+    """Tell whether *machine* lets some requests exceed the quota: see :mod:`.keyspace.reserve`."""
+    return machine.is_built_in and machine.version >= SEVENTH_VERSION
 
 
 def is_bounded(machine: StateMachine) -> bool:
@@ -327,6 +334,10 @@ def apply_within(
             fits = keys.peak + ENTRY_BYTES <= room or (
                 command[0] != PIPELINE and after.bytes - before.bytes - keys.exempt <= max(0, room)
             )
+        if not fits and keys is not None and command[0] != PIPELINE and has_reserve(machine):
+            states, named = (by_key(before.state), by_key(after.state)), machine.keys(command)
+            reserve = reserve_for(*states, named, time, quota_mib * MIB)
+            fits = after.bytes - before.bytes - keys.exempt <= room + reserve
         if fits:
             return after, result, (command,)
     steps = machine.steps(command)

@@ -57,7 +57,7 @@ FOURTH_VERSION = 4
 SIXTH_VERSION = 6
 """The version that added collections, and remembers more of what a command takes away."""
 SEVENTH_VERSION = 7
-"""The version that takes the effects of a script together with its reply."""
+"""The version that takes the effects of a script together with its reply, and has a reserve."""
 
 NOTHING = "\1"
 """Marks a missing entry in a digest."""

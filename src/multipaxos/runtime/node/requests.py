@@ -30,7 +30,7 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.long_reads import MAY_WALK, LongReads
-from multipaxos.runtime.node.trials import FREE_WORK, WORK_TOGETHER, is_light, try_out
+from multipaxos.runtime.node.trials import FREE_WORK, WORK_TOGETHER, Trial, is_light, try_out
 from multipaxos.system.memory import Headroom, memory_bytes
 from multipaxos.trace import TraceObserver
 
@@ -285,13 +285,13 @@ class Requests:
             request_id, command, _ = request
             # No unit of work builds more than two bytes.
             is_tight = room <= 0 or not (is_light(command) or room > 2 * work_allowed(command))
-            growth = (
-                try_out(self._replica, [command], work_allowed(command)).growth if is_tight else 0
-            )
-            if growth > max(0, room):
+            trial, limit = Trial(finished=0), self.headroom.state_bytes_max
+            if is_tight:
+                trial = try_out(self._replica, [command], work_allowed(command), limit=limit)
+            if trial.growth > max(0, room + trial.reserve):
                 self.answer(Answer(request_id=request_id, outcome=SHORT_OF_MEMORY))
             else:
-                room -= max(0, growth)
+                room -= max(0, trial.growth)
                 fitting.append(request)
         return fitting
 

@@ -13,6 +13,8 @@ from typing import NamedTuple
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.execution import inner, run
 from multipaxos.machines.keyed import HEAVY, KeyedMachine
+from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyspace.reserve import reserve_for
 from multipaxos.machines.keyspace.work import TooCostlyError
 from multipaxos.machines.pipelines import EXPECT, NAMES, parts_of
 from multipaxos.machines.state_machine import Command
@@ -36,15 +38,26 @@ def is_light(command: Command) -> bool:
 
 
 class Trial(NamedTuple):
-    """How many commands were *finished*, the work that was *spent*, and the state's *growth*."""
+    """
+    How many commands were *finished*, the work that was *spent*, and the state's *growth*.
+
+    They may exceed a limit on the state by a *reserve*.
+    """
 
     finished: int
     spent: int = 0
     growth: int = 0
+    reserve: int = 0
 
 
-def try_out(replica: BaseReplicatedValue, commands: Sequence[Command], work_max: int) -> Trial:
-    """Run *commands* until they have spent *work_max*. Of a user's machine, nothing is learned."""
+def try_out(
+    replica: BaseReplicatedValue, commands: Sequence[Command], work_max: int, *, limit: int = 0
+) -> Trial:
+    """
+    Run *commands* until they have spent *work_max*. Of a user's machine, nothing is learned.
+
+    *limit* is the size of a state that is full, if the reserve is wanted.
+    """
     machine = inner(replica.machine.at(replica.time_to_read_at()))
     if not isinstance(machine, KeyedMachine):
         return Trial(len(commands))
@@ -55,4 +68,8 @@ def try_out(replica: BaseReplicatedValue, commands: Sequence[Command], work_max:
             if command[0] not in NAMES or replica.machine.refusal(command) is None:
                 run(machine, keys, command)
             finished += 1
-    return Trial(finished, keys.spent, keys.growth - keys.exempt)
+    growth, reserve = keys.growth - keys.exempt, 0
+    if limit and finished == len(commands) and (after := keys.finish()) is not None:
+        before, named = by_key(replica.snapshot.value), replica.machine.keys_of_all(commands)
+        reserve = reserve_for(before, after, named or (), machine.time, limit)
+    return Trial(finished, keys.spent, growth, reserve)

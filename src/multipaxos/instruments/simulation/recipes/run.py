@@ -37,6 +37,7 @@ from multipaxos.instruments.simulation.recipes.workloads import (
 )
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.keyspace.quota import MIB, size_of
+from multipaxos.machines.keyspace.reserve import RESERVE_PARTS
 from multipaxos.recipes.calls import log
 from multipaxos.recipes.lock_record import holder_in
 from multipaxos.recipes.periods import BEGUN, PERIOD
@@ -54,7 +55,9 @@ MISHAP_SECONDS = 2.5
 """The average time from one mishap of a program to the next."""
 LEVELS = ("none", "calm", "rough", "rough")
 ROOMS = (-2000, 0, 300, 1000)
-"""The bytes that are left below the quota of 1 MiB once the store was filled."""
+"""The bytes that are left for holds once the store was filled ..."""
+FULL_BYTES = MIB + MIB // RESERVE_PARTS // 2
+"""... of those that they may take under a quota of 1 MiB."""
 BALLAST = "ballast"
 DISASTERS = (StepKind.BACK_UP, StepKind.RESTORE, StepKind.RECOVER, StepKind.RESTART)
 
@@ -258,7 +261,7 @@ class RecipeRun(RandomRun):
         async def fill() -> None:
             await set_quota("2")
             used = size_of(self._feed.state.set(BALLAST, ""))
-            await operator.execute("SET", BALLAST, "x" * (MIB - used - room))
+            await operator.execute("SET", BALLAST, "x" * (FULL_BYTES - used - room))
             await set_quota("1")
 
         operator.start(fill)

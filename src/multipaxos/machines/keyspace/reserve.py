@@ -1,0 +1,45 @@
+"""
+The reserve: room beyond a full state's limit, in which workers can go on to empty their queues.
+
+A worker writes before it deletes: it records the task that it has taken, and stores a result.
+Producers would take any room that it needs for that, so they must stop earlier. Nothing says who
+sent a request, so it is judged by what it does to its keys. docs/quota.md gives the argument.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from multipaxos.machines.keyspace.entries import Entries, Entry, expiry_of
+from multipaxos.machines.keyspace.pages import elements_at, head_in
+from multipaxos.machines.keyspace.quota import growth_of
+
+RESERVE_PARTS = 8
+"""The reserve is one of so many parts of the limit."""
+
+
+def reserve_for(before: Entries, after: Entries, keys: Iterable[str], time: int, limit: int) -> int:
+    """Return by how many bytes a request may exceed *limit*, given what it did to its *keys*."""
+    added, lasting = Counter[str | None](), Counter[str | None]()
+    removed = string_growth = 0
+    has_new_object = False
+    for key in keys:
+        (_, had), (kind, has) = (elements_at(one, key, time) for one in (before, after))
+        old, new = before.get(key), after.get(key)
+        string_growth += _size_if_lasting_string(key, new) - _size_if_lasting_string(key, old)
+        removed += max(0, had - has)
+        added[kind] += max(0, has - had)
+        if not expiry_of(new):
+            lasting[kind] += max(0, has - had)
+            has_new_object |= kind == "hash" and had == 0 and has > 1
+    # A sorted set that grows along with a hash or a set is their index, and not a queue.
+    is_record = added["zset"] > 0 and added["hash"] + added["set"] > 0
+    new_tasks = lasting["list"] + (0 if is_record else lasting["zset"]) - removed
+    if new_tasks > 0 or (not removed and (string_growth > 0 or has_new_object)):
+        return 0
+    reserve = limit // RESERVE_PARTS
+    return reserve if removed or is_record else reserve // 2
+
+
+def _size_if_lasting_string(key: str, entry: Entry) -> int:
+    is_lasting_string = entry is not None and not (expiry_of(entry) or head_in(entry))
+    return growth_of(key, None, entry) if is_lasting_string else 0

@@ -1,0 +1,120 @@
+"""Workers go on in the reserve of a full store, where producers cannot follow."""
+
+from random import Random
+
+import pytest
+
+from multipaxos.machines import find_machine
+from multipaxos.machines.execution import apply_within
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, is_over_quota, tally_of
+from multipaxos.machines.pipelines import pack, pack_conditional
+from multipaxos.machines.state_machine import SIXTH_VERSION, Command, Result
+
+MACHINE = find_machine("dictionary")
+RESERVE = MIB // 8
+NONE, HALF, ALL = 0, RESERVE // 2, RESERVE
+LONG = "x" * 500
+
+
+def commands_in(line: str) -> list[Command]:
+    """Return the commands between the semicolons of *line*; X stands for a long word."""
+    return [tuple(one.replace(" X", f" {LONG}").split()) for one in line.split(";")]
+
+
+class Store:
+    """A state under a quota of 1 MiB."""
+
+    def __init__(self, version: int = MACHINE.version) -> None:
+        self.machine = MACHINE.of_version(version)
+        self.tally = tally_of(self.machine.initial())
+
+    def apply(self, request: Command, quota_mib: int = 1) -> Result:
+        """Return the result of *request*."""
+        self.tally, result, _ = apply_within(quota_mib, self.machine, self.tally, request, time=0)
+        return result
+
+    def takes(self, line: str) -> bool:
+        """Apply *line*, as a transaction if it has several commands; tell whether it has fitted."""
+        first, *more = commands = commands_in(line)
+        return not is_over_quota(self.apply(pack_conditional([], commands) if more else first))
+
+    def fill(self, size: int) -> None:
+        """Pad the state to exactly *size* bytes."""
+        missing = size - self.tally.bytes - ENTRY_BYTES - len("pad")
+        self.apply(("SET", "pad", "x" * missing), quota_mib=0)
+
+
+def with_tasks(size: int, version: int = MACHINE.version) -> Store:
+    """Return a store of that *size* with a queue, a schedule, and the record of a taken task."""
+    store = Store(version)
+    assert store.takes("RPUSH queue a b; ZADD due 1 c 2 d; HSET records e task; SADD taken e f")
+    store.fill(size)
+    return store
+
+
+@pytest.mark.parametrize(
+    "line, reserve",
+    [
+        ("LPUSH queue X", NONE),
+        ("SADD queues queue; LPUSH queue X", NONE),
+        ("HSET records g X; RPUSH queue g", NONE),
+        ("ZADD due 3 X", NONE),
+        ("HSET job data X status scheduled; ZADD due 3 job", NONE),
+        ("LPOP queue; RPUSH queue X X", NONE),
+        ("SET key X", NONE),
+        ("SET key X; SET other X EX 9", NONE),
+        ("SETEX result 9 X; PUBLISH result X", HALF),
+        ("SET mutex X NX PX 9", HALF),
+        ("LPUSH result X; EXPIRE result 9", HALF),
+        ("HSET worker a X b c; EXPIRE worker 9; SADD workers worker", HALF),
+        ("HSET records g X", HALF),
+        ("ZADD index 1 g; HSET records g X", ALL),
+        ("ZADD index 1 g; HSET new g X", ALL),
+        ("LMOVE queue new RIGHT LEFT", ALL),
+        ("LPOP queue; SADD taken X", ALL),
+        ("RPOPLPUSH queue active; SET lock X PX 9", ALL),
+        ("ZREM due c; LPUSH queue X", ALL),
+    ],
+)
+def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None:
+    """To the byte. A chain at an earlier version has no reserve."""
+    roomy = with_tasks(MIB // 2)
+    assert roomy.takes(line)
+    highest = MIB + reserve - (roomy.tally.bytes - MIB // 2)
+
+    assert with_tasks(highest).takes(line)
+    assert not with_tasks(highest + 1).takes(line)
+    assert with_tasks(highest, SIXTH_VERSION).takes(line) == (reserve == NONE)
+
+
+def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline() -> None:
+    """They may be different clients'."""
+    store = with_tasks(MIB)
+    commands = commands_in("LPOP queue; LPUSH queue X; SETEX result 9 X")
+
+    results = store.apply(pack(commands, reads=False))
+
+    assert isinstance(results, tuple)
+    assert [*map(is_over_quota, results)] == [False, True, False]
+
+
+def test_workers_record_every_task_while_others_take_all_room() -> None:
+    """Producers and a cache write whatever fits, also between a pop and its record."""
+    store, rng, taken = Store(), Random(0), list[str]()
+    payload = "x" * 8000
+
+    def compete() -> None:
+        while store.takes(f"LPUSH queue {payload}") or store.takes(f"SETEX {rng.random()} 9 X"):
+            pass
+
+    compete()
+    for number in range(100):
+        task = store.apply(("RPOP", "queue"))
+        assert task == payload
+        compete()
+        assert store.takes(f"ZADD index 1 {number}; HSET records {number} {task}")
+        taken.append(str(number))
+        if len(taken) > 4:
+            done = taken.pop(0)
+            assert store.takes(f"ZREM index {done}; HDEL records {done}")
+        assert store.tally.bytes <= MIB + RESERVE
