@@ -132,6 +132,44 @@ def test_the_topmost_server_is_graded() -> None:
     assert "Milestones 1, 2: Not run: it is not clear" in result.output
 
 
+def test_the_teacher_is_told_of_a_second_version() -> None:
+    """In the student's row, and again at the end, since the 0 may be for an abandoned draft."""
+    files = {"al/server.py": source_of(HASTY).encode(), "al/server_final.py": RIGHT}
+    doubt = "server.py is graded, but the student may have meant server_final.py."
+
+    result = course(f"grade {export(files)} {QUICKLY} --layout plain --csv grades.csv")
+
+    assert result.output.endswith(f"so check which one counts:\n  al: {doubt}\n")
+    assert doubt in Path("grades.csv").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize(
+    "name, contents, is_doubted",
+    [
+        ("Copy of Server.PY", b"own plumbing", True),
+        ("latest.py", b"run( paxos.Server )", True),
+        ("mine.py", "run(Server)".encode("utf-16"), True),
+        ("final/server.py", b"newer", True),
+        ("server.py.txt", b"newer", True),
+        ("paxos_v2.py", b"newer", True),
+        ("paxos (1).py", b"newer", True),
+        ("final/paxos.py", b"newer", True),
+        ("server_backup.py", b"import paxos \r\n\r\nrun(Server)\r\n", False),
+        ("server_log.py", b"imported by paxos.py", False),
+        ("test_server.py", b"run(Server)", False),
+        ("plot.py", b"subprocess.run(command)", False),
+        ("server.log", b"started", False),
+    ],
+)
+def test_only_another_version_raises_a_doubt(name: str, contents: bytes, is_doubted: bool) -> None:
+    """Of the server or of a file that it imports. A dry run already says so."""
+    files = {"server.py": b"import paxos\nrun(Server)", "paxos.py": b"from server_log import Log"}
+
+    result = course(f"grade {export(files | {name: contents})} --one --dry-run")
+
+    assert (name in result.output.partition("\n")[2]) == is_doubted
+
+
 def test_results_stay_in_their_folder_and_apart() -> None:
     """A name may lead out of it, hide it, or differ from another only in case."""
     files = dict.fromkeys(["x_.._a", "x_Al_a", "x_al_a", "../x_b_a", "other"], b"")

@@ -19,6 +19,7 @@ from multipaxos.cli.parameters import (
     refuse_options,
     seconds_option,
 )
+from multipaxos.instruments.attack.process import CannotStartError
 from multipaxos.instruments.course.exports import read_export
 from multipaxos.instruments.course.grading import (
     Grade,
@@ -30,6 +31,7 @@ from multipaxos.instruments.course.grading import (
 )
 from multipaxos.instruments.course.hand_ins import ExportError, HandIn, one_hand_in
 from multipaxos.instruments.course.milestones import MILESTONES, Milestone
+from multipaxos.instruments.course.program import program_of
 from multipaxos.instruments.course.starter import LANGUAGES
 from multipaxos.trace import printable
 from multipaxos.trace.words.values import counted
@@ -151,8 +153,7 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
         raise BadInputError(printable(str(error))) from error
     if options["dry_run"]:
         for hand_in in students:
-            entries = dict.fromkeys(file.path.parts[0] for _, file in hand_in.files)
-            _tell(f"{hand_in.student}: {', '.join(entries) or 'nothing'}", hand_in.remarks)
+            _preview(hand_in, command)
         return
     results = _Results(scheme, options)  # A file that cannot be written shows now, not in an hour.
     click.echo("The students' programs run unconfined, with all your rights.")
@@ -164,8 +165,21 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
         results.add(graded)
         if not graded.has_run:
             not_run.append(f"{graded.student}: {' '.join(graded.notes)}")
+    if doubts := [f"{each.student}: {' '.join(each.doubts)}" for each in students if each.doubts]:
+        _tell("These students handed in several versions, so check which one counts:", doubts)
     if not_run:
         _tell("No server of these students ran, so look at their files before they get 0:", not_run)
+
+
+def _preview(hand_in: HandIn, command: list[str]) -> None:
+    """List the files of *hand_in*, with all that can be said without running them."""
+    entries = dict.fromkeys(file.path.parts[0] for _, file in hand_in.files)
+    try:
+        with program_of(hand_in, command):
+            notes = hand_in.remarks
+    except CannotStartError as error:
+        notes = [*hand_in.remarks, f"It would not be run: {error}"]
+    _tell(f"{hand_in.student}: {', '.join(entries) or 'nothing'}", notes)
 
 
 def _class_in(path: Path, options: dict[str, Any]) -> list[HandIn]:

@@ -2,24 +2,20 @@
 
 import csv
 import io
-import re
-import shutil
-import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 from multipaxos.instruments.attack.campaign import Outcome, campaign
 from multipaxos.instruments.attack.process import CannotStartError, Program
-from multipaxos.instruments.course.hand_ins import HandIn, shared_start
+from multipaxos.instruments.course.hand_ins import HandIn
 from multipaxos.instruments.course.milestones import Milestone
-from multipaxos.instruments.course.starter import LANGUAGES, SERVERS, is_dependency, sources_among
+from multipaxos.instruments.course.program import program_of
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """A spreadsheet would evaluate a cell that begins with one of these."""
 
 CELL_LENGTH_MAX = 32_000
-RUN_CALL = re.compile(rb"\brun\(\w+\)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,14 +81,12 @@ class Grade:
 
 def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
     """Attack a copy of *hand_in* for each milestone of *scheme*."""
-    with tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True) as name:
-        paths = hand_in.unpack(Path(name))
-        try:
-            folder, command = _program_in(Path(name), paths, scheme.command)
+    try:
+        with program_of(hand_in, scheme.command) as (folder, command):
             outcomes = [_attack(command, folder, milestone, scheme) for milestone in scheme.points]
-            failures, has_run = [*map(_failure, outcomes)], any(each.runs for each in outcomes)
-        except CannotStartError as error:
-            failures, has_run = [f"Not run: {error}"] * len(scheme.points), False
+        failures, has_run = [*map(_failure, outcomes)], any(each.runs for each in outcomes)
+    except CannotStartError as error:
+        failures, has_run = [f"Not run: {error}"] * len(scheme.points), False
     marks = [Mark(*item, why) for item, why in zip(scheme.points.items(), failures, strict=True)]
     return Grade(hand_in.student, marks, hand_in.remarks, has_run)
 
@@ -118,40 +112,6 @@ def _failure(outcome: Outcome) -> str:
     # The first line goes into the table, and a missing module shows only in the log.
     errors = [line for line in violation.log if "Error" in line and not outcome.runs]
     return "\n".join([" ".join([str(violation), *errors[-1:]]), *violation.log])
-
-
-def _program_in(
-    folder: Path, paths: Sequence[PurePosixPath], command: Sequence[str]
-) -> tuple[Path, Sequence[str]]:
-    """Return where to run what. Add the starter's plumbing if the student left it out."""
-    own = [path for path in paths if not is_dependency(path)]
-    if not own:
-        raise CannotStartError("nothing was handed in that can be used.")
-    if command:
-        return folder.joinpath(*shared_start([path.parts[:-1] for path in own])), command
-    server = _server_among(own, folder)
-    ending = server.suffix.lower()
-    language = next(each for each in LANGUAGES.values() if each.server.endswith(ending))
-    folder /= server.parent
-    if not (folder / language.plumbing).exists():
-        shutil.copy(language.files[1], folder)
-    return folder, language.command(f"./{server.name}")
-
-
-def _server_among(paths: Sequence[PurePosixPath], folder: Path) -> PurePosixPath:
-    """Return the topmost file named like a starter's server, or else the only one that runs one."""
-    sources = sources_among(paths)
-    named = [path for path in sources if path.name.lower() in SERVERS]
-    depth = min((len(path.parts) for path in named), default=0)
-    candidates = [path for path in named if len(path.parts) == depth] or sources
-    running = [path for path in candidates if RUN_CALL.search((folder / path).read_bytes())]
-    candidates = running or candidates
-    if len(candidates) == 1:
-        return candidates[0]
-    listed = ", ".join(path.as_posix() for path in (candidates or paths)[:10])
-    if candidates:
-        raise CannotStartError(f"it is not clear which of these is the server: {listed}.")
-    raise CannotStartError(f"there is no {' or '.join(SERVERS)}, only {listed}.")
 
 
 def csv_head(scheme: Scheme) -> str:

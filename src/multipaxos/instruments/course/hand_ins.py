@@ -76,12 +76,22 @@ class File:
 
 @dataclass(slots=True)
 class HandIn:
-    """The *files* of one *student* with their paths, and *remarks* about what could not be used."""
+    """
+    The *files* of one *student* with their paths, and *remarks* about what could not be used.
+
+    *doubts* are the remarks about a choice between two versions, which the teacher should check.
+    """
 
     student: str
     files: list[tuple[PurePosixPath, File]] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
+    doubts: list[str] = field(default_factory=list)
     _archive_bytes: int = 0
+
+    def doubt(self, remark: str) -> None:
+        """Make a *remark* that the teacher should check."""
+        self.remarks.append(remark)
+        self.doubts.append(remark)
 
     def unpack(self, folder: Path) -> list[PurePosixPath]:
         """
@@ -93,7 +103,7 @@ class HandIn:
         for outer in self._without_rivals():
             for path, file in self.opened(*outer):
                 if path in files:
-                    self.remarks.append(f"There are two of {path}; that of {outer[1].path} counts.")
+                    self.doubt(f"There are two of {path}; that of {outer[1].path} counts.")
                 files[path] = file
         written = [path for path in self._fitting(files) if self._write(files[path], folder, path)]
         # The plain name comes first, and then the highest number.
@@ -104,8 +114,8 @@ class HandIn:
             if path not in names and name not in names:
                 names[name] = path
                 self._write(files[path], folder, name)
-            elif path not in names and name.stem.lower() == "server":
-                self.remarks.append(f"{names[name]} was taken for {name}, and {path} was not.")
+            elif path not in names and (name in written or name.stem.lower() == "server"):
+                self.doubt(f"{names[name]} was taken for {name}, and {path} was not.")
         return sorted(names)
 
     def _without_rivals(self) -> list[tuple[PurePosixPath, File]]:
@@ -118,7 +128,8 @@ class HandIn:
         if rivals and rivals == servers:
             dates = {path: max(file.date for file in code[path].values()) for path in rivals}
             rivals.remove(max(rivals, key=lambda path: (dates[path], len(path.name), path)))
-        self.remarks += [f"{path} was left out: it holds another version." for path in rivals]
+        for path in rivals:
+            self.doubt(f"{path} was left out: it holds another version.")
         return [(path, file) for path, file in self.files if path not in rivals]
 
     def _fitting(self, files: dict[PurePosixPath, File]) -> list[PurePosixPath]:
