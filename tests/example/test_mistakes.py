@@ -1,6 +1,8 @@
 """One mistake for each rule of the example, and what ``example --check`` says of it."""
 
+import re
 from collections.abc import Callable
+from itertools import islice
 from typing import Any
 
 import pytest
@@ -8,7 +10,7 @@ from tests.example import scenarios
 from tests.example.loading import Edit, load
 from tests.example.model import EXPLORATIONS, ExampleModel
 
-from multipaxos.instruments.example.checking import RUNS, runs
+from multipaxos.instruments.example.checking import RUNS, runs, shortest_failure
 from multipaxos.instruments.example.steps import BrokenRule
 from multipaxos.instruments.exploration.engine import explore
 
@@ -154,6 +156,23 @@ def test_the_check_names_the_rule_that_a_mistake_breaks(name: str) -> None:
     played = runs(load(edit), range(FIRST_SEEDS.get(name, 0), RUNS))
 
     assert any(str(rule) in str(run.error) for run in played)
+
+
+@pytest.mark.parametrize(
+    "name, request_",
+    [("a restart reuses numbers", "Prepare"), ("number 1 is used again", "Accept")],
+)
+def test_the_picture_shows_both_uses_of_a_number(name: str, request_: str) -> None:
+    """Although nothing that was sent under it the first time has arrived."""
+    played = runs(load(MISTAKES[name][0]), range(FIRST_SEEDS.get(name, 0), RUNS))
+    run = shortest_failure(islice((run for run in played if run.error), 1))
+    assert run is not None
+
+    *earlier, last = run.rows()
+
+    again = re.match(rf"sends (link \d+: )?{request_} \S+", last.words)
+    assert again is not None
+    assert [row.uid for row in earlier if row.words.startswith(again[0])] == [last.uid]
 
 
 ALSO_FOUND_BY = {

@@ -76,7 +76,7 @@ def report(run: Run, folder: Path) -> str:
     """Return the diagram of *run*, and then what went wrong in the copy in *folder*."""
     return (
         f"The shortest failing run that was found begins {run.mode}.\n"
-        "A message is drawn when it arrives; all others are lost, or still on their way.\n\n"
+        "An arrow is a message that arrives; all others are lost, or still on their way.\n\n"
         f"{drawn(run.uids, run.rows())}\n\n{_explained(run.error, folder)}"
     )
 

@@ -6,7 +6,7 @@ from heapq import heappop, heappush
 from random import Random
 from typing import Any
 
-from composable_paxos import Message, PeerID, Promise
+from composable_paxos import Accept, Message, PeerID, Prepare, Promise
 from multipaxos.instruments.example.picture import Row
 from multipaxos.instruments.example.requests import Requests
 from multipaxos.instruments.example.steps import ExampleSteps, Sent, require
@@ -65,7 +65,7 @@ class Cluster:
 
     def post(self, sent: Sent) -> None:
         """Check a message, and put it on its way."""
-        self.remark(sent.sender, f"sends {sent.words}")  # Shown only if this breaks a rule.
+        self.remark(sent.sender, f"sends {sent.words}")  # It stays if this breaks a rule.
         self.steps.note_sent(sent, self.hosts[sent.sender].disk)
         if not isinstance(sent.message, Message):
             self.requests.passed_on.add(str(getattr(sent.message, "value", "")))
@@ -73,7 +73,9 @@ class Cluster:
         if sent.receiver in self.hosts and not alike:  # Try the real messenger's encoding.
             datagram = self.example.encode(sent.instance, sent.message)
             self.example.decode(datagram, self.example.MasterServer)
-        self.history.pop()
+        row = self.history.pop()
+        if isinstance(sent.message, Prepare | Accept):
+            self.history.append(row._replace(request=sent.words))
         self.sent.append(sent)
         alike.append(sent)
         if not self.loses(sent):

@@ -1,11 +1,14 @@
 """Draws a short run in a terminal: a column for each server, and time downwards."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from math import inf
 from typing import Any, NamedTuple
 
 from multipaxos.instruments.diagram import steps
 from multipaxos.instruments.diagram.text import draw_text
 from multipaxos.trace import printable
+
+AT_ONCE_SECONDS = 0.01
 
 
 class Row(NamedTuple):
@@ -15,6 +18,24 @@ class Row(NamedTuple):
     words: str
     receiver: str = ""
     seconds: float = 0
+    request: str = ""
+    """The Prepare or Accept whose sending this row tells, if that broke no rule."""
+
+
+def without_plain_sends(rows: Sequence[Row]) -> Iterator[Row]:
+    """
+    Leave out the sending of a request if it is a repetition, or if an arrow shows it at once.
+
+    A request that is lost or late still uses up its number, and a lease counts from its sending.
+    """
+    arrivals = {(row.uid, row.words): row.seconds for row in reversed(rows) if row.receiver}
+    seen = set()
+    for row in rows:
+        send = row.uid, row.request
+        is_late = arrivals.get(send, inf) > row.seconds + AT_ONCE_SECONDS
+        if not row.request or (is_late and send not in seen):
+            yield row
+        seen.add(send)
 
 
 def drawn(uids: Sequence[str], rows: Sequence[Row]) -> str:

@@ -2,19 +2,20 @@
 
 import random
 from collections.abc import Callable, Iterable, Iterator
-from itertools import count, groupby, pairwise
+from itertools import count, groupby, pairwise, takewhile
 from typing import Any, Self
 
 from composable_paxos import LOWEST, Accept
 from multipaxos.instruments.example.cluster import DELAY_SECONDS, Cluster
 from multipaxos.instruments.example.nemesis import Move, Nemesis
-from multipaxos.instruments.example.picture import Row
+from multipaxos.instruments.example.picture import Row, without_plain_sends
 from multipaxos.instruments.example.steps import DRIFT, BrokenRule, require
 
 MODES = ("without --master", "with --master")
 PATIENCE_SECONDS = 300
 ROUNDS_MAX = 500
 QUIET_LINKS = 10
+CALM = "from here on, nothing is lost or late"
 CALM_ROWS = 12
 
 
@@ -29,7 +30,7 @@ class Run:
         self.cluster = Cluster(example, self.classes[self.mode], uids, seed, trusted_seconds)
         self.moves: list[Move] = []
         self.error: BaseException | None = None
-        self._calm_since: int | None = None  # The length of the history when the faults ended.
+        self._is_calm = False
         self._values = map(str, count(101))  # Digits, so that a copy may take them for numbers.
 
     def play_quietly(self) -> Self:
@@ -44,16 +45,17 @@ class Run:
     def replayed(self, moves: Iterable[Move]) -> "Run":
         """Return a new run with these *moves*, and with the calm only if this run got so far."""
         run = Run(self.cluster.example, self.seed, self.cluster.steps.trusted_seconds)
-        return run._caught(run._play, moves, calms_down=self._calm_since is not None)
+        return run._caught(run._play, moves, calms_down=self._is_calm)
 
     def length(self) -> tuple[int, ...]:
         """Return what makes this run hard to follow: the calm, servers, a master, and moves."""
-        return self._calm_since is not None, len(self.uids), self.seed % 2, len(self.moves)
+        return self._is_calm, len(self.uids), self.seed % 2, len(self.moves)
 
     def rows(self) -> list[Row]:
         """Return what happened; of a long calm, only the beginning and the end."""
-        rows = self.cluster.history[: self._calm_since]
-        calm = [r for r in self.cluster.history[len(rows) :] if "sync" not in r.words.lower()]
+        history = list(without_plain_sends(self.cluster.history))
+        rows = list(takewhile(lambda row: row.words != CALM, history)) if self.moves else []
+        calm = [row for row in history[len(rows) :] if "sync" not in row.words.lower()]
         if len(calm) > 3 * CALM_ROWS:
             calm[CALM_ROWS:-CALM_ROWS] = [Row("", "and so on", seconds=calm[CALM_ROWS].seconds)]
         return rows + calm
@@ -66,7 +68,7 @@ class Run:
         return self
 
     def _watch_master(self) -> None:
-        cluster, self._calm_since, masters = self.cluster, 0, []
+        cluster, self._is_calm, masters = self.cluster, True, []
         while cluster.now < PATIENCE_SECONDS and len(cluster.steps.chain) < QUIET_LINKS:
             cluster.start().run(0.05)
             masters.append(cluster.masters())
@@ -106,8 +108,8 @@ class Run:
 
     def _calm_down(self, minority: list[str]) -> None:
         """End the faults, except that *minority* goes down. Then two clients write at once."""
-        cluster, self._calm_since = self.cluster, len(self.cluster.history)
-        cluster.remark("", "from here on, nothing is lost or late")
+        cluster, self._is_calm = self.cluster, True
+        cluster.remark("", CALM)
         cluster.loses = lambda _: False
         # Accepts take longer, so that a rival's Prepare can overtake them.
         cluster.delay = lambda sent: DELAY_SECONDS * (5 if isinstance(sent.message, Accept) else 1)
