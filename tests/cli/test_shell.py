@@ -15,7 +15,7 @@ from tests.client.cluster import HANG
 
 from multipaxos.cli import main, results, shell_prompt, shell_words
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.requests import usage_hint
+from multipaxos.cli.hints import usage_hint
 from multipaxos.cli.results import in_quotes, result_lines
 from multipaxos.cli.shell_prompt import NameCompleter, still_to_type
 from multipaxos.cli.shell_words import words_of

@@ -12,7 +12,7 @@ import click
 from multipaxos.cli.alarms import AFTER_LOST_MAJORITY, turnout_of
 from multipaxos.cli.failures import NoResultError, failure_of
 from multipaxos.cli.parameters import FILE
-from multipaxos.cli.requests import tell
+from multipaxos.cli.printing import tell
 from multipaxos.cli.statuses import answered, ask_all, ask_everybody, survey
 from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
 from multipaxos.cli.whole_file import whole_file

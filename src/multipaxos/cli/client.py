@@ -7,8 +7,10 @@ import click
 from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told, interruption_told
+from multipaxos.cli.hints import wait_explained
 from multipaxos.cli.parameters import config_option, server_of, timeout_option
-from multipaxos.cli.requests import check_texts, tell, wait_explained
+from multipaxos.cli.printing import tell
+from multipaxos.cli.requests import check_texts
 from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
 from multipaxos.trace import printable

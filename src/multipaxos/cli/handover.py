@@ -7,7 +7,7 @@ import click
 
 from multipaxos.cli.entry import FailedError
 from multipaxos.cli.failures import failure_of
-from multipaxos.cli.requests import tell
+from multipaxos.cli.printing import tell
 from multipaxos.cli.statuses import Found, answered, ask_everybody, require_an_answer
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError

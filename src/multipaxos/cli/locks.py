@@ -8,7 +8,8 @@ from threading import Event
 import click
 
 from multipaxos.cli.output import table_lines
-from multipaxos.cli.requests import asking, tell
+from multipaxos.cli.printing import tell
+from multipaxos.cli.requests import asking
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client import Value
 from multipaxos.recipes import Configuration

@@ -12,7 +12,8 @@ from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.failures import NoResultError
 from multipaxos.cli.output import table_lines
 from multipaxos.cli.parameters import T, host_and_port, refuse_options, seconds_option
-from multipaxos.cli.requests import asking, tell
+from multipaxos.cli.printing import tell
+from multipaxos.cli.requests import asking
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, CommandError, Member, RefusedError, Value
 from multipaxos.client.member_list import NO_MEMBERS

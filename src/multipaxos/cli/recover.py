@@ -9,7 +9,7 @@ import click
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.cli.entry import EXIT_NOT_DONE, FailedError
 from multipaxos.cli.failures import completed, failure_of
-from multipaxos.cli.requests import tell
+from multipaxos.cli.printing import tell
 from multipaxos.cli.statuses import answered, ask_everybody, require_an_answer, voters_of
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, RefusedError

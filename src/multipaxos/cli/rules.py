@@ -5,7 +5,7 @@ import click
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.members import ask_chain, force_option
 from multipaxos.cli.output import table_lines
-from multipaxos.cli.requests import tell
+from multipaxos.cli.printing import tell
 from multipaxos.cli.statuses import answered, ask_everybody
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.trace import printable

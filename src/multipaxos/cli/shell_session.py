@@ -8,8 +8,10 @@ from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, BadInputError
 from multipaxos.cli.failures import failure_of
+from multipaxos.cli.hints import keys_explained
 from multipaxos.cli.output import open_console
-from multipaxos.cli.requests import check_texts, execute_any, keys_explained, tell
+from multipaxos.cli.printing import tell
+from multipaxos.cli.requests import check_texts, execute_any
 from multipaxos.cli.results import result_lines
 from multipaxos.cli.shell_words import words_of
 from multipaxos.cli.status import print_statuses

@@ -8,7 +8,7 @@ import click
 from multipaxos.cli.alarms import names
 from multipaxos.cli.failures import NoResultError, completed
 from multipaxos.cli.members import ask_chain
-from multipaxos.cli.requests import tell
+from multipaxos.cli.printing import tell
 from multipaxos.cli.status import releases_in_words, unfinished_upgrade
 from multipaxos.cli.statuses import Found, answered, ask_everybody, newest_of, require_an_answer
 from multipaxos.cli.targets import Targets, client_options

@@ -9,16 +9,10 @@ from typing import Any
 import click
 
 from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.hints import refuse_count
 from multipaxos.cli.parameters import shortened
-from multipaxos.cli.requests import (
-    ask,
-    asking,
-    execute_any,
-    refuse_as_not_done,
-    refuse_count,
-    tell,
-    tell_done,
-)
+from multipaxos.cli.printing import refuse_as_not_done, tell, tell_done
+from multipaxos.cli.requests import ask, asking, execute_any
 from multipaxos.cli.results import plain_lines, result_lines
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client.calls import compare_and_set_command

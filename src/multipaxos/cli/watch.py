@@ -8,7 +8,8 @@ import click
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import number_option
-from multipaxos.cli.requests import asking, tell
+from multipaxos.cli.printing import tell
+from multipaxos.cli.requests import asking
 from multipaxos.cli.results import in_quotes
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client import Change, Value
