@@ -9,9 +9,9 @@ from multipaxos.instruments.diagram.index import Causes
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
-from multipaxos.instruments.lab.explain.choice import Decision, Proposal, plain_fields, proposal_of
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.folding import take
+from multipaxos.instruments.lab.explain.lens import Decision, Proposal, plain_fields, proposal_of
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
 from multipaxos.instruments.lab.explain.why import RULES, why
