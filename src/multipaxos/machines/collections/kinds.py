@@ -124,9 +124,10 @@ class List(Collection[str]):
 
     def splice(self, begin: int, end: int, elements: Iterable[str] = ()) -> None:
         """Replace the elements from *begin* up to *end*, as far as they exist, with *elements*."""
-        count = len(self)
-        begin = min(begin, count)
-        self._tree.splice(begin, max(begin, min(end, count)), [*map(self._spelled, elements)])
+        count = self._tree.head.lines
+        if not begin <= end <= count:
+            begin, end = min(begin, count), min(max(begin, end), count)
+        self._tree.splice(begin, end, [*map(self._spelled, elements)])
 
     def take(self, begin: int, end: int) -> list[str]:
         """Remove the elements from *begin* up to *end*, which must exist, and return them."""

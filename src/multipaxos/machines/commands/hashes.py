@@ -24,7 +24,7 @@ reads, writes = COMMANDS.reads, COMMANDS.writes
 
 @writes("HSET key field value [field value ...]", is_light=True)
 def _set(keys: Keyspace, key: str, *pairs: str) -> Result:
-    return Hash(keys, key).update([*zip(pairs[::2], pairs[1::2], strict=True)])
+    return Hash(keys, key).update(zip(pairs[::2], pairs[1::2], strict=True))
 
 
 @writes("HMSET key field value [field value ...]", is_light=True)

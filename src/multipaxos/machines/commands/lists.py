@@ -26,11 +26,12 @@ reads, writes = COMMANDS.reads, COMMANDS.writes
 
 
 def _add(items: List, side: str, elements: tuple[str, ...]) -> int:
+    length = len(items)
     if side == "LEFT":
         items.splice(0, 0, elements[::-1])
     else:
-        items.splice(len(items), len(items), elements)
-    return len(items)
+        items.splice(length, length, elements)
+    return length + len(elements)
 
 
 def _take(items: List, side: str, count: int) -> tuple[str, ...]:

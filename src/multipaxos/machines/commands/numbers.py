@@ -60,9 +60,9 @@ def sum_of_decimals(number: Decimal, increment: Decimal) -> str:
 
 def double(word: str, error: str = NO_FLOAT, *, may_round_off: bool = False) -> float:
     """Parse a score, or fail with *error*. One that *may_round_off* can become infinite or 0."""
-    if _INFINITE.fullmatch(word):
-        return float(word)
     if len(word) >= FLOAT_CHARACTERS_MAX or not _FLOAT.fullmatch(word):
+        if _INFINITE.fullmatch(word):
+            return float(word)
         raise FailedError(error)
     number = float(word)
     if not may_round_off and (isinf(number) or (not number and Decimal(word))):

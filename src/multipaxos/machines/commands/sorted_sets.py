@@ -81,9 +81,9 @@ class _Conditions(NamedTuple):
     is_light=True,
 )
 def _add(keys: Keyspace, key: str, *arguments: Any) -> Result:
-    counts_changes, increments, *pairs = arguments[4:]
     if not any(arguments[:6]):
-        return SortedSet(keys, key).update(zip(pairs[1::2], pairs[::2], strict=True))
+        return SortedSet(keys, key).update(zip(arguments[7::2], arguments[6::2], strict=True))
+    counts_changes, increments, *pairs = arguments[4:]
     conditions = _Conditions(*arguments[:4])
     conditions.check()
     if increments and pairs[2:]:

@@ -25,8 +25,8 @@ from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
 KEY_CHARACTERS_MAX = 4096
 KEY_AND_VALUE = 3
 """The words of a command that has just these."""
-REPEATED_OFTEN = 8
-"""A command with fewer repetitions is parsed by a shortcut."""
+WORDS_FEW = 16
+"""The kinds of a command with fewer words are looked up, not worked out."""
 
 NOW = "NOW"
 """
@@ -221,13 +221,9 @@ class Syntax:
         is_whole = not (check or self.supplied == "now")
         self.plain_words = 1 + len(self.needed) if is_plain and is_whole else 0
         has_times = any(isinstance(kind, Time) for kind in self._positional)
-        is_in_order = self._numkeys is None and not (self.repeated and self.options)
-        self._kinds_by_words: dict[int, list[Any]] = {}
-        if is_whole and is_in_order and not has_times:
-            for count in range(REPEATED_OFTEN if self.repeated else 1):
-                row = [*self._positional]
-                row[self.lead : self.lead] = self._further * count
-                self._kinds_by_words[1 + len(row)] = row
+        self._is_by_place = is_whole and self._numkeys is None and not has_times
+        self._unused = [None] * len(self._brackets) if self.repeated else []
+        self._kinds_by_words = [self._kinds_for(words) for words in range(WORDS_FEW)]
 
     def form(self, *, reads: bool, tells_time: bool) -> CommandForm:
         """Return what clients and tools know of this syntax."""
@@ -293,10 +289,16 @@ class Syntax:
         """
         if len(command) == self.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
             return command[1:]
-        if kinds := self._kinds_by_words.get(len(command)):  # A shortcut: there are no options.
-            return [*map(call, kinds, command[1:])]
+        words = len(command)
+        kinds = self._kinds_by_words[words] if words < WORDS_FEW else self._kinds_for(words)
+        if kinds and not (self._unused and command[1 + self.lead].upper() in self.options):
+            # A shortcut: there are no options.
+            arguments: list[Any] = [*map(call, kinds, command[1:])]
+            if self._unused:
+                arguments[self.lead : self.lead] = self._unused
+            return arguments
         command, now = self.undated(command) if self.takes_moment else (command, None)
-        arguments: list[Any] = []
+        arguments = []
         for kind, word in self._words_in(command):
             if word is None or kind is str:
                 arguments.append(word)
@@ -311,6 +313,15 @@ class Syntax:
         if self.check is not None:
             self.check(command)
         return arguments
+
+    def _kinds_for(self, words: int) -> list[Any]:
+        """Return the kinds of a command of so many *words* without options, if they are plain."""
+        further = words - 1 - len(self.needed)
+        count, rest = divmod(further, len(self.repeated)) if self.repeated else (0, further)
+        if not self._is_by_place or count < 0 or rest:
+            return []
+        lead = self.lead
+        return self._positional[:lead] + self._further * count + self._positional[lead:]
 
     def _words_in(self, command: Command) -> Iterable[_Word]:
         """Return the arguments of *command* in the order of the usage, each with its kind."""
