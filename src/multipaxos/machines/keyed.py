@@ -214,6 +214,8 @@ class KeyedMachine(StateMachine):
                 or len(command) != (words := declared.plain_words)
                 or len(command[1]) > KEY_CHARACTERS_MAX
             ):
+                if declared is not None and declared.is_as_declared(command):
+                    return declared.run(keys, command)
                 return self._parse_and_run(keys, command)
             # Most commands need no parser. A call with a star would take twice as long.
             function: Callable[..., Result] = declared.function
@@ -277,7 +279,10 @@ class KeyedMachine(StateMachine):
         find = self.commands.get
         for command in commands:
             declared = find(command[0])
-            if declared is not None and len(command) == declared.plain_words:
+            if declared is not None and (
+                len(command) == declared.plain_words
+                or (declared.has_one_key and declared.is_as_declared(command))
+            ):
                 keys[command[1]] = None
             elif declared is not None and declared.clears:
                 return None

@@ -37,6 +37,10 @@ def seek(text: str, name: str, low: int = 0) -> int:
     (2, 4)
     """
     high, length = len(text), len(name)
+    if low >= high or text[low : low + length] >= name:
+        return low
+    if line := text.find("\n" + name, low) + 1:  # Much quicker than the search below.
+        return line
     while low < high:
         line = text.rfind("\n", 0, (low + high) // 2) + 1
         if text[line : line + length] < name:

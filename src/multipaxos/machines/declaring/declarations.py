@@ -14,7 +14,7 @@ from inspect import isgeneratorfunction
 from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
-from multipaxos.machines.declaring.syntax import KINDS, Kind, Syntax, without_limit
+from multipaxos.machines.declaring.syntax import KINDS, LIMIT, NUMKEYS, Kind, Syntax, without_limit
 from multipaxos.machines.keyspace.codings import Coding
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.keyspace import Keyspace
@@ -66,6 +66,8 @@ class Declaration:
     """Whether it may store a long value that it was not given."""
     plain_words: int = field(init=False)
     """With so many words and a short key, its function can be called with them as they are."""
+    has_one_key: bool = field(init=False)
+    """Whether its first argument is its only key."""
     clears: bool = field(init=False)
     """Whether it changes keys without naming them."""
 
@@ -76,7 +78,14 @@ class Declaration:
         self.walks = isgeneratorfunction(self.function)
         self.builds = not (self.reads or self.is_light)
         self.plain_words = 0 if self.is_exempt or self.builds else self.syntax.plain_words
+        self.has_one_key = (
+            self.form.first_key == self.form.last_key == 0 and NUMKEYS not in self.syntax.needed
+        )
         self.clears = not (self.reads or self.publishes) and self.form.first_key is None
+
+    def is_as_declared(self, command: Command) -> bool:
+        """Tell whether *command* lacks no argument, such as a register's key, and has no limit."""
+        return len(command) > len(self.syntax.needed) and not command[-1].startswith(LIMIT)
 
     def shape_of(self, command: Command) -> Shape:
         """Return the shape of the reply to the valid *command*."""

@@ -67,7 +67,9 @@ class Meter:
                 self._given = self.command, sum(map(len, self.command))
             if self.charged > CHARGE_MAX + self.allowance + GIVEN_WORK * self._given[1]:
                 raise FailedError(TOO_MANY_ELEMENTS)
-        self.spend(work)
+        self.spent += work  # As spend() does: a command is charged a dozen times.
+        if self.spent > self.work_max:
+            raise TooCostlyError
 
 
 def work_to_copy(text: str) -> int:

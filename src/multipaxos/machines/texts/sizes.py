@@ -80,6 +80,8 @@ def characters_of(result: Result) -> int:
             kinds = {*map(type, result)}
             if kinds <= {bool}:
                 return 2 * len(result)
+            if kinds == {int}:
+                return len(result)
             return sum(map(len if kinds == {str} else characters_of, result)) + len(result)  # type: ignore[arg-type]
         case Failure(text=text):
             return REPLY_CHARACTERS_MAX if result is TOO_LONG else len(text)
