@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 from random import Random
 from typing import Any
+from zlib import crc32
 
 import pytest
 from immutables import Map
@@ -191,6 +192,8 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
         game.check(Keyspace(state, 0, TODAY), named[0])
         differing = {key for key in {*before, *state} if before.get(key) is not state.get(key)}
         assert differing <= {*named, *changed_pages(before, state, named)}
+        old_pages = [before[key][0] for key in differing & {*before} if key.startswith(PAGE)]
+        assert keys.replaced >= sum(len(page) for page in old_pages if isinstance(page, str))
         assert_no_page_is_lost(state)
         if move % 20 == 0:
             saved = freeze(thaw(state))
@@ -200,6 +203,20 @@ def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
     for _ in range(len(state)):
         state, _ = Dictionary().apply_all(state, [("SET", "a", "1"), ("DEL", "a")])
     assert state == Map()
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_pages_are_those_of_the_release_that_brought_them() -> None:
+    """Servers of 0.5.0 must build the same pages and heads, and count the same work and peak."""
+    game, state, checksum = Game(11), Map[str, Any](), 0
+
+    for _ in range(400):
+        keys = Keyspace(state, 0, TODAY)
+        game.play(keys)
+        state = state if (after := keys.finish()) is None else after
+        checksum = crc32(ascii((sorted(state.items()), keys.spent, keys.peak)).encode(), checksum)
+
+    assert checksum ==   # What the code of 0.5.0 gives.
 
 
 @pytest.mark.usefixtures("small_pages")

@@ -220,7 +220,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "Recent changes for watchers: <runtime.node.change_log.CHANGES_MAX>, with "
-            "<runtime.node.change_log.CHARACTERS_MAX> characters."
+            "<runtime.node.change_log.CHARACTERS_MAX> characters, counting the values and pages "
+            "that they replaced."
         ),
         (
             "Recent links for lagging servers: <speed.replay.KEPT_LINKS_MAX>, with "

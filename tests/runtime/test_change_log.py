@@ -1,11 +1,18 @@
 """The newest changes are kept for those who watch, and what is missing is never hidden."""
 
+from dataclasses import replace
+
 import pytest
 from immutables import Map
+from tests.chain.support import CHARTER, link_of, request
 from typing_extensions import override
 
 from multipaxos.chain.effects import Applied, Changes
+from multipaxos.chain.ledger import apply_link
+from multipaxos.chain.links import Snapshot, Update
 from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.machines import find_machine
+from multipaxos.machines.charter import Rules
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Change, Command, State
 from multipaxos.runtime.node import change_log
@@ -306,6 +313,26 @@ def test_the_values_that_links_replaced_count_towards_the_limit(command: Command
         )
 
     assert log.complete_after >= Position(2, END_OF_LINK)
+
+
+def test_the_pages_that_links_replaced_count_towards_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A few short members keep a leaf each alive, although the key's own entry is short."""
+    monkeypatch.setattr(change_log, "CHARACTERS_MAX", 100_000)
+    machine, log = find_machine("dictionary"), ChangeLog(1)
+    state, _ = machine.apply(Map(), ("SADD", "set", *(f"{one:040}" for one in range(3000))))
+    rules = Rules(sessions_max=9, machine_version=machine.version)
+    snapshot = Snapshot(value=state, charter=replace(CHARTER, rules=rules))
+
+    for number in range(1, 11):
+        command = ("SADD", "set", *(f"{number}.{one}" for one in range(10)))
+        link = link_of(Update(request_id=request(number), command=command, since=1))
+        effect = apply_link(snapshot, number, link, machine=machine, sessions_max=9)
+        snapshot = effect.snapshot
+        log.take(*effect.changes)
+
+    assert 5 <= log.complete_after.link <= 8
 
 
 def test_changes_are_computed_at_the_time_of_their_link() -> None:

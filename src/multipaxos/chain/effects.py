@@ -133,7 +133,8 @@ class Applied(NamedTuple):
 
     :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
     quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
-    With *is_routine*, they have replaced only short values.
+    With *is_routine*, they have replaced only short values. Beside the entries of their keys, they
+    have replaced *page_bytes* of collections.
     """
 
     link: int
@@ -144,6 +145,7 @@ class Applied(NamedTuple):
     after: State = None
     keys: tuple[str, ...] | None = None
     is_routine: bool = False
+    page_bytes: int = 0
 
 
 @dataclass(init=False)

@@ -117,7 +117,7 @@ def _apply_updates(
     known: Sequence[Application],
 ) -> Effect:
     tally, charter, forgotten_before = snapshot.tally(), snapshot.charter, snapshot.forgotten_before
-    era, kept, foreseen = tally.era, snapshot.sessions, iter(known)
+    first, kept, foreseen = tally, snapshot.sessions, iter(known)
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
     sessions = kept.copy() if type(kept) is dict else dict(kept)
     time = snapshot.time + link.passed
@@ -159,7 +159,7 @@ def _apply_updates(
                     oldest = sessions.pop(next(iter(sessions)))
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))
-    value, named, is_routine = tally.state, machine.keys_of_all(done), tally.era is era
+    value, named, is_routine = tally.state, machine.keys_of_all(done), tally.era is first.era
     digest = digest_after(snapshot.digest, value, named, machine) if done else snapshot.digest
     after = snapshot.replaced(
         value=value,
@@ -182,6 +182,7 @@ def _apply_updates(
         after=value,
         keys=named,
         is_routine=is_routine,
+        page_bytes=max(0, tally.replaced - first.replaced),
     )
     return Effect(after, tuple(outcomes), (changes,) if applied else ())
 

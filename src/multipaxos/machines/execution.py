@@ -304,7 +304,9 @@ def tally_after(keyed: KeyedMachine, before: Tally, keys: Keyspace) -> Tally:
         # A register has, or had, only one value.
         return before if after is before.state else tally_of(after)
     era = keys.new_era or before.era
-    return Tally(after, before.bytes + keys.growth, keys.notable, era)
+    return Tally(
+        after, before.bytes + keys.growth, keys.notable, era, before.replaced + keys.replaced
+    )
 
 
 def _has_succeeded(result: Result) -> bool:

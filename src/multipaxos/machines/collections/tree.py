@@ -141,7 +141,7 @@ class Tree:
     def get(self, name: str) -> str | None:
         """Return the line that has *name*, if any."""
         text = self._with(name)[2]
-        return line_at(text, seek(text, name), name)
+        return line_at(text, seek(text, name, is_likely=True), name)
 
     def below(self, name: str) -> int:
         """Return how many lines have a lower name."""

@@ -18,7 +18,7 @@ class Draft(Meter):
     It records the state's *growth* in bytes, and the highest so far as its *peak*. While there is a
     *journal*, each write adds the entry that it replaces.
 
-    State, beside that: the entries, and their copy once one has changed.
+    State, beside that: the entries as they were *before*, and their copy once one has changed.
     """
 
     time: int
@@ -27,6 +27,7 @@ class Draft(Meter):
     new_era: object = None
     """Set by each write that is not routine: see :class:`Tally`."""
     journal: list[tuple[str, Entry]] | None = None
+    _before: Entries
     _entries: Any
     _changed: Any = None
 

@@ -14,19 +14,27 @@ from multipaxos.machines.keyspace.pages import (
 )
 from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
+    ITEM_BYTES,
 )
 from multipaxos.machines.keyspace.work import BYTES_PER_WORK, PAGE_WORK
 
 FREED_TOGETHER = 2000
 """A write frees so many pages of deleted collections, beside one for each that it adds."""
+NODE_BYTES = 512
+"""About what a state keeps of its Map for each entry that the next state has replaced."""
 WAITING_MAX = 256
 """Once so many of those collections wait, they are gathered in a branch of their own."""
 
 
 class PageStore(Draft):
-    """The pages among the entries. State: how many were added."""
+    """
+    The pages among the entries.
 
-    _pages_added = 0
+    State: how many were added; and the bytes of those that were *replaced* or freed, which stay in
+    memory as long as somebody keeps the state before.
+    """
+
+    replaced = _pages_added = 0
 
     def page(self, key: str) -> Any:
         """Return the page *key*; None if there is none."""
@@ -37,14 +45,22 @@ class PageStore(Draft):
         """Replace the page *key*."""
         self.new_era = object()
         old = self._entries.get(key)
-        if page is None or old is None:
-            growth = _size_of(page) - _size_of(old and old[0])
-        elif isinstance(page, str):
-            growth = len(page) - len(old[0])
+        if old is None:
+            if page is not None:
+                self._put(key, None, (page, HIDDEN), ENTRY_BYTES + size_of_page(page))
+            return
+        last = old[0]
+        if old is self._before.get(key):
+            self.replaced += NODE_BYTES + (
+                len(last) if type(last) is str else ITEM_BYTES * len(last[0])
+            )
+        if page is None:
+            self._put(key, old, None, -ENTRY_BYTES - size_of_page(last))
+        elif type(page) is str:
+            self._put(key, old, (page, HIDDEN), len(page) - len(last))
         else:
-            growth = 0 if page[0] is old[0][0] else size_of_page(page) - size_of_page(old[0])
-        if page is not None or old is not None:
-            self._put(key, old, None if page is None else (page, HIDDEN), growth)
+            growth = 0 if page[0] is last[0] else size_of_page(page) - size_of_page(last)
+            self._put(key, old, (page, HIDDEN), growth)
 
     def free_page(self, key: str) -> None:
         """Remove the page *key*, but not its children. The empty key stands for none."""
@@ -104,7 +120,3 @@ class PageStore(Draft):
 
     def _put_roll(self, waiting: tuple[str, ...], number: int, count: int) -> None:
         self.put_page(ROLL, (waiting, (number, count), ()) if count else None)
-
-
-def _size_of(page: Page | None) -> int:
-    return 0 if page is None else ENTRY_BYTES + size_of_page(page)

@@ -35,12 +35,14 @@ class Tally:
     That is its size in *bytes*, and its *notable* keys. A *routine* write adds a value or replaces
     a short one, and involves no expiry. It passes the *era* on, and any other write begins a new
     one. While an era lasts, servers need not look for new expiries, or measure what was replaced.
+    *replaced* is a running total of the bytes in replaced pages, which no command names.
     """
 
     state: State
     bytes: int
     notable: Entries
     era: object = field(compare=False)
+    replaced: int = field(default=0, compare=False)
 
 
 def tally_of(state: State) -> Tally:

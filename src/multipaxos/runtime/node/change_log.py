@@ -184,7 +184,7 @@ class ChangeLog:
         count = max(len(applied.commands), len(words) // WORDS_PER_CHANGE)
         characters = sum(map(len, words))
         if not applied.is_routine:
-            characters = max(characters, _replaced_by(applied, keys))
+            characters = max(characters, _replaced_by(applied, keys) + applied.page_bytes)
         self._applied.append((applied, count, characters))
         self._applied_commands += count
         self._applied_characters += characters
