@@ -216,7 +216,7 @@ def test_pages_are_those_of_the_release_that_brought_them() -> None:
         state = state if (after := keys.finish()) is None else after
         checksum = crc32(ascii((sorted(state.items()), keys.spent, keys.peak)).encode(), checksum)
 
-    assert checksum ==   # What the code of 0.5.0 gives.
+    assert checksum == 3226875705  # What the code of 0.5.0 gives.
 
 
 @pytest.mark.usefixtures("small_pages")
