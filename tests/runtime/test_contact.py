@@ -23,6 +23,10 @@ from multipaxos.runtime.node.contact import NO_MAJORITY, PATIENCE_LOOKS, STALLED
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.status import why_not_ready
 
+ANSWER = IAmAt(
+    asked_in="", birth="b", newborn=False, may_have_voted_on=0, founders=(), founding=None
+)
+
 
 class Watched:
     """The *contact* of a *replica*, its clock, and the peers that it has *asked*."""
@@ -38,15 +42,7 @@ class Watched:
 
     def hear(self, uid: str, message: Any = None, **envelope: Any) -> None:
         """Let *uid* send *message*, by default an answer."""
-        answer = IAmAt(
-            asked_in="",
-            birth=uid.lower(),
-            newborn=False,
-            may_have_voted_on=0,
-            founders=(),
-            founding=None,
-        )
-        own = self.replica.envelope_to(uid, message or answer)
+        own = self.replica.envelope_to(uid, message or replace(ANSWER, birth=uid.lower()))
         self.contact.hear(replace(own, sender=uid, receiver="A", **envelope))
 
     def look(self, times: int = PATIENCE_LOOKS, answering: str = "", **how: Any) -> list[Any]:
@@ -85,6 +81,21 @@ def test_silent_peers_are_asked_three_times_before_they_count_as_gone(
 def test_only_answers_from_the_same_chain_count(how: dict[str, Any]) -> None:
     """A peer that talks may not hear us."""
     assert Watched().look(answering="BC", **how)[-1] == NO_MAJORITY
+
+
+def test_a_replayed_answer_does_not_count() -> None:
+    """It would keep waiters at a server that is cut off. A reboot turns a peer's clock back."""
+    watched = Watched()
+    first, second, rebooted = (
+        {"message": replace(ANSWER, clock=clock), "save_count": ("b", run, 1)}
+        for clock, run in ((50.0, "run 1"), (51.0, "run 1"), (2.0, "run 2"))
+    )
+    watched.hear("B", **first)
+    watched.hear("B", **second)
+
+    assert watched.look(answering="B", **first)[-1] == NO_MAJORITY
+    assert watched.look(answering="B", **second)[-1] == NO_MAJORITY
+    assert watched.look(1, answering="B", **rebooted) == [None]
 
 
 def test_a_peer_that_has_lost_its_vote_does_not_count() -> None:

@@ -11,6 +11,7 @@ every release understands, and counts only their answers.
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope, IAmAt
@@ -53,8 +54,9 @@ class Contact:
     asks only those servers to renew that it has just heard from.
 
     State: *why_cut_off*, one of the REASONS or None, and when it was last None; each peer's newest
-    answer; the peers that were logged as *gone*; whether a majority has answered since the start;
-    and the number of looks since each answer, since the last renewal, and since it fell behind.
+    answer, and the latest clock reading in each of its runs; the peers that were logged as *gone*;
+    whether a majority has answered since the start; and the number of looks since each answer,
+    since the last renewal, and since it fell behind.
     """
 
     def __init__(
@@ -70,6 +72,7 @@ class Contact:
         self._replica, self._seconds, self._ask, self._log = replica, seconds, ask, log
         self._in_touch_at = seconds()
         self._answers: dict[PeerID, Answer] = {}
+        self._clocks: dict[tuple[str, str], float] = {}
         self._gone: set[PeerID] = set()
         self._has_had_majority = False
         self._silent_looks: Counter[PeerID] = Counter()
@@ -79,8 +82,8 @@ class Contact:
     # -- events ------------------------------------------------------------------------------------
 
     def hear(self, envelope: Envelope) -> None:
-        """Take note of an incoming *envelope*, if it is an answer."""
-        if isinstance(envelope.message, IAmAt):
+        """Take note of an incoming *envelope*, if it is a new answer."""
+        if isinstance(envelope.message, IAmAt) and self._is_new(envelope, envelope.message.clock):
             self._answers[envelope.sender] = Answer(
                 at=self._seconds(),
                 birth=envelope.message.birth,
@@ -144,6 +147,16 @@ class Contact:
         return {uid: answer.at for uid, answer in self._answers.items()}
 
     # -- internals ---------------------------------------------------------------------------------
+
+    def _is_new(self, answer: Envelope, clock: float | None) -> bool:
+        """Tell whether its sender's *clock* has moved on: a replayed *answer* proves nothing."""
+        if clock is None or answer.save_count is None:
+            return True  # An older release, or a server without state.
+        run = answer.save_count[:2]
+        if clock <= self._clocks.get(run, -inf):
+            return False
+        self._clocks[run] = clock
+        return True
 
     def _judge(self) -> None:
         if self.why_cut_off is None:
