@@ -55,7 +55,7 @@ def _name_of(violation: InvariantViolation) -> str:
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("bugs", nargs="*", default=list(BUGS))
+    parser.add_argument("bugs", nargs="*", default=[n for n in BUGS if not BUGS[n].plant])
     parser.add_argument("--runs", type=int, default=40)
     options = parser.parse_args()
     for name in options.bugs:

@@ -14,7 +14,7 @@ def test_the_catalogue_is_complete_and_plain() -> None:
 
     assert json.loads(json.dumps(told)) == told
     assert [strategy["name"] for strategy in told["strategies"]] == list(STRATEGIES)
-    assert {bug["name"] for bug in told["bugs"]} == set(BUGS)
+    assert [bug["name"] for bug in told["bugs"]] == [n for n in BUGS if not BUGS[n].plant]
     assert all(bug["rule"] and bug["mistake"] and bug["met"] for bug in told["bugs"])
 
 

@@ -86,10 +86,11 @@ def test_only_answers_from_the_same_chain_count(how: dict[str, Any]) -> None:
 def test_a_replayed_answer_does_not_count() -> None:
     """It would keep waiters at a server that is cut off. A reboot turns a peer's clock back."""
     watched = Watched()
-    first, second, rebooted = (
+    answers: list[dict[str, Any]] = [
         {"message": replace(ANSWER, clock=clock), "save_count": ("b", run, 1)}
         for clock, run in ((50.0, "run 1"), (51.0, "run 1"), (2.0, "run 2"))
-    )
+    ]
+    first, second, rebooted = answers
     watched.hear("B", **first)
     watched.hear("B", **second)
 

@@ -66,6 +66,8 @@ SEEN_BEFORE = {
     ("grant-despite-promise", None): 74,
     ("old-quorum-renews", None): 7,
     ("half-is-enough", None): 6,
+    ("pop-for-nobody", None): 6,
+    ("hearing-is-health", None): 4,
     ("lease-not-waited-out", None): 17,
     ("lease-from-catch-up", None): 34,
     ("age-of-newest-try", None): 6,

@@ -40,7 +40,7 @@ def test_every_fault_is_drawn_by_some_seeds_and_not_by_others(level: str) -> Non
     for part in ("loss", "duplication", "detour"):
         assert 0 < sum(getattr(plan.network, part) > 0 for plan in plans) < len(plans)
     assert {plan.network.law for plan in plans} == set(DelayLaw)
-    assert {plan.gone for plan in plans} == set(Gone)
+    assert {plan.gone for plan in plans} == {Gone.NOBODY, Gone.DEAD, Gone.CUT_OFF}
 
 
 def test_cruel_is_worse_than_rough() -> None:

@@ -7,7 +7,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import compose, strategy_names, trial_server
 from multipaxos.instruments.bugs import BUGS, Bug, UnknownBugError, compose_with, find_bug
 from multipaxos.instruments.cli.bugs import code_of
-from multipaxos.instruments.invariants.names import NAMES
+from multipaxos.instruments.invariants.names import ALL_RULES
 
 LINES_MAX = 35
 """A mistake is a few lines; what is longer hides it."""
@@ -25,18 +25,18 @@ def test_every_bug_has_a_full_description(bug: Bug) -> None:
         assert len(text) > 40
         assert text.endswith(".")
     assert bug.breaks
-    assert set(bug.breaks) <= set(NAMES)
+    assert set(bug.breaks) <= set(ALL_RULES)
     assert {disaster.breaks for disaster in bug.shortest} <= set(bug.breaks)
 
 
 @pytest.mark.parametrize("bug", ALL)
 def test_a_bug_is_a_few_lines_in_one_place(bug: Bug) -> None:
-    """It is a mixin, a variant of the roles, or other quorums, and never two of them."""
-    put_in = [part for part in (bug.roles, bug.mixin, bug.quorums) if part is not None]
+    """It is a mixin, a variant of the roles, other quorums or a change to a port; never two."""
+    put_in = [part for part in (bug.roles, bug.mixin, bug.quorums, bug.plant) if part is not None]
 
     assert len(put_in) == 1
     assert len(code_of(bug).splitlines()) <= LINES_MAX
-    assert issubclass(bug.culprit, PaxosInstance | BaseReplicatedValue | Quorums)
+    assert bug.plant or issubclass(bug.culprit, PaxosInstance | BaseReplicatedValue | Quorums)
 
 
 @pytest.mark.parametrize("bug", ALL)

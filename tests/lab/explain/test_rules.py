@@ -12,7 +12,7 @@ from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
 from multipaxos.instruments.lab.explain.rules import LINES_SHOWN, Rule
 
 SOURCES = Path(__file__).parents[3] / "src"
-ALL = [*RULES.values(), *map(rule_of_bug, BUGS.values())]
+ALL = [*RULES.values(), *(rule_of_bug(bug) for bug in BUGS.values() if not bug.plant)]
 
 
 @pytest.mark.parametrize("rule", ALL, ids=[rule.id for rule in ALL])

@@ -47,8 +47,8 @@ class Bug:
 
     *culprit* is the small class that makes the mistake; its docstring describes it. It plugs in as
     the *roles* of single-decree Paxos, as a *mixin* over all strategies, or as the servers'
-    *quorums*. *breaks* names the invariants it can violate. A bug with *master* needs the
-    strategies that elect one.
+    *quorums*; or it can *plant* itself in a simulated server's client port. *breaks* names the
+    invariants it can violate. A bug with *master* needs the strategies that elect one.
 
     *plan* holds the simulator arguments that find it quickly, and *bounds* the same for the
     explorer's *model*; commands use them as defaults. *unexplored* are strategies that the explorer
@@ -62,6 +62,7 @@ class Bug:
     roles: type[PaxosInstance] | None = None
     mixin: type[BaseReplicatedValue] | None = None
     quorums: Callable[[Collection[PeerID]], Quorums] | None = None
+    plant: Callable[[Any], None] | None = None
     master: bool = False
     plan: Mapping[str, int | float | str | bool | tuple[str, ...]] = field(default_factory=dict)
     model: Model = Model.CHAIN
@@ -145,6 +146,8 @@ def _plug(culprit: Any) -> dict[str, Any]:
         return {"mixin": culprit}
     if issubclass(culprit, PaxosInstance):
         return {"roles": culprit, "model": Model.ROLES}
+    if hasattr(culprit, "plant"):
+        return {"plant": culprit.plant}
     return {"quorums": culprit.of, "model": Model.ROLES}
 
 

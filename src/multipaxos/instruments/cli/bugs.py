@@ -14,7 +14,7 @@ from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Counterexample
 from multipaxos.instruments.cli.options import bug_named
 from multipaxos.instruments.cli.page import Page
-from multipaxos.instruments.invariants.names import RULES
+from multipaxos.instruments.invariants.names import ALL_RULES
 from multipaxos.trace.colours import ERROR_STYLE
 from multipaxos.trace.words.values import capitalized
 
@@ -91,7 +91,7 @@ def _tell_bug(page: Page, bug: Bug) -> None:
         ("mistake", [bug.mistake]),
         ("rule", [bug.rule]),
         ("seen", [bug.met]),
-        ("breaks", [f"{name}: {RULES[name]}" for name in bug.breaks]),
+        ("breaks", [f"{name}: {ALL_RULES[name]}" for name in bug.breaks]),
         (
             "found by",
             [*(f"`{command}`" for command in bug.commands), bug.not_explored, bug.not_simulated],

@@ -14,7 +14,7 @@ from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.diagram import text_diagram
-from multipaxos.instruments.invariants.names import RULES
+from multipaxos.instruments.invariants.names import ALL_RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -137,7 +137,7 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
     """Print the broken invariant, its rule, and how it broke."""
     at = "" if violation.link is None else f" at link {violation.link}"
     page.say(f"{violation.name} was broken{at}.", style=f"bold {RED}")
-    page.label("the rule", RULES.get(violation.name, ""))
+    page.label("the rule", ALL_RULES.get(violation.name, ""))
     page.label("what happened", violation.explanation)
 
 

@@ -21,6 +21,9 @@ LINEARIZABLE = "I11 Linearizable"
 PROGRESS = "I12 Progress"
 NOTHING_ENDS_EARLY = "I13 NothingEndsEarly"
 STEPS_ALLOWED = "I14 StepsAllowed"
+ONE_TAKER = "I15 OneTaker"
+NO_GAP = "I16 NoGap"
+NO_SILENT_WAIT = "I17 NoSilentWait"
 
 RULES: Mapping[str, str] = MappingProxyType(
     {
@@ -63,4 +66,14 @@ HARMS: Mapping[str, str] = MappingProxyType(
 """What goes wrong when each is violated, for readers who do not know the names."""
 
 NAMES: tuple[str, ...] = tuple(RULES)
-"""All invariants, I1 first."""
+"""All invariants of the chain, I1 first."""
+
+ALL_RULES: Mapping[str, str] = MappingProxyType(
+    {
+        **RULES,
+        ONE_TAKER: "an element goes to one caller, or stays for the next",
+        NO_GAP: "a subscriber gets each message once and in order, or is disconnected",
+        NO_SILENT_WAIT: "while a majority serves, a client gets what it waits for, or is sent away",
+    }
+)
+"""Also the rules for Redis clients that wait, which only random runs have."""

@@ -14,7 +14,8 @@ def catalogue() -> dict[str, Any]:
     """Return what the switches of the page can write into a script."""
     return {
         "strategies": [_strategy(name) for name in STRATEGIES],
-        "bugs": [_bug(bug) for bug in BUGS.values()],
+        # The lab's servers have no client port.
+        "bugs": [_bug(bug) for bug in BUGS.values() if bug.plant is None],
         "settings": sorted(SETTINGS),
         "levels": list(LEVELS),
     }

@@ -40,6 +40,7 @@ from multipaxos.instruments.simulation.workloads.schedule import (
     flushing,
 )
 from multipaxos.instruments.simulation.workloads.scripts import with_scripts
+from multipaxos.instruments.simulation.workloads.waiting import with_waiting
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import knows_fingerprints
@@ -184,6 +185,14 @@ class RunPlan:
         return self.focus == "collections" and self.asked_machine.forms == Dictionary.forms
 
     @property
+    def has_waiters(self) -> bool:
+        """Whether Redis clients wait and subscribe: that is the focus, and nothing prevents it."""
+        is_possible = self.asked_machine.forms == Dictionary.forms and not self.changes_members
+        # A Redis client stays with its server, whose requests must find their way to the master.
+        has_way = not (self.master and {"forwarding", "detours"} & {*self.without})
+        return self.focus == "waiting" and is_possible and has_way
+
+    @property
     def demands_progress(self) -> bool:
         """Whether every request must be answered in the end, which takes resolution and sync."""
         return not {"resolution", "sync"} & set(self.without)
@@ -208,6 +217,7 @@ class RunPlan:
             # its predecessor, so an operator who founds one changes the key.
             if swarm.replay_seconds and not self.operations:
                 plan = replace(plan, replay_seconds=swarm.replay_seconds, gone=Gone.DEAD)
+            plan = replace(plan, gone=swarm.gone or plan.gone)
         return plan.without(*self.switched_off)
 
     @property
@@ -279,6 +289,8 @@ class RunPlan:
         )
         if self.runs_scripts:
             drawn = tuple(with_scripts(drawn, self.seed))
+        elif self.has_waiters:
+            drawn = tuple(with_waiting(drawn, self.seed))
         swarm = self.swarm
         if swarm.churns:
             drawn = tuple(churning(each, self.machine, swarm.entries) for each in drawn)

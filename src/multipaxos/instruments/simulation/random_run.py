@@ -6,17 +6,18 @@ stop, a majority heals, and every open call must be answered (I12). At the end w
 is checked (I11).
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from random import Random
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs import compose_with
+from multipaxos.instruments.bugs import compose_with, find_bug
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.step_coverage import NEEDS
@@ -50,6 +51,9 @@ from multipaxos.instruments.simulation.workloads.timed_history import check_time
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
+
+if TYPE_CHECKING:
+    from multipaxos.instruments.simulation.redis.run import RedisRun
 
 __all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult", "collecting_seldom"]
 
@@ -167,10 +171,12 @@ class RandomRun:
         self.cluster.expects_stray_chains = plan.changes_members
         self.cluster.has_real_requests = True
         self.cluster.gathers_requests = swarm.gathers
+        self.redis = self._redis_clients() if plan.has_waiters else None
         make_client = self._kind_of_client()
         self.clients = [
             make_client(self.cluster, f"client-{number}", requests)
             for number, requests in enumerate(by_client(self.requests, plan.clients), 1)
+            if self.redis is None
         ]
         self.listeners = [
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
@@ -244,6 +250,7 @@ class RandomRun:
         calls = cluster.calls.values()
         good = [call for call in calls if isinstance(call.outcome, Chosen)]
         followed = [chain.steps for chain in cluster.chains.known.values() if chain.steps]
+        of_redis = Counter[str]() if self.redis is None else self.redis.ended
 
         def count(kind: type[Outcome]) -> int:
             return sum(isinstance(call.outcome, kind) for call in calls)
@@ -252,10 +259,10 @@ class RandomRun:
             happened=dict(self.nemesis.happened),
             steps_taken=+self.runbook.taken if self.runbook else {},
             links=len(cluster.invariants.chosen),
-            requests=len(calls),
-            answered=len(good),
-            refused=count(Refused),
-            unknown=count(Unknown),
+            requests=len(calls) + of_redis.total(),
+            answered=len(good) + of_redis["answered"],
+            refused=count(Refused) + of_redis["refused"],
+            unknown=count(Unknown) + of_redis["unknown"],
             answered_elsewhere=sum(call.answered_by != call.tried[0] for call in good),
             failed_conditions=sum(call.result is False for call in good),
             local_reads=sum(cluster.was_read_locally(call) for call in good),
@@ -269,6 +276,13 @@ class RandomRun:
             took=tuple(step for step in NEEDS if any(step in steps.taken for steps in followed)),
             stopped_early=self._harm is not None or any(steps.lost for steps in followed),
         )
+
+    def _redis_clients(self) -> "RedisRun":
+        # Only these clients, and those with scripts, need the libraries of a real server.
+        from multipaxos.instruments.simulation.redis.run import RedisRun  # noqa: PLC0415
+
+        plant = None if self.plan.bug is None else find_bug(self.plan.bug).plant
+        return RedisRun(self.cluster, self.requests, plant)
 
     def _kind_of_client(self) -> Callable[..., Any]:
         if self.plan.runs_scripts:
@@ -292,6 +306,8 @@ class RandomRun:
         self._start_servers()
         for client in self.clients:
             client.start()
+        if self.redis is not None:
+            self.redis.start()
         self.nemesis.start()
         if self.operator is not None:
             self.operator.start()
@@ -387,6 +403,8 @@ class RandomRun:
             client.stop()
         if not self.plan.demands_progress:
             return
+        if self.redis is not None:
+            self.redis.finish(self.nemesis.gone, has_replays=self.replays is not None)
         self._wait_until(self._all_answered, self._tell_unanswered)
         newest = max(cluster.invariants.chosen, default=-1)
         self._wait_until(lambda: not self._behind(newest), lambda: self._tell_behind(newest))
@@ -485,6 +503,8 @@ class RandomRun:
     def _check_results(self) -> None:
         """I11: what the clients saw fits one order of single steps."""
         try:
+            if self.redis is not None:
+                return  # Their replies were compared with the chain as they came.
             if self.plan.runs_scripts:
                 check_timed(unit for client in self.clients for unit in client.units())
             elif self.plan.uses_collections:

@@ -49,6 +49,10 @@ class Gone(StrEnum):
     NOBODY = "nobody"
     DEAD = "dead"
     CUT_OFF = "cut off"
+    MUTE = "mute"
+    DEAF = "deaf"
+    HALF_CUT = "half cut off"
+    """Each direction of each of its wires is cut or not, at random."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

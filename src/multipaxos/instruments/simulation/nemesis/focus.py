@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from composable_paxos import Accept, Accepted, Nack, PeerID, Prepare, Promise
 from multipaxos.chain.messages import Forward
-from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
 from multipaxos.instruments.simulation.nemesis.swarm import AIMED_FROM, ServerConfig, SwarmConfig
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
@@ -37,7 +37,8 @@ class Focus:
     with which a campaign runs it, which draws it by its *weight*. The servers are one of
     *distances* seconds apart. If it *is_complete*, they have all strategies and usual quorums,
     so the express lane is open. If it *flushes*, many writes are FLUSHDB. A share *stale_votes* of
-    the requests to accept leaves such votes behind.
+    the requests to accept leaves such votes behind. *ends* are the ways in which a minority may
+    stay away, if not the usual ones.
     """
 
     settings: Mapping[str, float]
@@ -54,6 +55,7 @@ class Focus:
     weight: int = 1
     flushes: bool = False
     stale_votes: float = 0.0
+    ends: tuple[Gone | None, ...] = (None,)
     triggers: tuple[Trigger, ...]
     faults: tuple[FaultKind, ...]
     outages: tuple[float, ...]
@@ -167,6 +169,23 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         outages=(0.02, 0.1, 0.3),
         plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 30.0},
     ),
+    "waiting": Focus(
+        settings={**_BRISK, "lease_seconds": 0.5, "catch_up_seconds": 0.05},
+        limits={"kept_links_max": 2, "link_bytes_max": 65536},
+        is_complete=True,
+        weight=2,
+        messages=(Accept, Forward),
+        delay_seconds=0.05,
+        aimed=0.7,
+        triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.HANDS_OVER),
+        faults=(
+            *(FaultKind.ONE_WAY, FaultKind.ONE_WAY, FaultKind.PARTITION, FaultKind.PARTITION),
+            *(FaultKind.CRASH, FaultKind.PAUSE),
+        ),
+        outages=(0.02, 0.15, 0.5, 6.0),
+        ends=(Gone.NOBODY, Gone.MUTE, Gone.MUTE, Gone.DEAF, Gone.HALF_CUT, Gone.CUT_OFF),
+        plan={"state": "dictionary", "inherited": False, "seconds": 7.0, "rate": 15.0},
+    ),
     "rest": Focus(
         settings=_SHORT_LEASES,
         strategies=("heartbeats",),
@@ -232,6 +251,7 @@ def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConf
         churns=focus.entries > 0,
         flushes=focus.flushes,
         stale_votes=focus.stale_votes,
+        gone=source.choice("gone", focus.ends),
         patience=PATIENCE,
         are_loyal=True,
         distance=source.choice("distance", focus.distances),

@@ -92,10 +92,8 @@ class Nemesis:
         cluster = self.cluster
         victims = self.gone = self._choose_victims() if gone is not Gone.NOBODY else ()
         self._cuts.clear()
-        if gone is Gone.CUT_OFF:
-            rest = tuple(uid for uid in cluster.uids if uid not in victims)
-            self._cuts[0] = between(victims, rest)
-        self._cut_wires()
+        wires = between(victims, [uid for uid in cluster.uids if uid not in victims])
+        self.set_cut(gone, tuple(wire for wire in wires if self._stays_cut(wire, gone)))
         for server in cluster.servers.values():
             cluster.mend_disk(server.uid)
             cluster.cancel_stalls(server.uid)
@@ -105,6 +103,11 @@ class Nemesis:
             if server.gate.closed and not server.stalled:
                 cluster.resume(server.uid)
             cluster.start(server.uid)
+
+    def _stays_cut(self, wire: Pair, gone: Gone) -> bool:
+        if gone is Gone.HALF_CUT:
+            return self.cluster.rng.choice((False, True))
+        return gone in (Gone.CUT_OFF, Gone.MUTE if wire[0] in self.gone else Gone.DEAF)
 
     def resume(self) -> None:
         """Go on with the faults that are still to come."""

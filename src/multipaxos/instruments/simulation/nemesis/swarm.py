@@ -23,7 +23,7 @@ from multipaxos.composition import (
     with_quorums,
 )
 from multipaxos.instruments.bugs import compose_with
-from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
 from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
 from multipaxos.instruments.simulation.network import Hindrance, NetworkModel
@@ -150,7 +150,7 @@ class SwarmConfig:
 
     Only a focus sets the rest. *hindrances* affect some kinds of message. *are_loyal* is true if
     clients stay with a server that works, *churns* if every write changes the entries, and
-    *flushes* if many writes are FLUSHDB. *stale_votes* goes into the :class:`FaultPlan`.
+    *flushes* if many writes are FLUSHDB. *stale_votes* and *gone* go into the :class:`FaultPlan`.
     """
 
     limits: Mapping[str, int] = field(default_factory=dict)
@@ -173,6 +173,7 @@ class SwarmConfig:
     churns: bool = False
     flushes: bool = False
     stale_votes: float = 0.0
+    gone: Gone | None = None
 
     def equipment(
         self, strategies: Sequence[str], settings: Settings, *, bug: str | None, inherited: bool

@@ -177,7 +177,8 @@ class ClusterAssembly(ABC):
         Let *observers* see what happens to all processes that start from now on.
 
         Each may have any methods of :class:`~multipaxos.runtime.driver.Observer` and of
-        :class:`~multipaxos.instruments.simulation.network.NetworkObserver`.
+        :class:`~multipaxos.instruments.simulation.network.NetworkObserver`. Its ``process_began``
+        and ``process_ended`` get the server.
         """
         self.observers += observers
         self._on_dropped = together_with_two(calls_of("dropped", self.observers))

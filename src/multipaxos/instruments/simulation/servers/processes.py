@@ -26,7 +26,7 @@ from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import TagWatch
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.monitoring.observers import Observers
+from multipaxos.runtime.monitoring.observers import Observers, calls_of, together
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import Host, StorageError
 from multipaxos.speed.pipelining import Pipelining
@@ -207,6 +207,7 @@ class Processes(ClusterAssembly):
             server.requests.driver = server.driver
         if disk.cut or disk.fails:
             server.note_outboxes()
+        together(calls_of("process_began", self.observers))(server)
         server.gate.run(server.driver.start)
 
     def _requests_of(
@@ -355,6 +356,7 @@ class Processes(ClusterAssembly):
         self.network.delivered -= len(server.mail)
         server.mail.clear()
         server.disk.release()
+        together(calls_of("process_ended", self.observers))(server)
 
     def _found_out(self, server: SimulatedServer, error: AssertionError) -> None:
         """Halt *server* because one of its own assertions failed."""

@@ -1,0 +1,138 @@
+"""
+Client ports that are wrong on purpose.
+
+Each is planted in the node of a simulated process. Only such runs import a port, so these classes
+cannot inherit from its parts.
+"""
+
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from multipaxos.chain.effects import Changes
+from multipaxos.chain.links import Chosen, RequestID
+from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import NO_GAP, NO_SILENT_WAIT, ONE_TAKER
+from multipaxos.machines.state_machine import Command, apply_safely
+
+of_waiting = partial(
+    bug,
+    master=True,
+    plan={"focus": "waiting", "state": "dictionary", "founded": True, "seconds": 7.0, "rate": 15.0},
+    not_explored="the explorer's servers have no client port; multipaxos simulate runs a real one.",
+)
+
+
+@of_waiting("pop-from-own-state", breaks=(ONE_TAKER,))
+class PopsFromItsOwnState:
+    """
+    Gives a waiter the element that it sees.
+
+    Mistake: the server replies at once, and proposes the pop afterwards. Another server does the
+    same for its own waiter, and two workers run one job.
+
+    Rule: a pop is a write, so only its place in the chain determines its result.
+
+    Met: where a replica serves blocked clients as soon as a push is replicated to it.
+    """
+
+    @staticmethod
+    def plant(node: Any) -> None:
+        """Answer each blocking pop from the server's state."""
+        submit = node.requests.submit
+
+        def answer_first(asked: RequestID, command: Command, on_outcome: Any, **how: Any) -> None:
+            if not command[0].startswith("B"):
+                submit(asked, command, on_outcome, **how)
+                return
+            submit(asked, command, lambda _outcome: None, **how)
+            _, result = apply_safely(node.replica.machine, node.replica.snapshot.value, command)
+            on_outcome(Chosen(link=node.instance - 1, result=result))
+
+        node.requests.submit = answer_first
+
+
+@of_waiting("pop-for-nobody", breaks=(ONE_TAKER,))
+class PopsForNobody:
+    """
+    Drops what it popped for a caller that left.
+
+    Mistake: the caller closed its connection while the pop was under way. The server has no use for
+    the element, and the job is lost although nothing failed.
+
+    Rule: a caller that has left takes nothing: its pop is withdrawn, or undone.
+
+    Met: where a client's timeout cancels a request only on the client's side.
+    """
+
+    @staticmethod
+    def plant(node: Any) -> None:
+        """Submit no push on behalf of a pop."""
+        submit = node.requests.submit
+
+        def never_put_back(asked: RequestID, command: Command, on_outcome: Any, **how: Any) -> None:
+            if not (asked.client.startswith("pop") and command[0] in ("LPUSH", "RPUSH", "ZADD")):
+                submit(asked, command, on_outcome, **how)
+
+        node.requests.submit = never_put_back
+
+
+@of_waiting("silent-gap", breaks=(NO_GAP, NO_SILENT_WAIT))
+class KeepsSubscribersPastASnapshot:
+    """
+    Keeps its subscribers when it skips links.
+
+    Mistake: a server that catches up by a snapshot never sees the messages in between. Its
+    subscribers get the later ones, and cannot know that some are missing.
+
+    Rule: where a message would be missing, the connection ends.
+
+    Met: where a client library resubscribes by itself after a reconnect.
+    """
+
+    @staticmethod
+    def plant(node: Any) -> None:
+        """Let the port hear only of the links that are applied one by one."""
+        hear = node.port._hear  # noqa: SLF001 - a bug knows the code that it breaks
+
+        def overlook_jumps(news: object, keys: object) -> None:
+            if isinstance(news, Changes):
+                node.port.waiters.stir(keys)
+            else:
+                hear(news, keys)
+
+        node.port._hear = overlook_jumps  # noqa: SLF001
+
+
+@of_waiting("hearing-is-health", breaks=(NO_SILENT_WAIT,))
+class TakesHearingForHealth:
+    """
+    Feels healthy while it hears its peers.
+
+    Mistake: behind a cut in one direction, a server hears everybody, but nobody hears it. It can
+    neither pop nor catch up, and keeps its waiters and subscribers for ever.
+
+    Rule: a server is in touch only if a majority answers it, and it advances.
+
+    Met: in failure detectors that only listen for heartbeats.
+    """
+
+    @staticmethod
+    def plant(node: Any) -> None:
+        """Take any message for an answer."""
+
+        def hear(envelope: Envelope) -> None:
+            charter = node.replica.snapshot.charter
+            if member := charter and charter.member(envelope.sender):
+                answer = IAmAt(
+                    asked_in=node.replica.birth,
+                    birth=member.birth,
+                    newborn=False,
+                    may_have_voted_on=0,
+                    founders=(),
+                    founding=None,
+                )
+                node.contact.hear(replace(envelope, instance=0, message=answer))
+
+        node.hear = hear

@@ -1,0 +1,55 @@
+"""TCP connections in virtual time. They keep the order and lose nothing, until one end closes."""
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol
+
+from multipaxos.instruments.simulation.clock import VirtualTime
+
+
+class Receiver(Protocol):
+    """One end of a connection."""
+
+    def receive(self, data: bytes) -> None:
+        """Take *data* from the other end."""
+
+    def receive_close(self) -> None:
+        """Learn that the other end has closed the connection, or has died."""
+
+
+@dataclass(eq=False)
+class Pipe:
+    """One direction of a connection: it leads to *receiver*, which is so many *seconds* away."""
+
+    time: VirtualTime
+    seconds: float
+    receiver: Receiver
+    is_closed: bool = False
+
+    def send(self, data: bytes) -> None:
+        """Send *data*, unless the pipe is closed."""
+        if not self.is_closed:
+            self.time.call_later(self.seconds, partial(self.receiver.receive, data))
+
+    def close(self) -> None:
+        """Tell the receiver that nothing follows what was sent."""
+        if not self.is_closed:
+            self.is_closed = True
+            self.time.call_later(self.seconds, self.receiver.receive_close)
+
+
+class Endpoint(Protocol):
+    """Whatever a client can connect to."""
+
+    @property
+    def name(self) -> str:
+        """What reports call it."""
+
+    def accept(self, to_client: Pipe) -> Receiver | None:
+        """Return its end of a new connection; None if it does not listen."""
+
+
+def connect(time: VirtualTime, client: Receiver, endpoint: Endpoint, seconds: float) -> Pipe | None:
+    """Return a pipe from *client* to *endpoint*, which is *seconds* away; None if it refuses."""
+    other_end = endpoint.accept(Pipe(time, seconds, client))
+    return None if other_end is None else Pipe(time, seconds, other_end)
