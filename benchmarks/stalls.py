@@ -19,6 +19,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import chain
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -79,13 +80,12 @@ CROWDS = (
     (4, "MULTIPAXOS WATCH @ 0", "COPY binary other#; DEL other#; COPY binary other REPLACE"),
     (2000, "BLPOP other 0", "RPUSH other x"),
     (2000, "BLPOP other 1", "PING"),
-    (2000, "BLMOVE r:text r:text LEFT LEFT 0", "PING"),
-    (100, "BLPOP" + "".join(f" other{number}" for number in range(16_000)) + " 1", "PING"),
-    (2000, "HGET h:text 0", "PING"),
-    (500, "HGET h:binary 0", "PING"),
-    (500, "SADD s:binary #; SREM s:binary #", "PING"),
-    (100, "HMGET h:text" + " 0" * 60, "PING"),
-    (100, "SMEMBERS s:many", "PING"),
+    (200, "BLMOVE r:text r:text LEFT LEFT 0", "PING"),
+    (500, "HGET h:text 0", "PING"),
+    (100, "HGET h:binary 0", "PING"),
+    (100, "SADD s:binary #; SREM s:binary #", "PING"),
+    (20, "HMGET h:text" + " 0" * 60, "PING"),
+    (20, "SMEMBERS s:many", "PING"),
 )
 """So many clients send this and never read; then comes a transaction. @ is the next link."""
 
@@ -172,9 +172,9 @@ class Probe:
             has_aftermath = crowd or LAST in row.commands
             longest = max(self._stalls(row.commands, AFTERMATH_SECONDS * bool(has_aftermath)))
         longest = max(longest, *self._stalls([(b"PING",)], AFTERMATH_SECONDS * bool(crowd)))
-        named = {word for one in row.commands for word in one}
+        named = {word for one in chain(row.commands, *row.crowd) for word in one}
         self.client.delete("other", *(word for word in named if word.startswith(b"other")))
-        for key in KEYS if crowd else named.intersection(KEYS):
+        for key in filter(named.__contains__, KEYS):
             self.client.copy(b"kept " + key, key, replace=True)
         return longest
 

@@ -8,7 +8,7 @@ from tests.commands.costly import BYTES_PER_UNIT, MACHINE, SMALL, as_command, fi
 from multipaxos.machines import execution
 from multipaxos.machines.execution import TOO_COSTLY, Pipelined, apply_within
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.keyspace import page_store, work
+from multipaxos.machines.keyspace import work
 from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.state_machine import SIXTH_VERSION, Command, Failure
 
@@ -74,7 +74,7 @@ def test_a_long_request_builds_no_more_than_a_short_one(
 def test_version_6_copies_for_free_as_its_release_does(monkeypatch: pytest.MonkeyPatch) -> None:
     """All servers of a chain must refuse the same requests."""
     monkeypatch.setattr(execution, "BUILT_BYTES_MAX", 0)
-    monkeypatch.setattr(work, "CHARGE_MAX", 20 * page_store.PAGE_WORK)
+    monkeypatch.setattr(work, "CHARGE_MAX", 20 * work.PAGE_WORK)
     request = padded("COPY text #", "COPY r:several l#")
 
     for machine, is_done in ((MACHINE.of_version(SIXTH_VERSION), True), (MACHINE, False)):

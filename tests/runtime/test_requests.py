@@ -149,6 +149,21 @@ def test_costly_commands_of_different_clients_are_neither_coalesced_nor_refused(
     ]
 
 
+@pytest.mark.parametrize("fields", [1, 3])
+def test_light_commands_on_long_elements_are_costly(fields: int) -> None:
+    """Together they would be refused, and with them the commands of other clients."""
+    requests, reactor = serving()
+    value = "é" * 600_000
+    outcomes_of(requests, reactor, *(f"HSET h {number} {value}" for number in range(fields)))
+    outcomes_of(requests, reactor, "HSET short f v")
+
+    told = outcomes_of(requests, reactor, *["HGET h 0"] * 15, "HGET short f")
+
+    assert [one.result for one in told if isinstance(one, Chosen)] == [*[value] * 15, "v"]
+    assert requests.affordable([("HGET", "h", "0")] * 15) == 1
+    assert requests.are_light([("HGET", "short", "f"), ("GET", "h")])
+
+
 @pytest.mark.parametrize(
     "version, outcome", [(3, TOO_COSTLY_FOR_OLDER), (4, Chosen(link=2, result=TOO_COSTLY))]
 )

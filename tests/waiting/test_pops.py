@@ -520,3 +520,17 @@ def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:
         cluster.ask(command)
 
     assert "db0:keys=3,expires=2," in cluster.ask("INFO keyspace")
+
+
+def test_the_keys_of_a_wait_count_against_the_budget(cluster: Cluster) -> None:
+    """Each has a line, which takes far more memory than its name."""
+    budget = cluster.servers["A"].port.budget
+    waiter = cluster.connect("A", f"BLPOP {' '.join(map(str, range(1000)))} 0")
+    cluster.run()
+    held = budget.used_bytes
+
+    cluster.ask("RPUSH 999 x")
+    cluster.run()
+
+    assert held > 500_000
+    assert (waiter.read(), budget.used_bytes) == ([["999", "x"]], 0)

@@ -1,7 +1,7 @@
 """The requests of a server's clients, on their way to the protocol and back."""
 
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import count
 from operator import itemgetter
@@ -12,7 +12,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown,
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.execution import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.machines.keyed import HEAVY, TAKING
-from multipaxos.machines.pipelines import NAMES, knows_fingerprints
+from multipaxos.machines.pipelines import NAMES, commands_of, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
@@ -30,7 +30,15 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.long_reads import MAY_WALK, LongReads
-from multipaxos.runtime.node.trials import FREE_WORK, WORK_TOGETHER, Trial, is_light, try_out
+from multipaxos.runtime.node.trials import (
+    FREE_WORK,
+    ON_COLLECTIONS,
+    WORK_TOGETHER,
+    Trial,
+    is_light,
+    meet_long_elements,
+    try_out,
+)
 from multipaxos.system.memory import Headroom, memory_bytes
 from multipaxos.trace import TraceObserver
 
@@ -60,7 +68,7 @@ NO_BOUNDS_YET = busy("APPEND takes a size limit only after all servers have been
 TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_COSTLY.text.removeprefix("REFUSED "))
 """An earlier version of the machine would not refuse such a request itself."""
 
-_MAY_BE_HEAVY = HEAVY | NAMES
+_MAY_BE_HEAVY = HEAVY | NAMES | ON_COLLECTIONS
 _first, _second = itemgetter(0), itemgetter(1)
 
 
@@ -223,18 +231,33 @@ class Requests:
         if is_full:
             # When memory is short, a deletion must not be refused with another client's write.
             return [dict([item]) for item in commands.items()]
-        if HEAVY.isdisjoint(map(_first, commands.values())):
+        if self.are_light(commands.values()):
             return [commands]
         costly = [key for key, command in commands.items() if not self._is_cheap(command)]
         return [*({key: commands.pop(key)} for key in costly), commands]
 
     def affordable(self, commands: Sequence[Command]) -> int:
         """Return how many of the first *commands* may share a request; at least one."""
-        if HEAVY.isdisjoint(map(_first, commands)):
+        if self.are_light(commands):
             return len(commands)
         return max(1, try_out(self._replica, commands, WORK_TOGETHER).finished)
 
+    def are_light(self, commands: Collection[Command]) -> bool:
+        """Tell whether *commands* are cheap whatever they do, so that they need no trial."""
+        names = {*map(_first, commands)}
+        return HEAVY.isdisjoint(names) and (
+            ON_COLLECTIONS.isdisjoint(names) or not self._meet_long_elements(commands)
+        )
+
+    def _meet_long_elements(self, commands: Collection[Command]) -> bool:
+        replica = self._replica
+        return replica.machine.is_built_in and meet_long_elements(replica.snapshot.value, commands)
+
     def _is_cheap(self, command: Command) -> bool:
+        if not ON_COLLECTIONS.isdisjoint(command) and self._meet_long_elements(
+            commands_of(command)
+        ):
+            return False
         return is_light(command) or bool(try_out(self._replica, [command], FREE_WORK).finished)
 
     def _in_turn(self, requests: list[_Request]) -> list[_Request]:

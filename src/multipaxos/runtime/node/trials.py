@@ -4,26 +4,32 @@ Trials: a server runs a request on its own state and drops the outcome, to learn
 That decides only when a request is proposed, and whether at all, so servers need not agree on it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import chain
 from operator import itemgetter
 from typing import NamedTuple
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.commands.publishing import PUBLISH
 from multipaxos.machines.execution import inner, run
-from multipaxos.machines.keyed import HEAVY, KeyedMachine
-from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyed import COMMANDS, HEAVY, KeyedMachine
+from multipaxos.machines.keyspace.entries import by_key, text_at
+from multipaxos.machines.keyspace.pages import HEAD, Head
 from multipaxos.machines.keyspace.reserve import reserve_for
 from multipaxos.machines.keyspace.work import TooCostlyError
 from multipaxos.machines.pipelines import EXPECT, NAMES, parts_of
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, State
+from multipaxos.machines.versions.earlier import FIFTH
 
 FREE_WORK = 100_000
 """A request that spends no more than this never waits for others."""
 WORK_TOGETHER = 20_000_000
 """What a server's requests under way may spend, unless one alone spends more."""
+LONG_ELEMENT_BYTES = 8192
+"""No command is cheap on a collection whose elements are longer than this on average."""
 
+ON_COLLECTIONS = frozenset(COMMANDS.keys() - FIFTH.keys() - {PUBLISH})
 _MAY_SPEND = HEAVY | {EXPECT}
 
 
@@ -35,6 +41,18 @@ def is_light(command: Command) -> bool:
     return _MAY_SPEND.isdisjoint(command) or _MAY_SPEND.isdisjoint(
         map(itemgetter(0), chain(*parts_of(command)))
     )
+
+
+def meet_long_elements(state: State, commands: Iterable[Command]) -> bool:
+    """Tell whether one of *commands*, however light, must copy a long element to do its work."""
+    for key in {one[1] for one in commands if one[0] in ON_COLLECTIONS and len(one) > 1}:
+        text = text_at(0, by_key(state).get(key))
+        # A short head that ends with its leaf is not worth parsing.
+        if text and (len(text) > LONG_ELEMENT_BYTES or text[-1] == " ") and text.startswith(HEAD):
+            head = Head.parse(text)
+            if head.characters > LONG_ELEMENT_BYTES * head.lines:
+                return True
+    return False
 
 
 class Trial(NamedTuple):

@@ -175,7 +175,8 @@ class IoWorker:
             self._answer(commands, Refused(reason=server.contact.why_cut_off))
             return
         reads = dict(compress(commands.items(), map(self._is_read, commands.values())))
-        if reads and (found := server.requests.read_at_once(reads)):
+        may_read = reads and server.requests.are_light(reads.values())
+        if may_read and (found := server.requests.read_at_once(reads)):
             self._reply({client: commands.pop(client) for client in found}, found.values(), Chosen)
         if commands:
             self._coalescer.waits.update(commands)

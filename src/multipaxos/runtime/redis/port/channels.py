@@ -277,7 +277,7 @@ class Subscriber:
     def change(self, action: Subscribe, on_reply: Callable[[resp.Reply], None]) -> Steps[None]:
         """Return the job that subscribes or unsubscribes. It replies after all earlier messages."""
         is_pattern, session = action.is_pattern, self.intake.session
-        known = self._channels.patterns_of.get(session.login.user, {})
+        known = self._channels.patterns_of[session.login.user]
         if is_pattern and not action.ends and len(known.keys() | action.names) > PATTERNS_MAX:
             limit = f"a user has at most {PATTERNS_MAX} distinct patterns at a server"
             on_reply(resp.error(f"REFUSED {limit}"))
