@@ -15,7 +15,7 @@ from immutables import Map
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.keyspace.quota import size_of
+from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS, size_of
 from multipaxos.machines.state_machine import State, changes_of
 from multipaxos.machines.texts import spelled
 from multipaxos.machines.versions.conversions import told_by
@@ -250,7 +250,13 @@ def _replaced_by(applied: Applied, keys: Iterable[str] | None) -> int:
     before = applied.before
     if type(before) is not Map or not applied.machine.is_keyed:
         return 0
-    return size_of(before) if keys is None else sum(map(size_of, map(before.get, keys)))
+    return sum(map(_size_of_entry, before.values() if keys is None else map(before.get, keys)))
+
+
+def _size_of_entry(entry: State) -> int:
+    """Count a text by its characters: to count its bytes, it would have to be encoded."""
+    text = entry[0] if type(entry) is tuple and entry else entry
+    return len(text) if type(text) is str and len(text) > ROUTINE_CHARACTERS else size_of(entry)
 
 
 def _is_large(state: State) -> bool:
