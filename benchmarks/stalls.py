@@ -273,12 +273,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--only", default="", help="send only rows that match this expression")
+    names = [name for name, declared in COMMANDS.items() if not declared.clears]
+    which = "send only these commands of the machine; without any, only the listed requests"
+    parser.add_argument("--commands", nargs="*", default=names, metavar="NAME", help=which)
     options = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     wanted = re.compile(options.only).search
-    names = [name for name, declared in COMMANDS.items() if not declared.clears]
-    names = [] if options.only.startswith("crowd") else names  # The search takes a while.
-    rows = [*(row for name in names for row in declared_rows(name)), *listed_rows()]
+    rows = [row for name in options.commands for row in declared_rows(name)]
+    rows += listed_rows() if options.commands is names or not options.commands else ()
     found = []
     for seconds, row in measure([row for row in rows if wanted(described(row))], options.keys):
         found.append(f"{seconds:6.3f} s  {described(row)}")

@@ -32,11 +32,13 @@ from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.long_reads import MAY_WALK, LongReads
 from multipaxos.runtime.node.trials import (
     FREE_WORK,
+    HUGE_ELEMENT_BYTES,
+    LONG_ELEMENT_BYTES,
     ON_COLLECTIONS,
     WORK_TOGETHER,
     Trial,
+    element_bytes,
     is_light,
-    meet_long_elements,
     try_out,
 )
 from multipaxos.system.memory import Headroom, memory_bytes
@@ -240,23 +242,24 @@ class Requests:
         """Return how many of the first *commands* may share a request; at least one."""
         if self.are_light(commands):
             return len(commands)
+        if self._element_bytes(commands) > HUGE_ELEMENT_BYTES:
+            return 1
         return max(1, try_out(self._replica, commands, WORK_TOGETHER).finished)
 
     def are_light(self, commands: Collection[Command]) -> bool:
         """Tell whether *commands* are cheap whatever they do, so that they need no trial."""
         names = {*map(_first, commands)}
         return HEAVY.isdisjoint(names) and (
-            ON_COLLECTIONS.isdisjoint(names) or not self._meet_long_elements(commands)
+            ON_COLLECTIONS.isdisjoint(names) or self._element_bytes(commands) <= LONG_ELEMENT_BYTES
         )
 
-    def _meet_long_elements(self, commands: Collection[Command]) -> bool:
+    def _element_bytes(self, commands: Collection[Command]) -> int:
         replica = self._replica
-        return replica.machine.is_built_in and meet_long_elements(replica.snapshot.value, commands)
+        return element_bytes(replica.snapshot.value, commands) if replica.machine.is_built_in else 0
 
     def _is_cheap(self, command: Command) -> bool:
-        if not ON_COLLECTIONS.isdisjoint(command) and self._meet_long_elements(
-            commands_of(command)
-        ):
+        may_be_long = not ON_COLLECTIONS.isdisjoint(command)
+        if may_be_long and self._element_bytes(commands_of(command)) > LONG_ELEMENT_BYTES:
             return False
         return is_light(command) or bool(try_out(self._replica, [command], FREE_WORK).finished)
 

@@ -27,7 +27,9 @@ FREE_WORK = 100_000
 WORK_TOGETHER = 20_000_000
 """What a server's requests under way may spend, unless one alone spends more."""
 LONG_ELEMENT_BYTES = 8192
-"""No command is cheap on a collection whose elements are longer than this on average."""
+"""No command is cheap on a collection whose elements are longer than this on average ..."""
+HUGE_ELEMENT_BYTES = 256 * 1024
+"""... and beyond this, each goes alone: even trials would add up, if many clients ask at once."""
 
 ON_COLLECTIONS = frozenset(COMMANDS.keys() - FIFTH.keys() - {PUBLISH})
 _MAY_SPEND = HEAVY | {EXPECT}
@@ -43,16 +45,16 @@ def is_light(command: Command) -> bool:
     )
 
 
-def meet_long_elements(state: State, commands: Iterable[Command]) -> bool:
-    """Tell whether one of *commands*, however light, must copy a long element to do its work."""
+def element_bytes(state: State, commands: Iterable[Command]) -> int:
+    """Return the highest average size of elements among the large collections of *commands*."""
+    longest = 0
     for key in {one[1] for one in commands if one[0] in ON_COLLECTIONS and len(one) > 1}:
         text = text_at(0, by_key(state).get(key))
         # A short head that ends with its leaf is not worth parsing.
         if text and (len(text) > LONG_ELEMENT_BYTES or text[-1] == " ") and text.startswith(HEAD):
             head = Head.parse(text)
-            if head.characters > LONG_ELEMENT_BYTES * head.lines:
-                return True
-    return False
+            longest = max(longest, head.characters // head.lines)
+    return longest
 
 
 class Trial(NamedTuple):
