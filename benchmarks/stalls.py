@@ -19,7 +19,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import chain
+from itertools import chain, product
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -30,7 +30,7 @@ from tests.commands.costly import KEYS, SMALL, Scale, costliest, fillings
 from tests.commands.drawing import Words
 
 from multipaxos import connect
-from multipaxos.configuration.config import Config
+from multipaxos.configuration.config import Config, load_config
 from multipaxos.instruments.cli.processes import (
     PROGRAM,
     ServerProcess,
@@ -48,7 +48,7 @@ MEMORY_KIB = 2 * 2**20
 REQUEST_BYTES = 64_000
 AFTERMATH_SECONDS = 3.0
 """How long the server is watched after a reply, if it has work left."""
-PIPELINED = 20
+PIPELINED = 6
 """A server divides a pipeline, so more costly commands would only take longer."""
 SCRIPT = b"for _ = 1, 200 do redis.pcall(unpack(ARGV)) end"
 LIMITS = Scale(size=2_000_000, elements=100_000, words=ARGUMENTS_MAX)
@@ -69,6 +69,11 @@ WALKS = (
     *(f"KEYS {WIDE * 200}", "KEYS " + "[" * 1024, "KEYS *" + "x" * 1000 + "y"),
 )
 """These are sent twice only: a pipeline of them would take an hour, though it holds up nobody."""
+BUILDING = (
+    *("COPY text other#", "COPY emoji other#; APPEND other# x", "COPY s:several other#"),
+    *("SETRANGE other# 1999999 x", "LRANGE r:several 0 -1"),
+)
+"""These are repeated in long transactions, which may spend much work."""
 LAST = (b"FLUSHDB",)
 CROWDS = (
     (2000, "SUBSCRIBE a", "PUBLISH a x"),
@@ -178,6 +183,10 @@ class Probe:
             self.client.copy(b"kept " + key, key, replace=True)
         return longest
 
+    def send(self, commands: Sequence[Words]) -> None:
+        """Send *commands*, and wait for their replies."""
+        max(self._stalls(commands, 0))
+
     def _connect(self) -> socket.socket:
         return socket.create_connection(self._address)
 
@@ -222,25 +231,36 @@ def fill(client: Any, count: int) -> None:
 
 
 @contextmanager
-def probed_server(keys: int) -> Iterator[Probe]:
-    """Start a server, and fill it with so many *keys*."""
-    servers = loopback_servers("A")
-    address = servers["A"].client
+def capped_server(directory: str) -> Iterator[Probe]:
+    """Start a server whose files are in *directory*, or start it again."""
+    config = Path(directory, "cluster.toml")
+    if not config.exists():
+        write_config(config, Config(cluster="stalls", servers=loopback_servers("A")))
+    address = load_config(config).server("A").client
+    arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
+    capped = ("sh", "-c", f'ulimit -v {MEMORY_KIB} && exec "$@"', "sh", *PROGRAM)
+    process = ServerProcess("A", arguments, program=capped)
+    try:
+        with connect(str(address), timeout_seconds=120) as store:
+            store.set("ready", "yes")
+        yield Probe(process.pid, address.port)
+    finally:
+        end_all([process])
+
+
+def check_replay() -> str:
+    """Fill a server with the transactions that build the most, and start it again."""
+    padding = (b"EXISTS", *[b"x" * 4096] * 400)
     with tempfile.TemporaryDirectory() as directory:
-        config = Path(directory, "cluster.toml")
-        write_config(config, Config(cluster="stalls", servers=servers))
-        arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
-        capped = ("sh", "-c", f'ulimit -v {MEMORY_KIB} && exec "$@"', "sh", *PROGRAM)
-        process = ServerProcess("A", arguments, program=capped)
-        try:
-            with connect(str(address), timeout_seconds=60) as store:
-                store.set("ready", "yes")
-            probe = Probe(process.pid, address.port)
-            fill(probe.client, keys)
-            probe.watch()
-            yield probe
-        finally:
-            end_all([process])
+        with capped_server(directory) as probe:
+            fill(probe.client, 0)
+            for number, (text, count) in enumerate(product(BUILDING, (900, 100))):
+                each = (parsed(text, 1000 * number + place) for place in range(count))
+                probe.send(in_transaction([padding, *chain.from_iterable(each)]))
+            before = probe.client.info()["quota_used_bytes"]
+        with capped_server(directory) as probe:
+            assert probe.client.info()["quota_used_bytes"] == before, "the same state was loaded"
+    return f"A server that was filled to {before // 2**20} MiB started again.\n"
 
 
 def described(row: Row) -> str:
@@ -256,7 +276,9 @@ def described(row: Row) -> str:
 def measure(rows: list[Row], keys: int) -> Iterator[tuple[float, Row]]:
     """Yield the longest stall of each row; infinity if the server ends, and then start another."""
     while rows:
-        with probed_server(keys) as probe:
+        with tempfile.TemporaryDirectory() as directory, capped_server(directory) as probe:
+            fill(probe.client, keys)
+            probe.watch()
             try:
                 while rows:
                     seconds = probe.longest_stall(row := rows.pop(0))
@@ -276,7 +298,11 @@ def main() -> int:
     names = [name for name, declared in COMMANDS.items() if not declared.clears]
     which = "send only these commands of the machine; without any, only the listed requests"
     parser.add_argument("--commands", nargs="*", default=names, metavar="NAME", help=which)
+    parser.add_argument("--replay", action="store_true", help=check_replay.__doc__)
     options = parser.parse_args()
+    if options.replay:
+        sys.stdout.write(check_replay())
+        return 0
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     wanted = re.compile(options.only).search
     rows = [row for name in options.commands for row in declared_rows(name)]
