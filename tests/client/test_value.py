@@ -183,6 +183,23 @@ def test_a_watch_reports_only_later_changes(value: Value) -> None:
         assert next(changes).value == "y"
 
 
+def test_only_a_watch_from_a_link_is_opened_in_an_outage(
+    cluster: SocketCluster, value: Value
+) -> None:
+    """Without a link, it has to ask which changes are past."""
+    value.set("x")
+    for server in (A, B, C):
+        cluster.kill(server)
+    value.timeout_seconds = 0.05
+
+    with pytest.raises((NotReachableError, UnknownOutcomeError)):
+        value.watch()
+    with value.watch(from_link=1) as changes:
+        assert changes.next(0.05) is None
+        cluster.servers[B].is_down = False
+        assert next(changes).value == "x"
+
+
 def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Value) -> None:
     """It moves when its server dies."""
     with value.watch() as changes:

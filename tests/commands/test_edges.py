@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from immutables import Map
 from tests.commands.ways import Store
 from typing_extensions import override
@@ -101,3 +102,30 @@ def test_a_machine_without_time_has_no_ends_and_dates_nothing() -> None:
 
     assert (machine.ends("value"), machine.dated(("GET",), 1)) == ((), ("GET",))
     assert machine.of_version(1) is machine
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SET k 1 KEEPTTL",
+        "MSET k 1",
+        "CAS k 1 1",
+        "INCRBY k 0",
+        "INCRBYFLOAT k 0",
+        "SETRANGE k 0 1",
+        "APPEND k ",
+        "EXPIRE k 9;PERSIST k",
+        "GETEX k EX 9",
+        "RENAME k j;RENAME j k",
+        "COPY k j;COPY j k REPLACE",
+    ],
+)
+def test_a_write_that_leaves_the_value_ends_its_version(line: str) -> None:
+    """It drops the stamp."""
+    machine = Dictionary()
+    stamped, _ = machine.apply(Map(k="1"), ("STAMP", "k", "5f"))
+    commands = [tuple(one.split(" ")) for one in f"GETSTAMP k;{line};GET k;GETSTAMP k".split(";")]
+
+    _, (before, *_, value, after) = machine.apply_all(stamped, commands)
+
+    assert (before, value, after) == ("5f", "1", None)

@@ -148,6 +148,16 @@ def test_a_period_runs_once_and_leaves_no_process(start: Start) -> None:
     assert end_of(start("period", "echo again", *once)) == (0, "", "")
 
 
+def test_a_period_that_is_skipped_says_so_even_without_a_terminal(
+    start: Start, store: BlockingReplicatedValue
+) -> None:
+    """A run of an earlier period still has the lock, so cron sends a mail."""
+    with Lock(store, key="overrun", lease_seconds=600):
+        code, out, said = end_of(start("overrun", "echo ran", "--period", "99999d"))
+
+    assert (code, out, "is skipped here: an earlier run" in said) == (3, "", True)
+
+
 def test_a_daemon_may_be_left_running(start: Start, store: BlockingReplicatedValue) -> None:
     """The lock is released all the same."""
     script = "setsid sleep 600 > /dev/null 2>&1 & echo $!"

@@ -444,6 +444,29 @@ def test_without_a_majority_no_answer_is_invented(
         stage.run(program, method_of(AsyncSession(program)))
 
 
+def test_giving_up_outlasts_an_outage(stage: Stage) -> None:
+    """No call fails but a queue's ``done``, and all take effect long before the lease ends."""
+    program = stage.program()
+    run, session = partial(stage.run, program), AsyncSession(program, lease_seconds=600)
+    election, party = AsyncElection(session, key="e"), AsyncParty(session, key="p")
+    reader, permits = AsyncReadLock(session, key="r"), AsyncSemaphore(session, key="s", permits=1)
+    queue = AsyncQueue(session, key="q")
+    for take in (election.campaign, party.join, reader.acquire, permits.acquire):
+        assert run(take)
+    _, finished, _, returned = (run(each) for each in (partial(queue.put, "a"), queue.take) * 2)
+
+    with stage.outage():
+        for give_up in (election.resign, party.leave, reader.release, permits.release):
+            run(give_up)
+        run(partial(queue.give_back, returned))
+        with pytest.raises(ClientError):
+            run(partial(queue.done, finished))
+    stage.wait(10)
+
+    assert stage.call("KEYS", "[^q]*") == ()
+    assert (run(queue.length), run(queue.take).number) == (1, returned.number)
+
+
 @pytest.mark.parametrize(
     "key, method_of",
     [

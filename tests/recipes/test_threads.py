@@ -229,3 +229,26 @@ def test_a_view_raises_once_its_store_is_closed(store: Value) -> None:
     with pytest.raises(ClosedError, match="no longer follows changes"):
         view.get("a")
     view.close()
+
+
+def test_a_poll_continues_the_hold_of_a_thread_that_has_ended(store: Value) -> None:
+    """As with a timer, which starts a new thread each time."""
+    lock, tokens = Lock(store, key="polled", lease_seconds=600), list[int]()
+
+    def poll() -> None:
+        if lock.acquire(timeout_seconds=0):
+            tokens.append(lock.token)
+
+    for timer in (threading.Timer(0, poll), threading.Timer(0, poll)):
+        timer.start()
+        timer.join()
+
+    assert tokens == [tokens[0]] * 2
+
+
+def test_each_recipe_has_the_same_methods_under_asyncio() -> None:
+    """Under a name that begins with Async."""
+    for name in (name for name in recipes.__all__ if name.startswith("Async")):
+        kinds = getattr(recipes, name), getattr(recipes, name.removeprefix("Async"))
+        ours, theirs = ({each for each in dir(kind) if each[0] != "_"} for kind in kinds)
+        assert ours == theirs, name

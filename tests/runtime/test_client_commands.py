@@ -366,7 +366,7 @@ def test_client_names_are_kept_until_reset() -> None:
         ),
         (
             ["CLIENT", "SETNAME", "n" * 2000],
-            b"-ERR Client names cannot contain spaces, newlines or special characters.\r\n",
+            b"-ERR Client names cannot have more than 1024 characters.\r\n",
         ),
         (
             ["CLIENT", "SETINFO", "lib-ver", "a\n"],

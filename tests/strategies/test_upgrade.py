@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 from immutables import Map
 from tests.chain.support import CHARTER, FOUNDING, Hand, stored
+from tests.chain.test_versions import CounterByTen
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Founding, Snapshot
@@ -12,6 +13,8 @@ from multipaxos.chain.messages import RELEASE, IAmAt, WhereAreYou
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.charter import Charter, Member, Rules, amend, quota_mib_of
+from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.state_machine import Failure
 
 SERVER = compose(strategy_names(master=False))
@@ -193,3 +196,15 @@ def test_a_quota_cannot_be_set_before_the_upgrade() -> None:
         SECOND,
         Failure(f"ERR there is no rule quota_mib: these are {known}"),
     )
+
+
+def test_a_machine_of_a_user_never_switches_by_itself() -> None:
+    """A release says nothing of the versions that the other members' programs have."""
+    rules = Rules(sessions_max=9, quota_mib=1)
+    state = stored(instance=7, snapshot=Snapshot(value=0, charter=replace(CHARTER, rules=rules)))
+    hand = Hand(UPGRADING, state=state, machine=Pipelined(GuardedMachine(CounterByTen())))
+    hand.start()
+
+    report(hand, B=RELEASE, C=RELEASE)
+
+    assert (hand.value.machine.version, hand.value.paxos.wish) == (1, None)

@@ -117,6 +117,7 @@ class Value(BaseValue, BlockingMethods):
 
         If a server fails, it continues at another one, and waits if there is none. To end the loop,
         close it from any thread. It raises OtherServerError if all servers have other data now.
+        Without *from_link*, this call reads where the chain is, and so raises in an outage.
 
         >>> with value.watch() as changes:
         ...     value.set("hello")

@@ -233,5 +233,9 @@ class AsyncConfiguration(BaseConfiguration):
         await self._open()
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def close(self) -> None:
+        """Stop following changes; the view keeps its last values."""
         self._stop()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -138,8 +138,9 @@ def _reset(request: Request) -> Action:
 
 
 def _client_name(argument: bytes, what: str) -> str:
-    name = argument[: NAME_BYTES_MAX + 1].decode(errors="backslashreplace")
-    if not _NAME.fullmatch(name) or len(name) > NAME_BYTES_MAX:
+    if len(argument) > NAME_BYTES_MAX:
+        raise RefusedError(f"ERR {what} cannot have more than {NAME_BYTES_MAX} characters.")
+    if not _NAME.fullmatch(name := argument.decode(errors="backslashreplace")):
         raise RefusedError(f"ERR {what} cannot contain spaces, newlines or special characters.")
     return name
 
