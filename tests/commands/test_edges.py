@@ -129,3 +129,22 @@ def test_a_write_that_leaves_the_value_ends_its_version(line: str) -> None:
     _, (before, *_, value, after) = machine.apply_all(stamped, commands)
 
     assert (before, value, after) == ("5f", "1", None)
+
+
+@pytest.mark.parametrize(
+    "before, inside, name",
+    [
+        ("PING", "EVAL return(1) 0", b"me"),
+        ("WATCH k;SET k 1", "INCR n", None),
+        ("PING", "HELLO 3;EVAL return(1) 0", None),
+    ],
+)
+def test_a_transaction_changes_its_connection_only_if_it_runs(
+    before: str, inside: str, name: bytes | None
+) -> None:
+    """It does not after a watched key has changed, nor with a script and a new protocol."""
+    line = f"{before};MULTI;CLIENT SETNAME me;{inside};EXEC;CLIENT GETNAME"
+
+    *_, executed, found = Store().send([tuple(one.encode().split()) for one in line.split(";")])
+
+    assert (isinstance(executed, list), found) == (name is not None, name)

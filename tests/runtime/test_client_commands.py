@@ -208,8 +208,7 @@ def test_the_size_limit_applies_to_each_argument() -> None:
 @pytest.mark.parametrize(
     "request_words",
     [
-        ["CLIENT", "SETNAME", "me"],
-        ["HELLO", "3"],
+        ["AUTH", "ann", "secret"],
         ["MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET"],
         ["MULTIPAXOS", "WATCH", "1", "0"],
         ["SET", "x" * 99],
