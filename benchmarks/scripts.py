@@ -3,6 +3,8 @@ A limiter's script on a hot key, beside plain INCR: ``python benchmarks/scripts.
 
 Clients on three servers all count on one key, in alternating rounds with INCR and with the script.
 The exit code is 1 if a count was lost or returned twice.
+
+With ``--backlog``, a follower's client drains queues in the ways of huey and Dramatiq instead.
 """
 
 import argparse
@@ -13,10 +15,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from itertools import chain, cycle, islice
 from pathlib import Path
 from typing import Any, NamedTuple, cast
+from uuid import uuid4
 
 import hiredis
 from redis import Redis
@@ -36,6 +40,19 @@ local count = redis.call('incr', KEYS[1])
 if count == 1 then redis.call('expire', KEYS[1], ARGV[1]) end
 return count
 """
+TAKE_DUE = """
+local due = redis.call('zrangebyscore', KEYS[1], '-inf', ARGV[1])
+if redis.call('zremrangebyscore', KEYS[1], '-inf', ARGV[1]) == #due then return due end
+"""
+GIVE_BACK = """
+for _, id in ipairs(#ARGV > 0 and ARGV or redis.call('smembers', KEYS[1])) do
+  if (#ARGV == 0 or redis.call('srem', KEYS[1], id) > 0) and redis.call('hexists', KEYS[2], id) > 0
+  then redis.call('rpush', KEYS[3], id) end
+end
+redis.call('del', KEYS[1])
+return redis.call('llen', KEYS[3])
+"""
+LOADED_TOGETHER = 1000
 WARM_UP_SECONDS = 1.0
 
 CONSOLE = Console(file=sys.stdout, highlight=False, soft_wrap=True)
@@ -103,12 +120,46 @@ def compare(ports: Sequence[int], options: argparse.Namespace) -> None:
     CONSOLE.print(f"The script runs at {statistics.median(ratios):.2f} of the rate of INCR.")
 
 
+def drain(name: str, ports: Sequence[int], count: int, *call: Any) -> None:
+    """Have a follower run the script in *call*, which moves *count* elements, beside writes."""
+    other, waits = Redis(port=ports[0], socket_timeout=None), [0.0]
+    with ThreadPoolExecutor(1) as pool, Redis(port=ports[1], socket_timeout=None) as client:
+        began = time.monotonic()
+        running: Any = pool.submit(client.eval, *call)
+        while wait([running], timeout=0.02).not_done:
+            asked_at = time.monotonic()
+            other.incr("unrelated")
+            waits.append(time.monotonic() - asked_at)
+    moved = running.result()
+    if count != (len(moved) if isinstance(moved, list) else moved):
+        sys.exit(f"{name}: not all elements were moved.")
+    seconds = time.monotonic() - began
+    CONSOLE.print(f"{name}: {seconds:.1f} s; another client waited at most {max(waits):.2f} s")
+
+
+def drain_backlogs(ports: Sequence[int], count: int) -> None:
+    """Print how long *count* due tasks and returned messages take."""
+    ports = sorted(ports, key=lambda port: Redis(port=port).role()[0] != b"master")
+    client, ids = Redis(port=ports[0], socket_timeout=None), [uuid4().hex for _ in range(count)]
+    for first in range(0, count, LOADED_TOGETHER):
+        some = ids[first : first + LOADED_TOGETHER]
+        client.zadd("schedule", {one.ljust(200, "t"): 1 for one in some})
+        client.zadd("schedule", {one.ljust(200, "u"): 2 for one in some})
+        client.hset("messages", mapping=dict.fromkeys(some, "message"))
+        client.sadd("dead", *some)
+        client.sadd("stopping", *some)
+    drain("due tasks, half of a schedule", ports, count, TAKE_DUE, 1, "schedule", 1)
+    drain("a dead worker's messages", ports, count, GIVE_BACK, 3, "dead", "messages", "a")
+    drain("a stopping worker's", ports, count, GIVE_BACK, 3, "stopping", "messages", "b", *ids)
+
+
 def main() -> None:
     """Start three servers, and compare."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clients", type=int, default=64)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=3.0, help="the length of a round")
+    parser.add_argument("--backlog", type=int, help="drain so many elements instead")
     options = parser.parse_args()
     servers = loopback_servers("ABC")
     with tempfile.TemporaryDirectory() as directory:
@@ -120,7 +171,11 @@ def main() -> None:
             for server in servers.values():
                 with connect(str(server.client), timeout_seconds=60) as store:
                     store.set("ready", "yes")
-            compare([server.client.port for server in servers.values()], options)
+            ports = [server.client.port for server in servers.values()]
+            if options.backlog:
+                drain_backlogs(ports, options.backlog)
+            else:
+                compare(ports, options)
         finally:
             end_all(processes)
 

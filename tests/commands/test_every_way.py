@@ -28,6 +28,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands.interpreter import TABLE
+from multipaxos.runtime.redis.scripting import runner
 
 SERVED = {name: one for name, one in COMMANDS.items() if name not in TABLE}
 WAYS = ONE_BY_ONE | AT_ONCE
@@ -196,7 +197,8 @@ def test_a_refused_unit_leaves_nothing(
     """Whatever its other commands did before the one that was too much."""
     drawing = Drawing(Random(cause), {name: one for name, one in SERVED.items() if not one.clears})
     store = started(monkeypatch, drawing.now)
-    monkeypatch.setattr(execution, "WORK_MAX", MIB if "costly" in cause else execution.WORK_MAX)
+    for limited in (execution, runner) if "costly" in cause else ():
+        monkeypatch.setattr(limited, "WORK_MAX", MIB)
 
     for _ in range(3):
         group = [(b"INCR", b"n"), *(drawing.command() for _ in range(4)), *TOO_MUCH[cause]]
@@ -260,13 +262,11 @@ def test_nobody_sees_a_shorter_time_to_live_before_a_script_has_acted_on_it(
 ) -> None:
     """However many *seconds* it takes. Only its last milliseconds and its request's way remain."""
     monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
-    cluster, send = servers.Cluster(), servers.LocalWorker.send
+    monkeypatch.setattr(servers, "SLOW_SECONDS", seconds)
+    cluster = servers.Cluster()
     runner, observer = cluster.connect(getattr(cluster, uid)), cluster.connect(cluster.master)
     observer.ask("SET", "lease", "me", "EX", 900)
-    monkeypatch.setattr(
-        servers.LocalWorker, "send", lambda *sent: cluster.clock.callLater(seconds, send, *sent)
-    )
-    script = "redis.call('set', KEYS[2], 1) return redis.call('pttl', KEYS[1])"
+    script = "redis.call('set', KEYS[2], 1) return redis.call('pttl', KEYS[1]) -- slow"
 
     runner.send(["EVAL", script, 2, "lease", "done"])
     seen = []
@@ -285,13 +285,13 @@ def test_what_a_script_reads_ahead_of_time_is_checked_when_the_time_has_come(
 ) -> None:
     """Even if it then writes nothing: the key that it found expired may have been renewed."""
     monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
-    cluster, send = servers.Cluster(), servers.LocalWorker.send
+    monkeypatch.setattr(servers, "SLOW_SECONDS", 1)
+    cluster = servers.Cluster()
     runner, other = cluster.connect(cluster.master), cluster.connect(cluster.master)
     other.ask("SET", "lease", "me", "PX", 2000)
-    monkeypatch.setattr(
-        servers.LocalWorker, "send", lambda *sent: cluster.clock.callLater(1, send, *sent)
+    script = (
+        "if redis.call('pttl', KEYS[1]) > 0 then return redis.call('incr', KEYS[2]) end -- slow"
     )
-    script = "if redis.call('pttl', KEYS[1]) > 0 then return redis.call('incr', KEYS[2]) end"
 
     runner.send(["EVAL", script, 2, "lease", "n"])
     cluster.run(1.5)

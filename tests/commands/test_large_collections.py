@@ -8,7 +8,6 @@ from io import BufferedReader, BytesIO
 from pathlib import Path
 from sqlite3 import connect
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from immutables import Map
@@ -33,7 +32,6 @@ from multipaxos.machines.keyspace.pages import HEAD, PAGE, ROLL, changed_pages, 
 from multipaxos.machines.keyspace.quota import is_over_quota, tally_of
 from multipaxos.machines.keyspace.work import TOO_MANY_ELEMENTS
 from multipaxos.machines.state_machine import Failure, changes_of
-from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.operations.restore import beginning_of
 from multipaxos.runtime.redis.port.backups import parts_of
@@ -216,65 +214,12 @@ def with_state(state: Entries) -> Cluster:
     return cluster
 
 
-def test_a_script_fetches_and_replicates_only_what_it_changes() -> None:
-    """A limit far below the size of a collection lets it pass."""
-    cluster = with_state(filled(MANY))
-    client = cluster.connect()
-    script = """
-        for _ = 1, 70 do redis.call('LPUSH', 'list', 'x') end
-        redis.call('ZADD', 'zset', -1, redis.call('RPOP', 'list'))
-        redis.call('DEL', 'hash')
-        return {redis.call('ZRANGE', 'zset', 0, 0)[1], redis.call('DBSIZE')}
-    """
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("multipaxos.runtime.redis.scripting.worker.DATA_BYTES_MAX", 2**19 + 2**17)
-        assert client.eval(script) == [str(MANY - 1), 3]
-
-    assert client.ask_all(["LLEN", "list"], ["ZRANK", "zset", MANY - 1]) == [MANY + 69, 0]
-    assert_no_page_is_lost(cluster.servers["A"].replica.snapshot.value)
-
-
-def test_pushes_in_a_row_count_and_travel_as_few() -> None:
-    """Dramatiq gives back a dead worker's messages like this. Their order stays as it was."""
-    client = with_state(filled(10)).connect()
-    script = """
-        for n = 1, 900 do redis.call('RPUSH', 'q', n) end
-        for _, push in ipairs({'Lq', 'Lq', 'Lr', 'Lq', 'Rq'}) do
-            redis.call(push:sub(1, 1) .. 'PUSH', push:sub(2), _, push)
-        end
-        redis.call('RPOP', 'q')
-        redis.call('RPUSH', 'q', 'last')
-        return redis.call('LRANGE', 'q', 0, -1)
-    """
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("multipaxos.runtime.redis.scripting.worker.DATA_BYTES_MAX", 2**17)
-        seen = client.eval(script)
-
-    assert seen == ["Lq", "4", "Lq", "2", "Lq", "1", *map(str, range(1, 901)), "5", "last"]
-    assert client.ask_all(["LRANGE", "q", 0, -1], ["LRANGE", "r", 0, -1]) == [seen, ["Lr", "3"]]
-
-
 def test_an_embedded_watch_that_missed_changes_sees_no_internals() -> None:
     """It gets the current value: none of a collection, and a string's without its expiry."""
     state, _ = run(filled(10), "SET text 1 EX 999")
     replica = with_state(state).servers["A"].replica
 
     assert [_current(replica, key) for key in ("list", "text")] == [None, "1"]
-
-
-def test_a_script_sees_nothing_of_a_command_that_is_refused_halfway() -> None:
-    """SREM has changed some pages by then."""
-    state = filled(3000)
-    source = Mock(fetch=lambda keys: {key: thaw(state.get(key)) for key in keys})
-    keys = Workspace(Dictionary(), source, {}, key_count(state))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("multipaxos.machines.keyspace.work.CHARGE_MAX", 150_000)
-        refused = keys.apply(("SREM", "set", *map(str, range(20))))
-
-    assert isinstance(refused, Failure)
-    assert keys.apply(("SMEMBERS", "set")) == tuple(sorted(map(str, range(3000))))
 
 
 def test_a_command_that_fails_in_a_script_is_undone() -> None:

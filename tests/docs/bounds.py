@@ -155,31 +155,27 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "Scripts": [
         "A script's source: as much as a value.",
-        "Its running time: <runtime.redis.commands.script_messages.SECONDS_MAX> s.",
         (
-            "Lua's memory, with garbage that is not yet collected: "
-            "<runtime.redis.commands.script_messages.MEMORY_BYTES_MAX> bytes."
+            "Its call: <runtime.redis.commands.request_reader.SCRIPT_ARGUMENTS_MAX> arguments. One "
+            "with more than a request's may be "
+            "<runtime.redis.commands.request_reader.SCRIPT_BYTES> bytes longer."
         ),
         (
-            "What it reads, writes and returns: "
-            "<runtime.redis.commands.script_messages.DATA_BYTES_MAX> bytes. Each key that it "
-            "uses, and each write, counts <machines.workspace.OVERHEAD_BYTES> bytes more."
+            "Its processor time: <runtime.redis.commands.script_tasks.SECONDS_MAX> s, and up to "
+            "<runtime.redis.commands.script_tasks.SECONDS_WITH_COMMANDS_MAX> s with its "
+            "commands, of which it may call <runtime.redis.commands.script_tasks.COMMANDS_MAX>."
         ),
         (
-            "The store in which it may call `KEYS`, `SCAN`, `RANDOMKEY` or `GETPREFIX`: "
-            "<runtime.redis.commands.script_messages.LISTED_KEYS_MAX> keys, with "
-            "<runtime.redis.commands.script_messages.LISTED_CHARACTERS_MAX> characters."
+            "Lua's memory with its garbage, and the state's growth: "
+            "<runtime.redis.commands.script_tasks.MEMORY_BYTES_MAX> bytes each."
         ),
         (
-            "The silence after which a worker is given up: "
-            "<runtime.redis.scripting.process.SILENCE_SECONDS_MAX> s; while it starts, "
-            "<runtime.redis.scripting.process.START_SECONDS_MAX> s."
+            "Its writes and its reply together: "
+            "<runtime.redis.commands.script_tasks.DATA_BYTES_MAX> bytes. Binary data counts a "
+            "third more."
         ),
+        "The items in `cjson.decode`: <runtime.redis.scripting.sandbox.JSON_ITEMS_MAX>.",
         "The script cache: <runtime.redis.commands.script_sources.CACHED_BYTES_MAX> bytes.",
-        (
-            "The delay of a plain write whose key scripts compete for: "
-            "<runtime.redis.scripting.turns.HOLD_SECONDS_MAX> s."
-        ),
     ],
     "The client library": [
         "The `name` passed to `connect`: <client.servers.NAME_LENGTH_MAX> characters.",
@@ -267,6 +263,16 @@ INTERNAL = frozenset(
         "LEAF_CHARACTERS_MAX",
         "LINES_MAX",
         "WAITING_MAX",
+        "WORK_MAX",
+        "GARBAGE_BYTES_MAX",
+        "THREADS_MAX",
+        "CONFLICTS_MAX",
+        "PATTERN_WORK_MAX",
+        "WRITES_MAX",
+        "SUBSCRIPTIONS_MAX",
+        "RUNS_MAX",
+        "UNDER_WAY_MAX",
+        "PARAMETERS_MAX",
         "WAIT_SECONDS_MAX",
         "DIGESTED_MAX",
         "STRANGERS_MAX",
@@ -296,13 +302,11 @@ INTERNAL = frozenset(
         "FRAME_BYTES_MAX",
         "GAP_SECONDS_MAX",
         "GATHERED_MAX",
-        "GROWTH_BYTES_MAX",
         "HANDSHAKE_SECONDS_MAX",
         "HEADER_BYTES_MAX",
         "IDLE_SECONDS_MAX",
         "ITEM_BYTES_MAX",
         "ITEMS_MAX",
-        "KEYS_MAX",
         "DELAY_SECONDS_MAX",
         "REPEATED_CHARACTERS_MAX",
         "KEY_FILE_BYTES_MAX",
@@ -338,7 +342,6 @@ INTERNAL = frozenset(
         "TRANSFER_LINKS_MAX",
         "TRIED_BYTES_MAX",
         "TRIES_MAX",
-        "UNDER_WAY_MAX",
         "UPDATE_BYTES_MAX",
     }
 )

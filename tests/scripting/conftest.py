@@ -11,9 +11,15 @@ def cluster() -> Cluster:
 
 
 @pytest.fixture(scope="module")
-def shared_client() -> Client:
-    """Return a client of a cluster that all tests of a module use."""
-    return Cluster().connect()
+def shared_cluster() -> Cluster:
+    """Three servers that all tests of a module use."""
+    return Cluster()
+
+
+@pytest.fixture(scope="module")
+def shared_client(shared_cluster: Cluster) -> Client:
+    """Return a client of those servers."""
+    return shared_cluster.connect()
 
 
 @pytest.fixture

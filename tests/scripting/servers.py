@@ -1,25 +1,26 @@
-"""Three servers with client ports and script workers, in one process and in virtual time."""
+"""Three servers with client ports and scripts, in one process and in virtual time."""
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from random import Random
 from types import SimpleNamespace
-from typing import Any, NoReturn
+from typing import Any
 
 import hiredis
 import pytest
-from msgspec import msgpack
 from tests.runtime.clients import KeptLog, Transport, request
 from twisted.internet.task import Clock
+from typing_extensions import override
 
-from multipaxos.chain.links import DurableState
+from multipaxos.chain.links import DurableState, Update
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import compose, strategy_names
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
@@ -28,85 +29,51 @@ from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.ports import Host
-from multipaxos.runtime.redis.commands.script_messages import (
-    Batch,
-    Inquiry,
-    Report,
-    Stop,
-    Stopped,
-)
 from multipaxos.runtime.redis.port.port import ClientPort
+from multipaxos.runtime.redis.scripting.executor import Executor
+from multipaxos.runtime.redis.scripting.runs import Batch, Run
 from multipaxos.runtime.redis.scripting.scripts import Scripts
-from multipaxos.runtime.redis.scripting.worker import Worker
+from multipaxos.runtime.redis.scripting.threads import Threads
 
 UIDS = "ABC"
 HOP_SECONDS = 0.001
-"""How long a message takes between two servers, and a batch in a worker."""
-SLOW = b"-- slow"
-"""A script that contains this counts as too slow for the quick lane."""
-LONG, LONG_SECONDS = b"-- slow, for long", 0.6
-"""One that contains this takes so long in the slow lane."""
+"""How long a message takes between two servers."""
+SLOW, SLOW_SECONDS = b"-- slow", 0.6
+"""A script that contains this takes so long."""
 
 
-class LocalWorker:
-    """A script worker in this process. It has no timers, and runs each batch a moment later."""
+class LocalThreads(Threads):
+    """Runs scripts at once, in virtual time. *runs* counts them."""
 
-    def __init__(
-        self,
-        reactor: Clock,
-        value_bytes_max: int,
-        processor_seconds: float,
-        on_report: Callable[[Report | str], None],
-    ) -> None:
-        """Take the arguments of a worker process."""
-        self._reactor = reactor
-        self._is_quick = processor_seconds > 0
-        self._on_report = on_report
-        self._worker = Worker(self, value_bytes_max)
-        self._answer: Any = None
-        self._index = 0
-        self._stop: Stop | None = None
+    def __init__(self, server: Any) -> None:
+        """Work for *server*."""
+        super().__init__(server.value_bytes_max)
+        self.runs = 0
+        self._reactor = server.reactor
 
-    def send(self, message: object) -> None:
-        """Take a batch or an answer, as it would arrive."""
-        encoded = msgpack.encode(message)
-        if isinstance(message, Batch):
-            is_long = not self._is_quick and any(LONG in one for one in message.sources.values())
-            seconds = LONG_SECONDS if is_long else HOP_SECONDS
-            self._reactor.callLater(seconds, self._run, msgpack.decode(encoded, type=Batch))
-        else:
-            self._answer = msgpack.decode(encoded)
+    @override
+    def run(self, batch: Batch, *, waits: bool = True) -> None:
+        def execute(run: Run) -> bool:
+            self.runs += 1
+            _executor(self._value_bytes_max).execute(run)
+            return not _is_slow(run)
 
-    def close(self) -> None:
-        """Do nothing."""
+        batch.work(execute)
+        if _is_slow(last := batch.begun[-1]):
+            last.is_done = False
+            self._reactor.callLater(SLOW_SECONDS, setattr, last, "is_done", True)
 
-    def begin(self, index: int) -> bool:
-        """Have time for every task."""
-        self._index = self._index if self._stop else index
-        return True
 
-    def ask(self, question: Inquiry) -> Any:
-        """Ask the lane."""
-        self._on_report(question)
-        return self._answer
+def local_scripts(server: Any) -> Scripts:
+    """Return the scripts of *server*, without threads."""
+    return Scripts(server, LocalThreads(server))
 
-    def stop(self, reason: Stop) -> NoReturn:
-        """Stop the task."""
-        self._stop = self._stop or reason
-        raise MemoryError
 
-    def _run(self, batch: Batch) -> None:
-        slow = {digest for digest, source in batch.sources.items() if SLOW in source}
-        for index, task in enumerate(batch.tasks if self._is_quick else ()):
-            if any(getattr(step, "digest", None) in slow for step in task.steps):
-                self._on_report(Stopped(index, Stop.SLOW))
-                return
-        done = None
-        with suppress(MemoryError):
-            done = self._worker.run(batch)
-        # A process would have ended at once, whatever the script catches.
-        stop, self._stop = self._stop, None
-        self._on_report(done if done and not stop else Stopped(self._index, stop or Stop.MEMORY))
+_executor = cache(Executor)
+
+
+def _is_slow(run: Run) -> bool:
+    return any(SLOW in source for source in run.sources.values())
 
 
 class Server:
@@ -128,6 +95,7 @@ class Server:
             rng=Random(uid),
         )
         self.machine = self.replica.newest_machine
+        self.replica.holds_version = cluster.holds_version
         self.uid, self.config, self.log = uid, replace(config, **cluster.settings), KeptLog()
         self.logins = Logins(self.config, reactor, itself.log)
         self.change_log = ChangeLog(self.replica.instance)
@@ -135,8 +103,9 @@ class Server:
         self.requests = Requests(
             self.replica, reactor, self.slices, self.change_log, is_plain=False
         )
-        self.scripts = Scripts(itself, LocalWorker)
-        self.transaction_learned = self.scripts.learn
+        self.threads = LocalThreads(itself)
+        self.scripts = Scripts(itself, self.threads)
+        self.applied: tuple[Command, ...] = ()
         self.port = ClientPort(itself, scripts=self.scripts, on_served=None)
         self.driver = self.requests.driver = Driver(
             self.replica,
@@ -156,6 +125,11 @@ class Server:
     def instance(self) -> int:
         """The link in progress."""
         return self.replica.instance
+
+    def transaction_learned(self, update: Update) -> None:
+        """Keep the commands of the newest transaction as *applied*."""
+        self.applied = commands_of(update.command)
+        self.scripts.learn(update)
 
     def _untyped(self) -> Any:
         return self
@@ -217,9 +191,17 @@ class Client:
 class Cluster:
     """The *servers*, and the network between them. It loses all messages of those *cut off*."""
 
-    def __init__(self, *, has_master: bool = True, uids: str = UIDS, **settings: Any) -> None:
+    def __init__(
+        self,
+        *,
+        has_master: bool = True,
+        uids: str = UIDS,
+        holds_version: bool = False,
+        **settings: Any,
+    ) -> None:
         """Start the servers with these *settings* of a Config; wait until they have a chain."""
         self.has_master, self.uids, self.settings = has_master, uids, settings
+        self.holds_version = holds_version
         clock: Any = Clock()
         self.clock = clock
         self.cut_off: set[str] = set()

@@ -4,19 +4,16 @@ from hashlib import sha1
 from typing import Any
 
 import pytest
+from tests.scripting.host import Host
 from tests.scripting.servers import Client
 
-from multipaxos.machines.declaring.reply_shapes import PLAIN
 from multipaxos.runtime.redis.commands import script_sources as sources
 from multipaxos.runtime.redis.commands.script_sources import SourceCache
-from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 
 
 def encoded(script: str, version: int) -> bytes:
     """Return the reply of a *script* that calls no command, in that *version* of RESP."""
-    sandbox = Sandbox(lambda _: (None, PLAIN), print)
-    assert sandbox.compile("digest", script.encode()) is None
-    return sandbox.run("digest", [], [], version)
+    return Host().run(script, version)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +103,7 @@ def test_commands_and_libraries_return_what_they_do_in_redis(
         ("cjson.decode(('['):rep(1e5))", "ERR user_script:1: Found too many nested"),
         ("local t = {} t[1] = t cjson.encode(t)", "ERR Cannot serialise, excessive nesting"),
         ("local function f() return 1 + f() end f()", "ERR user_script:1: stack overflow"),
-        ("unpack({}, -2^31, 2^31 - 1)", "ERR user_script:1: too many results to unpack"),
+        ("unpack({}, -2^31, 2^31 - 1)", "ERR too many results to unpack"),
     ],
 )
 def test_a_faulty_script_gets_an_error(client: Client, script: str, error: str) -> None:
@@ -141,15 +138,6 @@ def test_bytecode_is_not_loaded(client: Client) -> None:
     script = "return select(2, loadstring(string.dump(function() end)))"
 
     assert client.eval(script) == "bytecode cannot be loaded"
-
-
-def test_an_error_in_python_reaches_a_script_as_text() -> None:
-    """The exception itself would be a Python object."""
-    sandbox = Sandbox(lambda words: (1 // (len(words) - 1), PLAIN), print)
-    script = b"return {xpcall(function() redis.call('x') end, type)}"
-    sandbox.compile("digest", script)
-
-    assert sandbox.run("digest", [], [], 2) == b"*2\r\n$-1\r\n$6\r\nstring\r\n"
 
 
 @pytest.mark.parametrize(

@@ -1,12 +1,18 @@
 """Scripts are atomic and linearizable, and their effects reach all servers."""
 
+from collections import Counter
 from random import Random
+from typing import Any
 
 import pytest
+from tests.scripting import servers
 from tests.scripting.servers import UIDS, Client, Cluster
 
-from multipaxos.runtime.redis.scripting import lane
-from multipaxos.runtime.redis.scripting.turns import TURN_SECONDS
+from multipaxos.chain.links import RequestID
+from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import Command, Result
+from multipaxos.runtime.redis.commands.script_tasks import Call, Report, Task, request_for
 
 ADD = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
 """Loses counts unless it is atomic."""
@@ -93,7 +99,7 @@ def test_a_script_at_a_stale_server_sees_the_newest_write(
 
 
 def test_a_lock_that_expires_while_its_script_runs_is_not_extended(cluster: Cluster) -> None:
-    """The condition is checked at the time of the link."""
+    """The script runs at the time of its link."""
     uid = cluster.follower
     holder, other = cluster.connect(uid), cluster.connect(cluster.master)
     extend = "return redis.call('get', 'lock') == 'me' and redis.call('pexpire', 'lock', 9000) or 0"
@@ -109,38 +115,6 @@ def test_a_lock_that_expires_while_its_script_runs_is_not_extended(cluster: Clus
     assert (holder.replies, other.ask("TTL", "lock")) == ([0], -1)
 
 
-def test_a_new_key_spoils_a_script_that_has_listed_the_keys(cluster: Cluster) -> None:
-    """It runs again, and sees that key."""
-    script, writer = cluster.connect(cluster.follower), cluster.connect(cluster.master)
-
-    script.send(["EVAL", "redis.call('set', 'count', #redis.call('keys', 'k*'))", 0])
-    writer.ask("SET", "k1", 1)
-    cluster.run_until(lambda: bool(script.replies))
-
-    assert writer.ask("GET", "count") == "1"
-
-
-def test_a_script_cannot_list_very_many_keys(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """All servers would stall while they check that list."""
-    monkeypatch.setattr(lane, "LISTED_KEYS_MAX", 1)
-    client.ask("MSET", "a", 1, "b", 2)
-
-    assert client.eval("redis.call('del', 'a') redis.pcall('keys', '*')").startswith(
-        "-REFUSED a script cannot look at all"
-    )
-    assert client.eval("return redis.call('dbsize')") == 2
-
-
-def test_a_script_that_writes_too_much_writes_nothing(client: Client) -> None:
-    """Its effects must fit into one link."""
-    script = "local v = ('x'):rep(2e6) for n = 1, 17 do redis.call('set', n, v) end"
-
-    assert client.eval(script).startswith("-REFUSED the script reads, writes and returns more")
-    assert client.ask("DBSIZE") == 0
-
-
 def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster) -> None:
     """Running in the same batch does not make them share their fate."""
     cluster.set_rules(quota_mib=1)
@@ -152,22 +126,6 @@ def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster
     assert trimmer.eval("return redis.call('del', 'old')") == 1
     assert grower.replies[0].startswith("-OOM")
     assert trimmer.ask("DBSIZE") == 0
-
-
-def test_scripts_run_while_a_cluster_is_being_upgraded(cluster: Cluster) -> None:
-    """Their conditions then compare values, which older servers can check."""
-    cluster.cut_off = {"C"}
-    cluster.set_rules(machine_version=2)
-    clients = [cluster.connect(uid) for uid in "AB"]
-    for client in clients:
-        client.repeat("EVAL", ADD, 1, "k")
-    cluster.run_until(lambda: all(len(client.replies) > 5 for client in clients))
-
-    counts = stop_all(cluster, clients)
-
-    assert cluster.servers["A"].replica.machine.version == 2
-    assert counts == list(range(1, len(counts) + 1))
-    assert "until all servers are upgraded" in clients[0].eval("return redis.call('dbsize')")
 
 
 # --------------------------------------------------------------------- transactions and pipelines
@@ -221,7 +179,7 @@ def test_a_slow_script_keeps_its_place_in_a_pipeline(client: Client) -> None:
 
     replies = client.ask_all(quick, slow, greedy, quick, ["INCR", "k"])
 
-    assert replies.pop(2).startswith("-REFUSED the script needs more than 128 MiB")
+    assert replies.pop(2).startswith("-REFUSED the script needs more than 256 MiB")
     assert replies == [1, 2, 3, 4]
 
 
@@ -268,106 +226,95 @@ def test_an_invalid_request_gets_an_error(client: Client, command: list[str], er
     assert client.ask(*command).startswith(f"-{error}")
 
 
-# ----------------------------------------------------------------------------------------- hot keys
+def test_a_master_gets_a_script_that_it_lacks(cluster: Cluster) -> None:
+    """The server that was asked has it."""
+    client = cluster.connect(cluster.follower)
+    digest = client.ask("SCRIPT", "LOAD", ADD)
+
+    cluster.connect(cluster.master).ask("SCRIPT", "FLUSH")
+
+    assert [client.ask("EVALSHA", digest, 1, "k") for _ in range(2)] == [1, 2]
+
+
+# ------------------------------------------------------------------------------ once at each server
 
 
 @pytest.mark.parametrize("has_master", [True, False])
-def test_scripts_on_a_hot_key_lose_nothing_and_get_equal_shares(has_master: bool) -> None:
-    """The master's clients are no better off than the others."""
+def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) -> None:
+    """A server's scripts get as large a share as its plain writes."""
     cluster = Cluster(has_master=has_master)
-    clients = [cluster.connect(uid) for uid in UIDS * 4]
-    for client in clients:
-        client.repeat("EVAL", ADD, 1, "hot")
-    cluster.run_until(lambda: any(len(client.replies) >= 30 for client in clients))
+    clients = [cluster.connect(uid) for uid in UIDS * 2]
+    for plain, scripting in zip(clients[:3], clients[3:], strict=True):
+        plain.repeat("INCR", "hot")
+        scripting.repeat("EVAL", ADD, 1, "hot")
+    cluster.run_until(lambda: all(len(client.replies) >= 10 for client in clients))
 
     counts = stop_all(cluster, clients)
 
     assert counts == list(range(1, len(counts) + 1))
-    assert min(len(client.replies) for client in clients) >= 25
+    shares = [len(client.replies) for client in clients]
+    assert shares[3:] == pytest.approx(shares[:3], abs=2)
 
 
-def test_servers_that_take_turns_waste_few_links(cluster: Cluster) -> None:
-    """Nearly each link carries the scripts of all clients of one server."""
-    clients, before = [cluster.connect(uid) for uid in UIDS * 4], cluster.servers["A"].instance
-    for client in clients:
-        client.repeat("EVAL", ADD, 1, "hot")
-
-    cluster.run_until(lambda: cluster.servers["A"].instance >= before + 100)
-
-    assert sum(len(client.replies) for client in clients) >= 4 * 90
-
-
-@pytest.mark.parametrize("is_declared", [True, False])
-def test_plain_writes_and_scripts_do_not_starve_each_other(
-    cluster: Cluster, is_declared: bool
+@pytest.mark.parametrize("hop_seconds", [0.0002, 0.02])
+def test_a_script_runs_once_and_its_writes_once_at_each_server(
+    hop_seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without turns, a write to the key would be under way whenever the script has read it."""
-    script = cluster.connect(cluster.follower)
-    clients = [script, *(cluster.connect(uid) for uid in UIDS)]
-    script.repeat("EVAL", ADD.replace("KEYS[1]", "'hot'"), int(is_declared), "hot")
-    for client in clients[1:]:
-        client.repeat("INCR", "hot")
-    cluster.run_until(lambda: any(len(client.replies) >= 60 for client in clients))
+    """Also if it names no key, and behind links that are still in flight."""
+    monkeypatch.setattr(servers, "HOP_SECONDS", hop_seconds)
+    cluster, commands, right = Cluster(), Counter[str](), KeyedMachine.result_in
+    cluster.run(3)
+    clients = [cluster.connect(uid) for uid in UIDS * 4]
 
-    counts = stop_all(cluster, clients)
+    def counting(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
+        commands[command[0]] += 1
+        return right(machine, keys, command)
 
-    assert counts == list(range(1, len(counts) + 1))
-    assert min(len(client.replies) for client in clients) >= 15
-
-
-def test_a_server_that_vanishes_in_its_turn_delays_the_others_once(cluster: Cluster) -> None:
-    """Its ticket is dropped."""
-    gone = cluster.follower
-    clients = {uid: cluster.connect(uid) for uid in UIDS}
-    for client in clients.values():
-        client.repeat("EVAL", ADD, 1, "hot")
-    cluster.run(0.1)
-    cluster.cut_off = {gone}
-    cluster.run(2 * TURN_SECONDS)
-    before = len(clients[cluster.master].replies)
-
-    cluster.run(0.1)
-
-    assert len(clients[cluster.master].replies) >= before + 5
-
-
-def test_a_slow_script_on_a_hot_key_is_refused(cluster: Cluster) -> None:
-    """It may not hold back other clients' plain writes for as long as it runs."""
-    for uid in UIDS:
-        cluster.connect(uid).repeat("INCR", "hot")
-
-    reply = cluster.connect(cluster.follower).eval(f"{ADD} -- slow, for long", "hot")
-
-    assert reply.startswith("-REFUSED other clients kept changing the script's keys")
-
-
-@pytest.mark.parametrize("looks", ["", "redis.call('KEYS', 'h*')"])
-def test_a_slow_script_gets_its_turn_among_quick_ones(cluster: Cluster, looks: str) -> None:
-    """Dramatiq's maintenance is one, while each poll of its workers writes a heartbeat."""
-    clients = [cluster.connect(uid) for uid in UIDS]
+    monkeypatch.setattr(KeyedMachine, "result_in", counting)
     for client in clients:
-        client.repeat("EVAL", ADD, 1, "hot")
+        client.send(["EVAL", "redis.call('get', 'k') return redis.call('incrby', 'k', 1)", 0])
+        cluster.run(hop_seconds / 3)
+    cluster.run(0.5)
 
-    count = cluster.connect(cluster.follower).eval(f"{looks} {ADD} -- slow, for long", "hot")
-    cluster.run(0.05)
-
-    counts = sorted([count, *stop_all(cluster, clients)], key=int)
-    assert counts == list(range(1, len(counts) + 1))
-    assert all(max(client.replies) > count for client in clients)
+    assert stop_all(cluster, clients) == list(range(1, 13))
+    assert commands == {"GET": 12, "INCRBY": 3 * 12}
+    assert cluster.servers[cluster.master].replica.has_open_window == (hop_seconds > 0.001)
 
 
-def test_a_slow_script_without_a_conflict_delays_nobody(cluster: Cluster) -> None:
-    """It might never end."""
-    clients = [cluster.connect(uid) for uid in UIDS]
+def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> None:
+    """At any server, also after a failover; the script does not run again."""
+    source = b"return ('x'):rep(5000) .. redis.call('incr', 'k')"
+    request = request_for(Task([Call("d", 0, [])], [], 2, sources={"d": source}))
+    outcomes: list[Any] = []
+
+    for uid in sorted(UIDS, key=cluster.master.__ne__):
+        count = len(outcomes)
+        cluster.servers[uid].requests.submit(RequestID("proxy", 1), request, outcomes.append)
+        cluster.run_until(lambda: len(outcomes) > count)  # noqa: B023 - called at once
+        cluster.cut_off = cluster.cut_off or {uid}
+
+    replies = [Report.parse(outcome.result).replies for outcome in outcomes]
+    assert replies == [[b"$5001\r\n" + b"x" * 5000 + b"1\r\n"]] * 3
+
+
+def test_a_link_holds_no_script_that_it_could_skip(cluster: Cluster) -> None:
+    """With too few sessions the chain forgets callers. No script may see their writes."""
+    cluster.set_rules(sessions_max=3)
+    clients = [cluster.connect(uid) for uid in UIDS * 3]
     for client in clients:
-        client.repeat("EVAL", ADD, 1, "hot")
-    cluster.connect().send(["EVAL", f"{ADD} -- slow, for long", 1, "hot"])
-    cluster.run(0.1)
-    before = [len(client.replies) for client in clients]
+        client.send(["EVAL", ADD, 1, "k"])
 
-    cluster.run(0.1)
+    cluster.run_until(lambda: all(client.replies for client in clients))
 
-    assert all(len(client.replies) > count for client, count in zip(clients, before, strict=True))
+    counts = sorted(one.replies[0] for one in clients if isinstance(one.replies[0], int))
+    assert counts == list(range(1, int(clients[0].ask("GET", "k")) + 1))
+
+
+def test_no_client_proposes_effects(client: Client) -> None:
+    """They are free of the limits on a transaction."""
+    reply = client.ask("MULTIPAXOS", "PROPOSE", "c", 1, 0, "TRANSACTION", 2, "REPLY", "x")
+
+    assert reply.startswith("-ERR only a server")
 
 
 def test_a_script_whose_client_has_left_does_not_run(cluster: Cluster) -> None:

@@ -56,6 +56,7 @@ SEEN_BEFORE = {
     ("lease-not-caught-up", BIDS): 22,
     ("lease-not-caught-up", "dictionary"): 22,
     ("lease-not-caught-up", None): 22,
+    ("script-not-run-again", None): 6,
     ("early-vote-counted", None): 15,
     ("master-helps-rival", None): 2,
     ("early-vote-skipped", None): 14,

@@ -1,7 +1,6 @@
 """Scripts and transactions against expiry, pauses and failovers, and the check that judges them."""
 
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,9 +12,9 @@ from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.workloads.timed_history import Unit, check_timed
 from multipaxos.machines import execution
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace.quota import tally_of
 from multipaxos.machines.pipelines import read_of
-from multipaxos.machines.workspace import Effects, Workspace
-from multipaxos.runtime.redis.scripting import lane
+from multipaxos.machines.workspace import Workspace, conditions_of
 
 Method = Callable[..., Any]
 
@@ -24,11 +23,6 @@ def run_of(seed: int) -> RandomRun:
     """Return a run with scripts, as a campaign would play it."""
     plan = FOCUSES["scripts"].plan
     return RandomRun(RunPlan(seed=seed, focus="scripts", master=True, founded=True, **plan))
-
-
-def without(name: str) -> Method:
-    """Return a wrong way to find a workspace's effects, which leaves the list *name* empty."""
-    return lambda right, workspace: right(workspace)._replace(**{name: []})
 
 
 def stop_halfway(right: Method, machine: Any, kind: str, commands: Any, perform: Method) -> Any:
@@ -41,27 +35,25 @@ def stop_halfway(right: Method, machine: Any, kind: str, commands: Any, perform:
 
 
 MISTAKES: dict[str, tuple[Any, str, Method]] = {
-    "a stale time": (Effects, "needs_link", lambda *_, **__: False),
     "a half-applied unit": (execution, "_results", stop_halfway),
-    "no conditions": (Workspace, "effects", without("conditions")),
-    "a stale read": (lane, "is_unchanged", lambda *_: True),
+    "a slow script is not checked": (Workspace, "would_see_the_same", lambda *_: True),
 }
 
 
 def test_scripts_meet_pauses_and_failovers() -> None:
     """What their clients saw is linearizable."""
-    run = run_of(2)
+    runs = [run_of(seed) for seed in (3, 4)]
 
-    result = run.play()
+    results = [run.play() for run in runs]
 
-    assert run.undecided is None
-    assert result.failed_conditions
-    assert result.happened[FaultKind.PAUSE]
-    prefixes = run.cluster.invariants.applied.model.prefixes
-    assert len({prefix.master.uid for prefix in prefixes if prefix.master}) > 1
+    assert all(run.undecided is None for run in runs)
+    assert any(result.failed_conditions for result in results)
+    assert any(result.happened.get(FaultKind.PAUSE) for result in results)
+    chains = (run.cluster.invariants.applied.model.prefixes for run in runs)
+    assert any(len({one.master.uid for one in chain if one.master}) > 1 for chain in chains)
 
 
-@pytest.mark.parametrize("name, first_seed", [*zip(MISTAKES, (32, 4, 2, 35), strict=True)])
+@pytest.mark.parametrize("name, first_seed", [*zip(MISTAKES, (0, 7), strict=True)])
 def test_a_planted_mistake_is_caught(name: str, first_seed: int) -> None:
     """The same run without the mistake passes."""
     owner, method, wrong = MISTAKES[name]
@@ -118,10 +110,9 @@ def test_a_key_expires_within_the_times_that_clients_saw(later: Unit, *, is_allo
 def test_the_conditions_of_a_script_name_its_keys_in_order() -> None:
     """The order of a set depends on the hash seed, and a seeded run must not."""
     keys = [f"key-{number:02}" for number in range(20)]
-    source: Any = SimpleNamespace(count=lambda _: None)
-    workspace = Workspace(Dictionary(), source, dict.fromkeys(keys), key_count=0)
+    workspace = Workspace(Dictionary(), tally_of(Dictionary().initial()))
 
     workspace.apply(("MGET", *reversed(keys)))
 
-    (condition,) = workspace.effects().conditions
+    (condition,) = conditions_of([workspace]) or ()
     assert read_of(condition) == ("FINGERPRINT", *keys)

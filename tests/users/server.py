@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 import pytest
 from tests.runtime.clients import Transport, request
-from tests.scripting.servers import LocalWorker
+from tests.scripting.servers import local_scripts
 from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 from typing_extensions import override
@@ -21,7 +21,6 @@ from multipaxos.configuration.users import User, Users, written
 from multipaxos.runtime.building import build_server
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.redis.scripting.scripts import Scripts
 
 Word = str | bytes
 SERVER = '\n[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
@@ -127,7 +126,7 @@ class Site:
         with pytest.MonkeyPatch.context() as patch:
             clock = partial(BootTimeClock, seconds=self.reactor.seconds)
             patch.setattr("multipaxos.runtime.building.BootTimeClock", clock)
-            patch.setattr("multipaxos.runtime.server.Scripts", partial(Scripts, worker=LocalWorker))
+            patch.setattr("multipaxos.runtime.server.Scripts", local_scripts)
             self.server = build_server(
                 options, reactor=self.reactor, sinks=(), on_halt=pytest.fail, tell=self.told.append
             )

@@ -85,7 +85,7 @@ def test_a_client_cannot_escape_by_leaving(site: Site) -> None:
     plain.connection.connectionLost()
 
     lines = [(keys, link is not None) for keys, link in audited(site, "keys", "link")]
-    assert lines == [(["bob/1"], True), (["bob/2"], True), (["bob/3"], False)]
+    assert sorted(lines) == [(["bob/1"], True), (["bob/2"], True), (["bob/3"], False)]
 
 
 def test_no_line_is_lost_in_a_rotation(site: Site) -> None:

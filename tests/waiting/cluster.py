@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.scripting.servers import HOP_SECONDS, UIDS, LocalWorker
+from tests.scripting.servers import HOP_SECONDS, UIDS, local_scripts
 from tests.users.server import Client, Reactor
 from twisted.internet.base import DelayedCall
 from typing_extensions import override
@@ -25,7 +25,6 @@ from multipaxos.runtime.building import build_server
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.runtime.server import Server
 
 SETTLE_SECONDS = 0.1
@@ -152,7 +151,7 @@ class Cluster:
             patch.setattr(
                 "multipaxos.runtime.building.SystemRandom", lambda: Random(f"{uid}{seed}")
             )
-            patch.setattr("multipaxos.runtime.server.Scripts", partial(Scripts, worker=LocalWorker))
+            patch.setattr("multipaxos.runtime.server.Scripts", local_scripts)
             server = build_server(options, reactor=self.reactor, on_halt=pytest.fail)
 
         def note(link: Link) -> None:

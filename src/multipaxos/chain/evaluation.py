@@ -11,7 +11,7 @@ in it (Linearizable, I11). If another is chosen, they are still queued, and run 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import cache, partial
-from itertools import filterfalse, takewhile
+from itertools import filterfalse, islice, takewhile
 from typing import Any, NamedTuple, Protocol
 
 from typing_extensions import override
@@ -22,6 +22,8 @@ from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.machines.execution import Application
 from multipaxos.machines.pipelines import SCRIPT
 from multipaxos.machines.state_machine import Command
+
+SCRIPTS_TOGETHER = 128
 
 
 class Evaluated(NamedTuple):
@@ -67,7 +69,12 @@ class ScriptEvaluation(RequestQueue):
         if evaluator is None or not isinstance(link, Updates) or not has_scripts(link.updates):
             return link
         before, number = self.state_after(after), self.instance + len(after)
-        scripts, others = self._new_scripts(link.updates, before)
+        updates = {update.request_id: update for update in link.updates}
+        if len(updates) == 1:
+            # Scripts are not coalesced, so they share a link even without batching.
+            waiting = (one for one in self.waiting_updates() if one.command[0] == SCRIPT)
+            updates |= {one.request_id: one for one in islice(waiting, SCRIPTS_TOGETHER)}
+        scripts, others = self._new_scripts(updates.values(), before)
         done = evaluator.evaluate(scripts, before, before.time + link.passed) if scripts else []
         # No earlier link holds these requests. To say so keeps this link from forgetting them.
         first = [Update(request_id=s.request_id, command=c, since=number) for s, c, _ in done]
@@ -86,8 +93,7 @@ class ScriptEvaluation(RequestQueue):
 
     def _effect_of(self, link: Link) -> Effect:
         """Return what *link* does if this instance chooses it."""
-        effect = self._foreseen_links and self._foreseen_for(self.snapshot, self.instance, link)
-        self._foreseen_links.pop(self.instance, None)
+        effect = self._foreseen_for(self.snapshot, self.instance, link)
         return effect() if effect else self._apply(self.snapshot, self.instance, link, ())
 
     def _apply(self, before: Snapshot, number: int, link: Link, known: Sequence[Any]) -> Effect:
@@ -100,14 +106,16 @@ class ScriptEvaluation(RequestQueue):
         self, before: Snapshot, number: int, link: Link, known: Sequence[Any]
     ) -> Callable[[], Effect]:
         effect = cache(partial(self._apply, before, number, link, known))
-        kept = {at: one for at, one in self._foreseen_links.items() if at >= self.instance}
-        self._foreseen_links = kept | {number: (before, link, effect)}
+        self._foreseen_links[number] = before, link, effect
         return effect
 
     def _foreseen_for(
         self, before: Snapshot, number: int, link: Link
     ) -> Callable[[], Effect] | None:
-        met, foreseen, effect = self._foreseen_links.get(number, (None, None, None))
+        if not self._foreseen_links:
+            return None
+        kept = {at: one for at, one in self._foreseen_links.items() if at >= self.instance}
+        self._foreseen_links, (met, foreseen, effect) = kept, kept.get(number, (None, None, None))
         return effect if met is before and foreseen is link else None
 
     def _new_scripts(

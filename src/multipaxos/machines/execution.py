@@ -269,7 +269,7 @@ def _run_unit(machine: KeyedMachine, keys: Keyspace, pipeline: Command) -> Resul
 
 
 def _applied(
-    machine: StateMachine, before: Tally, command: Command, time: int
+    machine: StateMachine, before: Tally, command: Command, time: int, ran: Keyspace | None
 ) -> tuple[Tally, Result, Keyspace | None]:
     """Return the tally after *command*, its result, and the keyspace that it ran in, if ours."""
     keyed: KeyedMachine | None = getattr(machine, "own_keyed", None)
@@ -278,8 +278,10 @@ def _applied(
     if keyed is None or (keyed.version < FOURTH_VERSION and machine.refusal(command)):
         after, result = apply_safely(machine.at(time), state, command)
         return before if after is state else tally_of(after), result, None
-    keys = Keyspace(state, time, keyed.coding, before)
-    if command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
+    keys = ran or Keyspace(state, time, keyed.coding, before)
+    if ran is not None:
+        result = command[3 : 2 + int(command[1])]  # The words of its REPLY.
+    elif command[0] not in NAMES:  # It is bounded by the limits on values and on elements.
         result = keyed.result_in(keys, command)
     else:
         is_checked = keyed is not machine and (
@@ -315,16 +317,22 @@ def _has_succeeded(result: Result) -> bool:
 
 
 def apply_within(
-    quota_mib: int, machine: StateMachine, before: Tally, command: Command, time: int
+    quota_mib: int,
+    machine: StateMachine,
+    before: Tally,
+    command: Command,
+    time: int,
+    ran: Keyspace | None = None,
 ) -> Application:
     """
     Apply *command* at *time* to the state *before*, unless that grows beyond *quota_mib*, if any.
 
     A transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
+    The effects of a script are not run again if the keyspace is given in which it *ran*.
     """
     room = quota_mib * MIB - before.bytes if quota_mib else inf
     if command[0] not in NAMES or not _exceeds_by_guess(machine, command, room):
-        after, result, keys = _applied(machine, before, command, time)
+        after, result, keys = _applied(machine, before, command, time, ran)
         if after is before:
             if keys is not None and keys.new_era:
                 before = replace(before, era=keys.new_era)

@@ -289,7 +289,7 @@ class RandomRun:
             # Only these clients need the libraries of a real server.
             from multipaxos.instruments.simulation.workloads import script_clients  # noqa: PLC0415
 
-            return partial(script_clients.ScriptClient, lanes={})
+            return script_clients.client_maker(self.cluster)
         return partial(
             SimulatedClient,
             echo_of=self._echo_of,

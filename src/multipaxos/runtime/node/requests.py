@@ -78,16 +78,14 @@ class Requests:
     """
     Hands what arrives in one turn of the reactor to the protocol, as one event.
 
-    State: the callbacks that wait for each request; the requests gathered for the next event, and
-    those held back; the costly requests that wait for their turn, and those under way; the long
+    State: the callbacks that wait for each request; the requests gathered for the next event;
+    the costly requests that wait for their turn, and those under way; the long
     ones that were abandoned; the sources of coalesced requests; whether :meth:`hand_over` is
     scheduled; and the traced requests that have not returned.
     """
 
     driver: Driver
     """Set by the server before the first request: the driver is made with :meth:`answer`."""
-    is_held: Callable[[RequestID, Command], bool] | None = None
-    """If set, it tells which requests wait for :meth:`release`."""
 
     def __init__(
         self,
@@ -114,7 +112,6 @@ class Requests:
         self._last_read = RequestID(f"reader-{secrets.token_hex(8)}", 0)
         self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
         self._gathered: list[_Request] = []
-        self._held: list[_Request] = []
         self._costly: dict[RequestID, _Request] = {}
         self._costs: dict[RequestID, int] = {}
         self._abandoned: dict[RequestID, int] = {}
@@ -183,12 +180,6 @@ class Requests:
             and sum(self._abandoned.values()) > ABANDONED_CHARACTERS_MAX
         )
 
-    def release(self) -> None:
-        """Offer the held requests again, after those that were gathered so far."""
-        self._gathered += self._held
-        self._held = []
-        self._plan(0)
-
     def _plan(self, seconds: float) -> None:
         if not self._is_planned:
             self._is_planned = True
@@ -209,8 +200,8 @@ class Requests:
             if source.waits:
                 self._coalesce(source, requests, is_full=is_full)
         names = map(_first, map(_second, requests))
-        if is_full or self._costly or self.is_held or not _MAY_BE_HEAVY.isdisjoint(names):
-            requests = self._that_fit(self._not_held(self._in_turn(requests)), size)
+        if is_full or self._costly or not _MAY_BE_HEAVY.isdisjoint(names):
+            requests = self._that_fit(self._in_turn(requests), size)
         if replica.machine.version < NEWEST_VERSION or replica.snapshot.charter is None:
             requests = self._understood(requests)
         if requests:
@@ -219,7 +210,7 @@ class Requests:
     def _coalesce(self, source: Coalescer[K], requests: list[_Request], *, is_full: bool) -> None:
         """Add to *requests* what waits in *source*, as far as the protocol's queue has room."""
         replica, first = self._replica, len(requests)
-        commands = source.pop(replica.queue_max - len(replica.queue) - first - len(self._held))
+        commands = source.pop(replica.queue_max - len(replica.queue) - first)
         for group in self._groups(commands, is_full=is_full) if len(commands) > 1 else (commands,):
             requests += source.join(group)
         if self._trace is not None:
@@ -296,13 +287,6 @@ class Requests:
         self._abandoned.pop(request_id, None)
         if self._costs.pop(request_id, None) is not None and self._costly:
             self._plan(0)
-
-    def _not_held(self, requests: list[_Request]) -> list[_Request]:
-        """Return *requests*, but keep those that are held for :meth:`release`."""
-        free: list[_Request] = []
-        for request in requests:
-            (self._held if self.is_held and self.is_held(*request[:2]) else free).append(request)
-        return free
 
     def _that_fit(self, requests: list[_Request], size: int) -> list[_Request]:
         """Return *requests*, but refuse writes once a state of *size* has no room to grow."""
@@ -383,7 +367,6 @@ class Requests:
     def withdraw(self, request_id: RequestID) -> None:
         """Drop a request, unless the protocol has proposed it already."""
         self._gathered = [each for each in self._gathered if each[0] != request_id]
-        self._held = [each for each in self._held if each[0] != request_id]
         self._costly.pop(request_id, None)
         self._note_end(request_id)
         if self._coalescer.leave(request_id, self.withdraw) is None:

@@ -12,7 +12,7 @@ from multipaxos.instruments.invariants.conformance.source import BadTracesError,
 from multipaxos.instruments.invariants.linearizability import Operation, Status
 from multipaxos.instruments.invariants.linearizability.operation import Result, operation_of
 from multipaxos.machines.execution import inner
-from multipaxos.machines.pipelines import NAMES, commands_of
+from multipaxos.machines.pipelines import NAMES, SCRIPT, commands_of, is_effects
 from multipaxos.machines.register import Register, is_bare
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.trace import parse_outcome, parse_request
@@ -161,13 +161,16 @@ class Calls:
     ) -> Iterable[Operation]:
         if self.machine.is_read(request.command):
             return [one.operation(request_id, request.command) for one in request.tries]
+        if request.command[0] == SCRIPT and held is None:
+            return []  # Only its link says what a script has done.
         good = [t for t in request.tries if isinstance(t.outcome, Chosen)]
         is_refused = all(isinstance(t.outcome, Refused) for t in request.tries)
         last = min(good, key=attrgetter("returned_at"), default=request.tries[-1])
         whole = replace(last, called_at=min(t.called_at for t in request.tries))
         tries = 1 if good or is_refused else 2
         link = None if held is None else held[0]
-        command = held[1] if held is not None and _withdraws(held[1]) else request.command
+        is_replaced = held is not None and (_withdraws(held[1]) or is_effects(held[1]))
+        command = held[1] if held is not None and is_replaced else request.command
         return [whole.operation(request_id, command, tries=tries, link=link)]
 
     def _request(self, line: Line) -> _Request:
@@ -203,7 +206,11 @@ def _held_by(links: Mapping[int, Link]) -> dict[RequestID, _Held]:
 def _one_by_one(operation: Operation) -> Iterable[tuple[Command, Result]]:
     """Yield the command of *operation* with its result, or each command of a pipeline."""
     commands, result = commands_of(operation.command), operation.result
-    if operation.command[0] in NAMES and isinstance(result, tuple):
+    if (
+        operation.command[0] in NAMES
+        and isinstance(result, tuple)
+        and not is_effects(operation.command)
+    ):
         return zip(commands, result, strict=False)
     return ((command, result) for command in commands)
 

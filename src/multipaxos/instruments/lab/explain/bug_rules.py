@@ -55,6 +55,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "retry-without-id": ("request", "answer"),
     "age-of-newest-try": ("request", "answer"),
     "newest-client-lost": ("request", "answer"),
+    "script-not-run-again": ("request", "answer"),
     "seconds-counted-twice": ("answer",),
     "mixed-snapshots": ("help", "caught-up"),
     "early-vote-counted": ("propose-early", "resolved-by-counting"),

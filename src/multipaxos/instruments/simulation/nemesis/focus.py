@@ -156,7 +156,13 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.HANDS_OVER),
         faults=(FaultKind.PAUSE, FaultKind.PAUSE, FaultKind.CRASH, FaultKind.PARTITION),
         outages=(0.2, 0.5, 0.8),
-        plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 20.0},
+        plan={
+            "state": "dictionary",
+            "inherited": False,
+            "seconds": 2.0,
+            "rate": 60.0,
+            "clients": 8,
+        },
     ),
     "collections": Focus(
         settings={"retransmit_seconds": 0.05, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},

@@ -1,5 +1,6 @@
 """The servers of a simulated cluster, as processes: they start, take events, stall, and end."""
 
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -46,6 +47,8 @@ class Processes(ClusterAssembly):
         """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
         super().__init__(*arguments, **options)
         self.expects_stray_chains = self.has_real_requests = self.gathers_requests = False
+        self.equip: Callable[[SimulatedRequests], object] = lambda _: None
+        """Gets the requests of each process before it starts, to add what a workload needs."""
         self.own_calls: dict[RequestID, ClientCall] = {}
         rate_error = self.settings.clock_rate_error
         audit = Audit(self.chains, self.servers, lambda: self.time.now, rate_error)
@@ -205,6 +208,7 @@ class Processes(ClusterAssembly):
         )
         if server.requests is not None:
             server.requests.driver = server.driver
+            self.equip(server.requests)
         if disk.cut or disk.fails:
             server.note_outboxes()
         together(calls_of("process_began", self.observers))(server)

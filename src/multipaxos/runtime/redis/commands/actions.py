@@ -19,7 +19,7 @@ from multipaxos.runtime.node.logins import ANYBODY, Login
 from multipaxos.runtime.node.rights import NO_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.resp import Encoding
-from multipaxos.runtime.redis.commands.script_messages import Call, Compile
+from multipaxos.runtime.redis.commands.script_tasks import Call, Compile
 
 
 class ConnectionState(NamedTuple):

@@ -43,7 +43,7 @@ from multipaxos.runtime.redis.commands.request_reader import (
     TooLargeError,
     limits_for,
 )
-from multipaxos.runtime.redis.commands.script_messages import Call
+from multipaxos.runtime.redis.commands.script_tasks import Call
 from multipaxos.runtime.redis.commands.transactions import AT_ONCE, queue
 
 _LATER = script_commands.COMMANDS | subscriptions.COMMANDS

@@ -34,7 +34,7 @@ from multipaxos.runtime.redis.commands.actions import (
     WatchKeys,
 )
 from multipaxos.runtime.redis.commands.command_table import require
-from multipaxos.runtime.redis.commands.script_messages import Call
+from multipaxos.runtime.redis.commands.script_tasks import Call
 
 OF_A_USER = "user:"
 """Begins the names under which the chain knows the clients of named users."""

@@ -22,6 +22,10 @@ ARGUMENT_BYTES_MAX = 1024 * 1024
 """The size limit of an argument, unless the limit for values is higher."""
 REQUEST_BYTES_MAX = 2 * ARGUMENT_BYTES_MAX
 """The size limit of a request; it leaves room to reject an oversized value with a clear error."""
+SCRIPT_ARGUMENTS_MAX = 128 * 1024
+"""The call of a script may have more: Dramatiq gives a worker's messages back in one ..."""
+SCRIPT_BYTES = 8 * 2**20
+"""... and such a call may be this much longer."""
 LINE_BYTES_MAX = 64 * 1024
 """The size limit of an inline command, including its line ending."""
 STRANGERS_ARGUMENTS_MAX = 10
@@ -39,6 +43,7 @@ _PIECE_BYTES = 4096
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
 """How many lines a request has, by its first one, unless an argument contains a line ending."""
 
+_SCRIPT_CALLS = (b"$4\r\nEVAL\r\n", b"$7\r\nEVALSHA\r\n")
 _ARRAY = ord("*")
 _TLS = 0x16
 """The first byte of a TLS handshake, and of no command. Without a reply the client would hang."""
@@ -104,6 +109,11 @@ class RequestReader:
     def __len__(self) -> int:
         """Return the number of unconsumed bytes."""
         return len(self._stream) - self._begin
+
+    @property
+    def is_in_long_call(self) -> bool:
+        """Whether the call of a script is arriving that may exceed the usual limits."""
+        return self._headers.is_long_call
 
     def feed(self, received: bytes) -> None:
         """Add the bytes that were *received*."""
@@ -207,20 +217,15 @@ class _Headers:
     arguments: int | None = None
     excess: str | None = None
     spans: list[tuple[int, int]] = field(default_factory=list)
+    is_long_call: bool = False
     _passed: int = 0
     _place: int = 0
     _forgotten: int = 0
 
     def follow(self, stream: bytearray, begin: int, limits: Limits) -> int | None:
         """Return the end of the request that starts at *begin*, or None while it is incomplete."""
-        if self.arguments is None:
-            header = _read_header(stream, begin, b"*")
-            if header is None:
-                return None
-            count, place = header
-            self.arguments = max(0, count)
-            self._place = place - begin
-            self._compare(count, "arguments", limits.arguments_max, limits)
+        if self.arguments is None and not self._begin(stream, begin, limits):
+            return None
         while begin + self._place <= len(stream):
             if self._passed == self.arguments:
                 return begin + self._place
@@ -234,12 +239,27 @@ class _Headers:
             # As in Redis, the two bytes that end an argument are not checked.
             self._place = place + length + len(b"\r\n") - begin
             self._passed += 1
-            self._compare(
-                self._forgotten + self._place, "bytes or more", limits.request_bytes_max, limits
-            )
+            bytes_max = limits.request_bytes_max + SCRIPT_BYTES * self.is_long_call
+            self._compare(self._forgotten + self._place, "bytes or more", bytes_max, limits)
             if self.excess is None:
                 self.spans.append((place - begin, place - begin + length))
         return None
+
+    def _begin(self, stream: bytearray, begin: int, limits: Limits) -> bool:
+        """Take the number of arguments; return false if more must arrive first."""
+        header = _read_header(stream, begin, b"*")
+        if header is None:
+            return False
+        count, place = header
+        if ARGUMENTS_MAX <= limits.arguments_max < count <= SCRIPT_ARGUMENTS_MAX:
+            name = bytes(stream[place : place + _HEADER_BYTES_MAX]).upper()
+            if len(name) < _HEADER_BYTES_MAX:
+                return False
+            self.is_long_call = name.startswith(_SCRIPT_CALLS)
+        self.arguments, self._place = max(0, count), place - begin
+        if not self.is_long_call:
+            self._compare(count, "arguments", limits.arguments_max, limits)
+        return True
 
     def forget(self, length: int) -> int:
         """Return how many of the *length* buffered bytes can be dropped, and rebase the offset."""

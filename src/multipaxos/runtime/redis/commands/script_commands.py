@@ -6,8 +6,8 @@ from multipaxos.runtime.node.rights import ADMIN, LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Evaluate, RefusedError
 from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
-from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX, Call, Compile
 from multipaxos.runtime.redis.commands.script_sources import digest_of, flags_of
+from multipaxos.runtime.redis.commands.script_tasks import Call, Compile
 
 COMMANDS = Table()
 COMMANDS.serves("SCRIPT EXISTS digest [digest ...]", needs=LOGIN)(ask)
@@ -62,5 +62,4 @@ def _load(request: Request) -> Action:
 
 @COMMANDS.serves("SCRIPT KILL", needs=LOGIN)
 def _kill(_: Request) -> Action:
-    text = f"NOTBUSY No script blocks this server, and each is stopped after {SECONDS_MAX} seconds."
-    return resp.error(text)
+    return resp.error("NOTBUSY No script blocks this server, and each is stopped at its limits.")

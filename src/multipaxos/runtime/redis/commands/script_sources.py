@@ -1,10 +1,12 @@
 """The sources of scripts: their digests, their flags, and the cache that EVALSHA looks in."""
 
 from collections import OrderedDict
+from collections.abc import Sequence
 from hashlib import sha1
 
 from multipaxos.runtime.redis.commands.actions import RefusedError
 from multipaxos.runtime.redis.commands.command_table import shown
+from multipaxos.runtime.redis.commands.script_tasks import Apply, Task
 
 CACHED_BYTES_MAX = 16 * 2**20
 """The limit on the cache. Beyond it, the script that was unused for longest is dropped."""
@@ -81,6 +83,18 @@ class SourceCache:
         while self._bytes > CACHED_BYTES_MAX:
             _, dropped = self._sources.popitem(last=False)
             self._bytes -= OVERHEAD_BYTES + len(dropped)
+
+    def sources_of(self, task: Task) -> dict[str, bytes]:
+        """Return the scripts of *task* that it has brought, or that are known."""
+        known = {digest: self.get(digest) for digest in task.digests()}
+        return {digest: one for digest, one in known.items() if one is not None} | task.sources
+
+    def remember(self, task: Task, replies: Sequence[bytes] | None) -> None:
+        """Add the scripts that *task* has brought, unless its *replies* show an invalid one."""
+        for step, reply in zip(task.steps, replies or (), strict=False) if task.sources else ():
+            is_brought = not isinstance(step, Apply) and step.digest in task.sources
+            if is_brought and not reply.startswith(f"-{NOT_COMPILED}".encode()):
+                self.add(step.digest, task.sources[step.digest])  # type: ignore[union-attr]
 
     def clear(self) -> None:
         """Forget all scripts."""

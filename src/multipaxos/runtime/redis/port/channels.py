@@ -10,7 +10,7 @@ Where a message would be missing, its connection ends.
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain
 from operator import attrgetter
 from typing import TypeAlias
 
@@ -59,8 +59,6 @@ SUBSCRIPTION_WORK = 1000
 STEP_WORK = 2_000_000
 NAMES_TOGETHER = 1000
 """So much work is one step, and so many changes of subscriptions."""
-SCRIPT_STEPS = 25
-"""A script cannot pause, so its PUBLISH counts only the subscriptions found in so many steps."""
 
 Audience: TypeAlias = dict["Subscriber", None]
 Subscription: TypeAlias = tuple["Subscriber", str | None]
@@ -144,10 +142,6 @@ class Channels:
                 work += SUBSCRIPTION_WORK * len(audience)
                 found += [(one, pattern) for one in audience if one.may_read(channel)]
         yield found
-
-    def receivers(self, channel: str) -> int:
-        """Return how many subscriptions cover *channel*, as far as a script can wait for that."""
-        return sum(map(len, islice(self.covering(channel), SCRIPT_STEPS)))
 
     def interrupt(self, why: str) -> None:
         """Disconnect all who may miss a published message, once they have the earlier ones."""

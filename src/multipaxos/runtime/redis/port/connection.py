@@ -349,7 +349,7 @@ class ClientConnection(Protocol):
         # the buffer holds more than the largest allowed request.
         # A waiter is always read, or it could leave unnoticed; the budget bounds its buffer.
         is_long = len(self.intake) > self.intake.bytes_max and self._dispatcher.waiter is None
-        is_full = self.output.is_full or is_long
+        is_full = self.output.is_full or (is_long and not self.intake.is_in_long_call)
         if is_full != self._input_is_stopped:
             self._input_is_stopped = is_full
             if is_full:

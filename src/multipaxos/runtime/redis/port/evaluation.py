@@ -1,23 +1,31 @@
 """Hands a client's scripts to :mod:`multipaxos.runtime.redis.scripting`, and replies to them."""
 
 from collections.abc import Sequence
+from itertools import islice
 
 from multipaxos.chain.links import Chosen, Outcome, Unknown
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.register import with_key
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Evaluate, Propose
-from multipaxos.runtime.redis.commands.script_messages import Apply, Call, Compile, Task
+from multipaxos.runtime.redis.commands.script_tasks import Apply, Call, Compile, Task
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
+from multipaxos.runtime.redis.port.channels import Channels
 from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.replies import not_done
-from multipaxos.runtime.redis.scripting.lane import Job
+from multipaxos.runtime.redis.scripting.jobs import Job
 from multipaxos.runtime.redis.scripting.scripts import announcement
 
+SUBSCRIPTIONS_MAX = 100
+"""A task knows of so many channels and patterns, beside the channels that it is given."""
 
-def job_of(actions: Sequence[Evaluate | Propose], session: ConnectionState) -> Job:
+
+def job_of(
+    actions: Sequence[Evaluate | Propose], session: ConnectionState, channels: Channels
+) -> Job:
     """Return the job that performs *actions* atomically, unless a watched key has changed."""
     task = Task([], list((session.watched or {}).values()), session.encoding.version)
     task.rights = None if session.login.rights is ALL_RIGHTS else session.login.rights
@@ -31,10 +39,23 @@ def job_of(actions: Sequence[Evaluate | Propose], session: ConnectionState) -> J
         task.steps.append(step)
         job.size += action.size
         if source is not None:
-            job.sources[step.digest] = source
-        if isinstance(step, Call):
-            job.keys += map(text_of, step.arguments[: step.key_count])
+            task.sources[step.digest] = source
+    if channels:
+        _count_subscribers(task, channels)
     return job
+
+
+def _count_subscribers(task: Task, channels: Channels) -> None:
+    """Tell *task* of this server's subscribers: another server may run its PUBLISH."""
+    by_channel, names = channels.by_channel, [*islice(channels.by_channel, SUBSCRIPTIONS_MAX)]
+    for step in task.steps if len(by_channel) > len(names) else ():
+        if isinstance(step, Apply):
+            names += step.command
+        elif isinstance(step, Call):
+            names += (text_of(one) for one in step.arguments if len(one) <= KEY_CHARACTERS_MAX)
+    task.channels = {name: len(by_channel[name]) for name in names if name in by_channel}
+    patterns = islice(channels.by_pattern.items(), SUBSCRIPTIONS_MAX)
+    task.patterns = {pattern: len(subscribers) for pattern, subscribers in patterns}
 
 
 def error_of(outcome: Outcome) -> resp.Reply | None:
@@ -47,8 +68,7 @@ def error_of(outcome: Outcome) -> resp.Reply | None:
 def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
     """Run the pipelined *scripts* as one job, which shares a link, and reply to each."""
     intake = proposals.intake
-    job = job_of(scripts, intake.session)
-    job.may_be_slow = len(scripts) == 1
+    job = job_of(scripts, intake.session, proposals.port.channels)
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         error = error_of(outcome)
@@ -63,7 +83,7 @@ def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
             intake.put_back(scripts)
         elif isinstance(scripts[0].step, Compile) and not job.replies[0].startswith(b"-"):
             # Whatever becomes of the announcement, this server has the script.
-            (source,), (digest,) = job.sources.values(), job.replies
+            (source,), (digest,) = job.task.sources.values(), job.replies
             proposals.submit(announcement(source), lambda _: digest)
         else:
             return b"".join(job.replies)

@@ -149,8 +149,9 @@ def execute(proposals: Proposals) -> None:
 def _execute_scripts(
     proposals: Proposals, actions: Sequence[Action], session: ConnectionState
 ) -> None:
-    """Have a transaction that holds scripts run by their worker, with its other commands."""
-    job = job_of([each for each in actions if isinstance(each, Propose | Evaluate)], session)
+    """Have a transaction that holds scripts run as one task, with its other commands."""
+    steps = [each for each in actions if isinstance(each, Propose | Evaluate)]
+    job = job_of(steps, session, proposals.port.channels)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         error = error_of(outcome)
@@ -191,6 +192,6 @@ def _replies(port: PortContext, session: ConnectionState, next_reply: NextReply)
 
 
 def _pieces_of(action: Propose | Evaluate, result: Result) -> resp.Pieces:
-    assert isinstance(action, Propose), "a transaction with scripts is run by their worker"
+    assert isinstance(action, Propose), "a transaction with scripts is run as a task"
     assert action.encoding is not None, "only requests without an id are queued"
     return action.encoding.pieces(result)

@@ -20,7 +20,7 @@ from multipaxos.runtime.redis.commands.own_commands import within_bounds
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.recorder import ACTS, MAY_ACT
 from multipaxos.runtime.redis.port.replies import not_done
-from multipaxos.runtime.redis.scripting.lane import Job
+from multipaxos.runtime.redis.scripting.jobs import Job
 
 ReplyTo: TypeAlias = Callable[[Outcome], resp.Reply | resp.Pieces]
 """Builds the reply to a request from its outcome."""
@@ -87,7 +87,6 @@ class Proposals:
         session, recorder = self.intake.session, self.port.recorder
         job.task.is_audited = recorder.is_auditing
         job.on_writes = partial(recorder.script_wrote, session)
-        job.receivers = self.port.channels.receivers
         self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
 
     def fail(self, reason: str) -> None:

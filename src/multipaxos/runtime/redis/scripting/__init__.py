@@ -1,11 +1,10 @@
 """
 Lua scripts, as in Redis' EVAL. Their effects are replicated, never the scripts themselves.
 
-The server that is asked runs a script in a worker process, on its own copy of the state. It then
-proposes the script's writes, on condition that what the script read is unchanged. If the condition
-fails, the script runs again. So Lua is no part of the state machine.
+A script is a request like any other until a server proposes it. That server runs it, and puts its
+writes and its reply into the link (``chain/evaluation.py``). So the state machine has no Lua.
 
-In the server, read ``scripts.py``, ``lane.py`` and ``turns.py``; ``process.py`` talks to the worker
-in the terms of ``commands/script_messages.py``. In the worker, read ``__main__.py``, ``worker.py``
-and ``machines/workspace.py``; ``sandbox.py`` and the Lua files are all that a script can see.
+At the server that is asked, read ``scripts.py``. At the one that proposes, read ``runner.py``,
+``threads.py``, ``executor.py`` and ``machines/workspace.py``. ``sandbox.py`` and the Lua files are
+all that a script can see. ``older_chains.py`` serves only until a cluster is upgraded.
 """

@@ -2,7 +2,7 @@
 --
 -- Settings are kept in `running.json`, so they end with the script that made them.
 
-local parse, null, running = ...
+local parse, null, running, real = ...
 
 local DEFAULTS = {
   decode_max_depth = 1000,
@@ -57,6 +57,7 @@ local function array_length(value)
 end
 
 local function encode(value, depth)
+  value = real(value)
   local kind = type(value)
   if value == nil or value == null then
     return "null"

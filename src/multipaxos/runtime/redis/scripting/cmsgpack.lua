@@ -1,6 +1,6 @@
 -- Makes the library cmsgpack. Python packs and unpacks fractions, and negative or huge numbers.
 
-local pack_number, unpack_number = ...
+local pack_number, unpack_number, real = ...
 
 local DEPTH_MAX = 16
 local NIL, FALSE, TRUE = 0xc0, 0xc2, 0xc3
@@ -39,6 +39,7 @@ local function header(kind, count)
 end
 
 local function pack(value, depth)
+  value = real(value)
   local kind = type(value)
   if kind == "string" then
     return header(STRING, #value) .. value

@@ -5,10 +5,10 @@
 local DEPTH_MAX = 100
 local INTEGER_LIMIT = 2 ^ 63
 
-local concat, format = table.concat, string.format
+local concat, format, gsub = table.concat, string.format, string.gsub
 
 local function one_line(text)
-  return (text:gsub("[\r\n]", " "))
+  return (gsub(text, "[\r\n]", " "))
 end
 
 local function bulk(text)
@@ -23,26 +23,13 @@ local function integer(number)
   return format(":%.0f\r\n", math.modf(number) + 0)
 end
 
-local function double(number)
-  if number ~= number then
-    return "nan"
-  end
-  for digits = 15, 16 do
-    local text = format("%." .. digits .. "g", number)
-    if tonumber(text) == number then
-      return text
-    end
-  end
-  return format("%.17g", number)
-end
-
 local function field(value, name, kind)
   local found = rawget(value, name)
   return type(found) == kind and found
 end
 
 -- Encodes a table that stands for a single value; returns nil for any other.
-local function special(value, is_resp3)
+local function special(value, is_resp3, double)
   local text = field(value, "err", "string")
   if text then
     return "-" .. one_line(text) .. "\r\n"
@@ -89,11 +76,10 @@ local function aggregate(value, is_resp3)
   return "*" .. #items, items
 end
 
-local function encode(value, is_resp3, has_booleans, depth)
+-- Encodes a value that is neither a string nor an aggregate; returns nil for an aggregate.
+local function single(value, is_resp3, has_booleans, double, depth)
   local kind = type(value)
-  if kind == "string" then
-    return bulk(value)
-  elseif kind == "number" then
+  if kind == "number" then
     return integer(value)
   elseif kind == "boolean" and has_booleans then
     return is_resp3 and (value and "#t\r\n" or "#f\r\n") or (value and ":1\r\n" or ":0\r\n")
@@ -101,20 +87,31 @@ local function encode(value, is_resp3, has_booleans, depth)
     return ":1\r\n"
   elseif kind ~= "table" then
     return is_resp3 and "_\r\n" or "$-1\r\n"
-  elseif depth > DEPTH_MAX then
-    return "-ERR reached lua stack limit\r\n"
   end
-  local single = special(value, is_resp3)
-  if single then
-    return single
-  end
-  local header, items = aggregate(value, is_resp3)
-  for place = 1, #items do
-    items[place] = encode(items[place], is_resp3, has_booleans, depth + 1)
-  end
-  return header .. "\r\n" .. concat(items)
+  return depth > DEPTH_MAX and "-ERR reached lua stack limit\r\n" or special(value, is_resp3, double)
 end
 
-return function(result, client_resp, script_resp)
-  return encode(result, client_resp == 3, script_resp == 3, 1)
+-- `double` spells a number as a score is spelt. Strings are copied only once, at the end.
+return function(result, client_resp, script_resp, double, arrays)
+  local is_resp3, has_booleans, pieces = client_resp == 3, script_resp == 3, {}
+  local function add(value, depth)
+    local count = #pieces
+    if type(value) == "string" then
+      pieces[count + 1] = format("$%d\r\n", #value)
+      pieces[count + 2] = value
+      pieces[count + 3] = "\r\n"
+      return
+    end
+    pieces[count + 1] = arrays.encoded(value)
+      or single(arrays.real(value), is_resp3, has_booleans, double, depth)
+    if not pieces[count + 1] then
+      local header, items = aggregate(arrays.real(value), is_resp3)
+      pieces[count + 1] = header .. "\r\n"
+      for place = 1, #items do
+        add(items[place], depth + 1)
+      end
+    end
+  end
+  add(result, 1)
+  return concat(pieces)
 end

@@ -3,13 +3,11 @@
 -- Scripts share this environment, so none of its tables can be changed. The functions of `host`
 -- are Python's: they stay in upvalues, which no script can reach without the debug library.
 
-local host, make_cjson, make_cmsgpack, encode_reply = ...
+local host, make_cjson, make_cmsgpack, encode_reply, limits, make_arrays = ...
+local checked, survived = limits.checked, limits.survived
 
-local NO_MEMORY = "not enough memory"
 local READ_ONLY = "Attempt to modify a readonly table"
-local INDEX_LIMIT = 2 ^ 30
 local STACKED_WORDS_MAX = 1000
-local GARBAGE_KILOBYTES_MAX = 16 * 1024
 
 -- The script that is running: its digest, the protocol that it chose, and its settings for cjson.
 local running = {}
@@ -44,36 +42,18 @@ end
 
 ----------------------------------------------------------------------------------- calls to Python
 
-local host_stop = host.stop
-
--- Passes on what a protected call has returned. But no script may catch a lack of memory or an
--- exception of Python: it is stopped, and nothing is written. That cannot wait until Lua returns.
--- If Lua has jumped out of Python's code, which holds the global lock, that would deadlock.
-local function survived(is_ok, ...)
-  local fault = ...
-  if not is_ok and (fault == NO_MEMORY or (type(fault) == "userdata" and fault ~= host.null)) then
-    pcall(host_stop, fault)
-    error(NO_MEMORY, 0)
-  end
-  return is_ok, ...
-end
-
-local function checked(is_ok, ...)
-  if not is_ok then
-    error(select(2, survived(is_ok, ...)), 0)
-  end
-  return ...
-end
-
+-- Its arguments must be strings or numbers: Python would need Lua's memory to take anything else.
 local function hosted(name)
   local python_function = host[name]
   return function(...)
-    return checked(pcall(python_function, ...))
+    return checked(python_function(...))
   end
 end
 
+local arrays = make_arrays(hosted)
+local host_double = hosted("double")
 local host_call, host_sha1, host_bits = hosted("call"), hosted("sha1"), hosted("bits")
-local host_call_with_table = hosted("call_with_table")
+local host_call_with_table, host_fault_of = hosted("call_with_table"), hosted("fault_of")
 
 ------------------------------------------------------------------------------------ the library redis
 
@@ -93,13 +73,25 @@ local redis = {
   REDIS_VERSION_NUM = host.version_number,
 }
 
+local function as_reply(value, is_error, count, is_needed)
+  value = count and arrays.new(value, count) or value
+  return is_needed and arrays.real(value) or value, is_error
+end
+
 -- Many words travel in a table: a call to Python needs some of the stack that they may fill.
 local function call(...)
-  local count = select("#", ...)
-  if count > STACKED_WORDS_MAX then
-    return host_call_with_table(running.resp, count, { ... })
+  local words, count = { ... }, select("#", ...)
+  for place = 1, count do
+    local kind = type(words[place])
+    if kind ~= "string" and kind ~= "number" then
+      return { err = "ERR Lua redis lib command arguments must be strings or integers" }, true
+    end
   end
-  return host_call(running.resp, ...)
+  if count > STACKED_WORDS_MAX then
+    host.lift()
+    return as_reply(host_call_with_table(running.resp, count, words))
+  end
+  return as_reply(host_call(running.resp, ...))
 end
 
 function redis.call(...)
@@ -174,7 +166,7 @@ local globals = setmetatable({}, {
 local environment = read_only(globals)
 
 for name in ([[
-  _VERSION assert error getmetatable ipairs next pairs rawequal rawget select tonumber tostring type
+  _VERSION assert error getmetatable next pairs rawequal rawget select tonumber tostring
 ]]):gmatch("%S+") do
   globals[name] = _G[name]
 end
@@ -185,6 +177,8 @@ local function load_text(source, name)
     return nil, "bytecode cannot be loaded"
   end
   local loaded, fault = survived(loadstring(source, name))
+  fault = fault or source:find("...", 1, true) and host_fault_of(string.dump(loaded))
+  loaded = not fault and loaded or nil
   return loaded and setfenv(loaded, environment), fault
 end
 
@@ -205,35 +199,6 @@ function globals.pcall(...)
   return with_plain_error(survived(pcall(...)))
 end
 
-function globals.xpcall(...)
-  return survived(xpcall(...))
-end
-
-local coroutine_library = setmetatable({}, { __index = coroutine })
-
-function coroutine_library.resume(...)
-  return survived(coroutine.resume(...))
-end
-
-function coroutine_library.wrap(body)
-  local thread = coroutine.create(body)
-  return function(...)
-    return checked(coroutine.resume(thread, ...))
-  end
-end
-
--- Lua's own function overflows with indices near the ends of a C integer's range.
-function globals.unpack(list, first, last)
-  if not (first or last) then
-    return unpack(list)
-  end
-  first, last = tonumber(first or 1), tonumber(last or #list)
-  if not (math.abs(first) < INDEX_LIMIT and math.abs(last) < INDEX_LIMIT) then
-    error("too many results to unpack", 2)
-  end
-  return unpack(list, first, last)
-end
-
 function globals.collectgarbage(option)
   -- The other options would change the collector for all later scripts.
   if option == nil or option == "collect" or option == "count" or option == "step" then
@@ -245,12 +210,18 @@ end
 local table_library = setmetatable({ insert = guarded(table.insert) }, { __index = table })
 
 globals._G = environment
+globals.unpack, globals.xpcall = limits.unpack, limits.xpcall
 globals.rawset = guarded(rawset)
 globals.setmetatable = guarded(setmetatable)
+globals.ipairs, globals.type = arrays.ipairs, arrays.type
+arrays.adapt(globals, "getmetatable next pairs rawget rawset setmetatable unpack")
+arrays.adapt(table_library, "concat foreach foreachi getn insert maxn remove sort")
 globals.bit = read_only(bit)
-globals.cjson = read_only(make_cjson(hosted("parse_json"), host.null, running))
-globals.cmsgpack = read_only(make_cmsgpack(hosted("pack_number"), hosted("unpack_number")))
-globals.coroutine = read_only(coroutine_library)
+globals.cjson = read_only(make_cjson(hosted("parse_json"), host.null, running, arrays.real))
+globals.cmsgpack = read_only(
+  make_cmsgpack(hosted("pack_number"), hosted("unpack_number"), arrays.real)
+)
+globals.coroutine = read_only(coroutine)
 globals.math = read_only(math)
 globals.redis = read_only(redis)
 globals.string = read_only(string)
@@ -261,11 +232,14 @@ math.randomseed(host.seed)
 ------------------------------------------------------------------------------------ running a script
 
 local function compile(source)
-  return load_text(source, "@user_script")
+  local script, fault
+  limits.call(function() script, fault = load_text(source, "@user_script") end, type)
+  return script, fault
 end
 
 -- Turns an error into a reply that names the script, and the line unless a tail call has lost it.
 local function describe(fault)
+  limits.notice(fault)
   local text = type(fault) == "table" and rawget(fault, "err")
   if type(text) ~= "string" then
     local is_text = type(fault) ~= "table"
@@ -282,24 +256,23 @@ local function describe(fault)
   return { err = ("%s script: %s, on @user_script%s."):format(text, running.digest, line) }
 end
 
--- Returns the script's reply in the client's version of the protocol; nil if memory ran out.
-local function run(script, digest, keys, arguments, client_resp)
+-- Returns the script's reply in the client's version of the protocol, unless it was stopped.
+local function run(script, digest, keys, arguments, count, client_resp)
   running.digest, running.resp, running.json = digest, 2, nil
-  globals.KEYS, globals.ARGV = keys, arguments
-  local is_ok, result = xpcall(script, describe)
+  local function begin()
+    globals.KEYS, globals.ARGV = keys, as_reply(arguments, false, count, true)
+    return script()
+  end
+  local is_ok, result = limits.call(begin, describe)
   globals.KEYS, globals.ARGV = nil, nil
-  if not is_ok and result == NO_MEMORY then
-    return nil
-  elseif not is_ok and type(result) == "string" then
+  if not is_ok and type(result) == "string" then
     -- The handler has failed too.
     result = describe(result)
   end
-  local reply = encode_reply(result, client_resp, running.resp)
-  if collectgarbage("count") > GARBAGE_KILOBYTES_MAX then
-    result = nil
-    collectgarbage()
+  local function encode()
+    return encode_reply(result, client_resp, running.resp, host_double, arrays)
   end
-  return reply
+  return select(2, limits.call(encode, type))
 end
 
 return compile, run

@@ -3,81 +3,130 @@
 import json
 import secrets
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from importlib.resources import files
 from itertools import cycle
+from math import isnan
 from struct import Struct
-from typing import Any, NoReturn, TypeAlias
+from typing import Any, NoReturn, Protocol
 
-from lupa.lua51 import LuaMemoryError, LuaRuntime
+from lupa.lua51 import LuaRuntime
 from msgspec import msgpack
 
+from multipaxos.machines.commands.numbers import text_of_double
 from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION
-from multipaxos.runtime.redis.commands.script_messages import MEMORY_BYTES_MAX, Stop
 from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, digest_of
-from multipaxos.runtime.redis.scripting import bits
+from multipaxos.runtime.redis.commands.script_tasks import DATA_BYTES_MAX, MEMORY_BYTES_MAX, Stop
+from multipaxos.runtime.redis.scripting import bits, bytecode
 
 COMPILED_BYTES_MAX = 2**20
 """The compiled scripts are dropped when their sources are longer than this in total."""
+GARBAGE_BYTES_MAX = 16 * 2**20
+"""If Lua holds more after a script, its garbage is collected."""
+ITEMS_TOGETHER = 1000
+"""A longer array stays in Python, or passes in parts of this length: see ``arrays.lua``."""
+ITEM_BYTES = 64
+"""About how much memory an item takes beside its characters."""
+JSON_ITEMS_MAX = 2**20
+"""The limit for ``cjson.decode``. No other thread can run while Python parses."""
 
 _SINGLE = Struct(">f")
+_NO_COMMAND = Failure("ERR Please specify at least one argument for this redis lib call")
 _LUA = {
     name: files(__package__).joinpath(f"{name}.lua").read_bytes()
-    for name in ("sandbox", "cjson", "cmsgpack", "replies")
+    for name in ("sandbox", "cjson", "cmsgpack", "replies", "limits", "patterns", "arrays")
 }
 
-Perform: TypeAlias = Callable[[list[bytes]], tuple[Result, Shape]]
-"""Performs the command that a script calls, given as its words; returns its reply's shape too."""
+
+class StoppedError(Exception):
+    """Ends a script for a *reason*, which it cannot catch."""
+
+    def __init__(self, reason: Stop) -> None:
+        """Keep the *reason*."""
+        self.reason = reason
+
+
+@dataclass(slots=True)
+class _Array:
+    """Hides *items* from lupa, which would unpack them."""
+
+    items: Sequence[Any]
+
+
+class Host(Protocol):
+    """What a sandbox works for."""
+
+    def perform(self, words: list[bytes]) -> tuple[Result, Shape]:
+        """Perform the command that a script calls; return its result and the shape of its reply."""
+
+    def stop(self, reason: Stop) -> None:
+        """Note that the script must stop."""
+
+    def must_stop(self) -> bool:
+        """Tell whether it must. A script asks after each call, and every few microseconds."""
 
 
 class Sandbox:
     """
-    Compiles and runs scripts. Raises MemoryError if one needs too much.
+    Compiles and runs scripts. ``limits.lua`` tells how they are stopped.
 
-    State: the *compiled* scripts by digest, and the length of their sources.
+    State: the *compiled* scripts by digest, and the length of their sources; and the size of the
+    long arrays that the current script has got.
     """
 
-    def __init__(self, perform: Perform, stop: Callable[[Stop], None]) -> None:
-        """
-        Start an interpreter whose ``redis.call`` is served by *perform*.
-
-        *stop* must end the process. It gets the faults that no script may catch.
-        """
-        self._perform = perform
+    def __init__(self, host: Host) -> None:
+        """Start an interpreter whose ``redis.call`` is served by *host*."""
+        self._host = host
         self._compiled: dict[str, Any] = {}
-        self._compiled_bytes = 0
+        self._compiled_bytes = self._array_bytes = 0
         self._lua = lua = LuaRuntime(
             encoding=None,
             register_eval=False,
             register_builtins=False,
             unpack_returned_tuples=True,
             attribute_filter=_refuse_attribute,
-            max_memory=MEMORY_BYTES_MAX,
+            max_memory=0,
         )
         self._null = lua.eval(b"newproxy()")
-        host = {
+        self._collect = lua.eval(b"collectgarbage")
+        functions: dict[bytes, Callable[..., object]] = {
             b"call": self._call,
             b"call_with_table": self._call_with_table,
-            b"stop": lambda fault: stop(reason_for(fault)),
+            b"lift": lambda: None,
+            b"lacks_memory": partial(host.stop, Stop.MEMORY),
+            b"fault_of": lambda dump: None if bytecode.is_safe(dump) else bytecode.FAULT,
+            b"get_item": lambda array, place: bytes_of(array.items[int(place)]),
+            b"get_some": self._get_some,
+            b"encode_items": _encode_items,
             b"sha1": lambda text: digest_of(text).encode(),
             b"bits": bits.operate,
+            b"double": _spelled,
             b"parse_json": self._parse_json,
             b"pack_number": _pack_number,
             b"unpack_number": lambda packed: float(msgpack.decode(packed)),
+        }
+        names = {name: self._guarded(function) for name, function in functions.items()} | {
+            b"must_stop": self._must_stop,
+            b"memory_bytes": MEMORY_BYTES_MAX,
             b"null": self._null,
             b"seed": secrets.randbits(31),
             b"version": REDIS_VERSION.encode(),
             b"version_number": int.from_bytes(map(int, REDIS_VERSION.split("."))),
         }
-        sandbox, cjson, cmsgpack, replies = (
+        sandbox, cjson, cmsgpack, replies, limits, patterns, arrays = (
             lua.compile(code, name=f"={name}") for name, code in _LUA.items()
         )
-        self._compile, self._run = sandbox(lua.table_from(host), cjson, cmsgpack, replies())
+        given, encode_reply = lua.table_from(names), replies()
+        limited = limits(given, patterns())
+        self._compile, self._run = sandbox(given, cjson, cmsgpack, encode_reply, limited, arrays)
 
     def compile(self, digest: str, source: bytes) -> str | None:
         """Compile *source*, unless that was done before; return the error if it is invalid."""
@@ -88,7 +137,7 @@ class Sandbox:
         # A first line that begins with "#!" becomes a comment, which keeps the line numbers.
         script, fault = self._compile(b"--" + source if source.startswith(b"#!") else source)
         if script is None:
-            text = fault.decode(errors="backslashreplace")
+            text = (fault or b"").decode(errors="backslashreplace")
             return f"{NOT_COMPILED} (new function): {text}"
         self._compiled[digest] = script
         self._compiled_bytes += len(source)
@@ -96,34 +145,55 @@ class Sandbox:
 
     def run(self, digest: str, keys: list[bytes], arguments: list[bytes], version: int) -> bytes:
         """Run the script that was just compiled, and return its reply in that *version* of RESP."""
-        table = self._lua.table
-        reply: bytes | None = self._run(
-            self._compiled[digest], digest.encode(), table(*keys), table(*arguments), version
-        )
-        if reply is None:
-            raise LuaMemoryError
+        script, table = self._compiled[digest], self._lua.table_from
+        is_long, self._array_bytes = len(arguments) > ITEMS_TOGETHER, 0
+        given = (_Array(arguments), len(arguments)) if is_long else (table(arguments), None)
+        reply: bytes = self._run(script, digest.encode(), table(keys), *given, version)
+        if is_long or self._array_bytes or self._lua.get_memory_used() > GARBAGE_BYTES_MAX:
+            self._collect()
         return reply
 
     # -- what scripts call -------------------------------------------------------------------------
 
-    def _call(self, version: int, *arguments: object) -> tuple[Any, bool]:
-        """Return a command's result as a Lua value, and whether it is an error."""
-        result: Result
-        shape = PLAIN
-        words = [each if type(each) is bytes else _word_of(each) for each in arguments]
-        if not words:
-            result = Failure("ERR Please specify at least one argument for this redis lib call")
-        elif None in words:
-            result = Failure("ERR Lua redis lib command arguments must be strings or integers")
-        else:
-            result, shape = self._perform(words)  # type: ignore[arg-type]
-        if version < resp.NEWER_VERSION:
-            value = self._value_of(result, shape if shape is STATUS else PLAIN, null=False)
-        else:
-            value = self._value_of(result, shape, null=None)
-        return value, isinstance(result, Failure)
+    def _guarded(self, function: Callable[..., object]) -> Callable[..., object]:
+        """Return *function* such that neither Python nor Lua raises an error through the other."""
+        set_max_memory = self._lua.set_max_memory
 
-    def _call_with_table(self, version: int, count: int, words: Any) -> tuple[Any, bool]:
+        def guarded(*arguments: object) -> object:
+            set_max_memory(0)
+            try:
+                return function(*arguments)
+            except Exception as error:  # noqa: BLE001 - the script's client is told
+                self._host.stop(reason_for(error))
+                return None
+
+        return guarded
+
+    def _must_stop(self) -> bool:
+        self._lua.set_max_memory(MEMORY_BYTES_MAX)
+        return self._host.must_stop()
+
+    def _call(self, version: int, *arguments: Any) -> tuple[Any, ...]:
+        """Return a command's result as the arguments of ``as_reply`` in ``sandbox.lua``."""
+        words = [each if type(each) is bytes else _word_of(each) for each in arguments]
+        result, shape = self._host.perform(words) if words else (_NO_COMMAND, PLAIN)
+        if type(result) is int:
+            return float(result), False
+        is_older = version < resp.NEWER_VERSION
+        shape = PLAIN if is_older and shape is not STATUS else shape
+        if shape is PLAIN and type(result) is tuple and _is_long(result):
+            # Lua's limit on memory does not cover what stays in Python.
+            self._array_bytes += characters_of(result) + ITEM_BYTES * len(result)
+            return _Array(result), False, len(result), self._array_bytes > 2 * DATA_BYTES_MAX
+        return self._value_of(result, shape, null=False if is_older else None), type(
+            result
+        ) is Failure
+
+    def _get_some(self, array: _Array, begin: int) -> Any:
+        some = array.items[int(begin) : int(begin) + ITEMS_TOGETHER]
+        return self._lua.table_from([one if type(one) is bytes else bytes_of(one) for one in some])
+
+    def _call_with_table(self, version: int, count: int, words: Any) -> tuple[Any, ...]:
         return self._call(version, *(words[place] for place in range(1, count + 1)))
 
     def _value_of(self, result: Result, shape: Shape, *, null: bool | None) -> Any:
@@ -154,6 +224,8 @@ class Sandbox:
 
     def _parse_json(self, text: bytes, depth_max: int) -> tuple[Any, bytes | None]:
         """Return the Lua value that *text* stands for, or else an error."""
+        if len(text) > JSON_ITEMS_MAX and sum(map(text.count, b",[{")) > JSON_ITEMS_MAX:
+            return None, b"Found too many items"
         try:
             parsed = json.loads(
                 text.decode(errors="surrogateescape"), parse_int=float, strict=False
@@ -177,12 +249,24 @@ class Sandbox:
         return table
 
 
-def reason_for(fault: Exception | bytes) -> Stop:
-    """Return why *fault* stops a script, and log it if it is ours. Lua's lack of memory is text."""
-    if isinstance(fault, MemoryError | bytes):
-        return Stop.MEMORY
-    traceback.print_exception(fault)
+def reason_for(error: Exception) -> Stop:
+    """Return why *error* stops a script, and log it if it is a fault of ours."""
+    if isinstance(error, StoppedError | MemoryError):
+        return error.reason if isinstance(error, StoppedError) else Stop.MEMORY
+    traceback.print_exception(error)
     return Stop.FAULT
+
+
+def _is_long(result: tuple[Result, ...]) -> bool:
+    return len(result) > ITEMS_TOGETHER and {*map(type, result)} == {str}
+
+
+def _encode_items(array: _Array) -> bytes:
+    return b"".join(resp.Encoding().pieces(tuple(array.items)))
+
+
+def _spelled(number: float) -> bytes:
+    return b"nan" if isnan(number) else text_of_double(float(number)).encode()
 
 
 def _field_of(result: bool | str | Failure, shape: Shape) -> dict[bytes, bytes | float]:  # noqa: FBT001
@@ -194,11 +278,9 @@ def _field_of(result: bool | str | Failure, shape: Shape) -> dict[bytes, bytes |
     return {b"ok": result.encode() if isinstance(result, str) else b"OK"}
 
 
-def _word_of(argument: object) -> bytes | None:
-    """Return a number as a command's argument; None for anything else."""
-    if type(argument) is int:
-        return b"%d" % argument
-    return repr(argument).replace("e-0", "e-").encode() if type(argument) is float else None
+def _word_of(number: float) -> bytes:
+    """Return *number* as a command's argument."""
+    return b"%d" % number if type(number) is int else repr(number).replace("e-0", "e-").encode()
 
 
 def _pack_number(number: float) -> bytes:

@@ -1,33 +1,37 @@
-"""A server's scripts: the cache, and the two lanes in which they run."""
+"""The scripts of a server's clients, on their way to the chain and back."""
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
-from typing import Any
 
-from typing_extensions import override
-
-from multipaxos.chain.links import Outcome, Update
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Update
+from multipaxos.machines.pipelines import is_effects, knows_effects, knows_transactions
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of
+from multipaxos.runtime.node.coalescing import next_request_id
+from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.redis.commands.script_messages import DATA_BYTES_MAX, Stop
 from multipaxos.runtime.redis.commands.script_sources import SourceCache, digest_of
-from multipaxos.runtime.redis.scripting.lane import (
-    JOBS_TOGETHER,
-    STOPPED,
-    Attempt,
-    Job,
-    Lane,
-    StartWorker,
+from multipaxos.runtime.redis.commands.script_tasks import (
+    DATA_BYTES_MAX,
+    UNKNOWN_DIGEST,
+    Apply,
+    Report,
+    Stop,
+    request_for,
 )
+from multipaxos.runtime.redis.scripting.jobs import Job
 from multipaxos.runtime.redis.scripting.notes import note, text_of_note
-from multipaxos.runtime.redis.scripting.process import WorkerProcess
-from multipaxos.runtime.redis.scripting.turns import Keys, Turns, keys_of
+from multipaxos.runtime.redis.scripting.older_chains import ConditionalScripts
+from multipaxos.runtime.redis.scripting.runner import ScriptRunner
+from multipaxos.runtime.redis.scripting.threads import Threads
 
-QUICK_SECONDS = 0.1
-"""A script that takes more processor time starts again in the slow lane, out of the way."""
 TOPIC = "multipaxos:script"
+UNDER_WAY_MAX = 128
+"""Further jobs wait here: each request takes a place in the master's queue, and a session."""
+NOT_UPGRADED = Refused(reason="scripts cannot run until all servers are upgraded")
+
+_NO_SOURCE = Stop.SOURCE.report().words()
 
 
 def announcement(source: bytes) -> Command:
@@ -35,107 +39,103 @@ def announcement(source: bytes) -> Command:
     return note(TOPIC, text_of(source))
 
 
-class FairLane(Lane):
-    """
-    A lane that takes turns with the others, at all servers, once it has met a conflict.
-
-    State, beside that of a lane: the keys that are *contested*, after a conflict.
-    """
-
-    is_slow = True
-
-    def __init__(self, server: Node, cache: SourceCache, start_worker: StartWorker) -> None:
-        """Begin outside the line."""
-        super().__init__(server, cache, start_worker)
-        self.turns = Turns(server, is_long=self.is_slow, on_change=self.advance)
-        self.turns.exempt.add(self._submitter.client)
-        self._contested = Keys()
-
-    def _wanted(self) -> Keys:
-        return self._contested
-
-    @override
-    def _may_begin(self) -> bool:
-        if not self._waiting:
-            self._contested = Keys()
-        if not self.turns.may_go(self._wanted, needs_turn=bool(self._contested)):
-            return False
-        if not self._waiting:
-            self.turns.end_turn(Keys, needs_turn=False)
-        return bool(self._waiting)
-
-    @override
-    def _has_run(self, attempt: Attempt) -> None:
-        # Writes that were on their way before the ticket may spoil this turn too: stay in line.
-        self.turns.end_turn(partial(keys_of, attempt.touched), needs_turn=bool(self._contested))
-        self._contested = Keys()
-
-    @override
-    def _on_conflict(self, attempt: Attempt) -> None:
-        self._contested = keys_of(attempt.touched)
-        super()._on_conflict(attempt)
-
-
-class QuickLane(FairLane):
-    """The lane in which all jobs begin. It also lines up when others have tickets for its keys."""
-
-    conflicts_max, is_slow = 32, False
-
-    def __init__(
-        self, server: Node, cache: SourceCache, start_worker: StartWorker, slow: FairLane
-    ) -> None:
-        """Leave the jobs that take too long to the lane *slow*."""
-        super().__init__(server, cache, start_worker)
-        self.turns.exempt |= slow.turns.exempt
-        self._slow = slow
-
-    @override
-    def _wanted(self) -> Keys:
-        jobs = islice(self._waiting, JOBS_TOGETHER)
-        return self._contested | keys_of({key for job in jobs for key in job.keys})
-
-    @override
-    def _on_stop(self, job: Job, reason: Stop) -> None:
-        if reason is Stop.SLOW and job.may_be_slow and job.on_outcome is not None:
-            self._slow.add(job)
-        else:
-            super()._on_stop(job, reason)
-
-
 class Scripts:
-    """Runs the scripts of *server*. No process is started before the first."""
+    """
+    Submits each job as a request, which whoever proposes it will run.
 
-    def __init__(self, server: Node, worker: Callable[..., Any] = WorkerProcess) -> None:
-        """Begin with an empty *cache*; *worker* takes the arguments of :class:`WorkerProcess`."""
+    State: the *cache*; the jobs that are *waiting*, and those *under way*; and the free ids.
+    """
+
+    def __init__(self, server: Node, threads: Threads | None = None) -> None:
+        """Serve *server*, and give its protocol a runner. No thread starts before a script does."""
         self.cache = SourceCache()
-        start = partial(worker, server.reactor, server.value_bytes_max)
-        self._slow = FairLane(server, self.cache, partial(start, 0))
-        self._quick = QuickLane(server, self.cache, partial(start, QUICK_SECONDS), self._slow)
+        self._server = server
+        self._threads = threads = threads or Threads(server.value_bytes_max)
+        self._runner = server.replica.evaluator = ScriptRunner(server, self.cache, threads)
+        self._conditional = ConditionalScripts(server, threads, self._answer)
+        self._waiting: deque[Job] = deque()
+        self._under_way: dict[Job, tuple[RequestID, Callable[[Outcome], None]]] = {}
+        self._free_ids: list[RequestID] = []
 
     def run(self, job: Job, on_outcome: Callable[[Outcome], None]) -> None:
         """Run *job*, and call *on_outcome* with its outcome."""
-        job.on_outcome = on_outcome
+        job.on_outcome, job.sources = on_outcome, self.cache.sources_of(job.task)
+        replica = self._server.replica
         if job.size > DATA_BYTES_MAX:
-            job.refuse(STOPPED[Stop.DATA])
+            self._answer(job, Refused(reason=Stop.DATA.refusal))
+        elif job.task.lacks(job.sources) or not knows_transactions(replica.machine):
+            # This server may have yet to learn the link that has brought the script.
+            self._server.requests.looks.submit(LOOK, partial(self._caught_up, job))
         else:
-            self._quick.add(job)
+            self._queue(job)
 
     def withdraw(self, job: Job) -> None:
-        """Stop waiting for *job*. If it has begun, its writes may still be applied."""
+        """Stop waiting for *job*. If it was submitted, its writes may still be applied."""
         job.on_outcome = None
-        self._quick.drop(job)
-        self._slow.drop(job)
+        if job in self._under_way and not job.task.is_audited:
+            request_id, on_outcome = self._under_way.pop(job)
+            self._server.requests.forget(request_id, on_outcome)
+            self._server.requests.withdraw(request_id)
+            self._submit_waiting()
 
     def learn(self, transaction: Update) -> None:
-        """Take the ticket or the script from a *transaction* in the chain, if it has one."""
-        self._quick.turns.learn(transaction)
-        self._slow.turns.learn(transaction)
-        text = text_of_note(TOPIC, transaction.command)
-        if text is not None:
-            self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
+        """Take the note in a *transaction* of the chain, if it has one."""
+        if not is_effects(transaction.command):
+            self._conditional.learn(transaction)
+            text = text_of_note(TOPIC, transaction.command)
+            if text is not None:
+                self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
 
     def close(self) -> None:
-        """End the workers."""
-        for lane in (self._quick, self._slow):
-            lane.turns.close()
-            lane.close()
+        """Stop all scripts."""
+        self._runner.close()
+        self._conditional.close()
+        self._threads.close()
+
+    def _caught_up(self, job: Job, outcome: Outcome) -> None:
+        if not (isinstance(outcome, Chosen) and knows_transactions(self._server.replica.machine)):
+            job.finish(NOT_UPGRADED if isinstance(outcome, Chosen) else outcome)
+            return
+        job.sources = self.cache.sources_of(job.task) | job.sources
+        for step in job.task.steps:
+            if not (isinstance(step, Apply) or step.digest in job.sources):
+                step.digest = UNKNOWN_DIGEST
+        self._queue(job)
+
+    def _queue(self, job: Job) -> None:
+        if knows_effects(self._server.replica.machine):
+            self._waiting.append(job)
+            self._submit_waiting()
+        else:
+            self._conditional.add(job)
+
+    def _submit_waiting(self) -> None:
+        while self._waiting and len(self._under_way) < UNDER_WAY_MAX:
+            job = self._waiting.popleft()
+            if job.on_outcome is not None:
+                request_id = next_request_id(self._free_ids, "script")
+                on_outcome = partial(self._decided, job)
+                self._under_way[job] = request_id, on_outcome
+                self._server.requests.submit(request_id, request_for(job.task), on_outcome)
+
+    def _decided(self, job: Job, outcome: Outcome) -> None:
+        self._free_ids.append(self._under_way.pop(job)[0])
+        if isinstance(outcome, Chosen) and outcome.result == _NO_SOURCE:
+            job.task.sources = job.sources  # The proposer lacks one, and has done nothing.
+            self._waiting.appendleft(job)
+        else:
+            self._answer(job, outcome)
+        self._submit_waiting()
+
+    def _answer(self, job: Job, outcome: Outcome) -> None:
+        if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
+            report = Report.parse(outcome.result)
+            job.replies = report.replies
+            self.cache.remember(job.task, report.replies)
+            if report.logged:
+                job.on_writes(report.logged, outcome)
+            refusal = report.refusal
+            outcome = Refused(reason=refusal) if refusal else Chosen(link=outcome.link, result=None)
+        elif job.may_have_run(outcome):
+            job.on_writes([("EVAL", *job.task.keys())], outcome)
+        job.finish(outcome)

@@ -1,0 +1,47 @@
+"""Scripts that are run wrongly on purpose: on a state that their link does not meet."""
+
+from collections.abc import Sequence
+
+from typing_extensions import override
+
+from multipaxos.chain.links import Link, updates_in
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.invariants.names import LINEARIZABLE
+
+
+@bug(
+    "script-not-run-again",
+    breaks=(LINEARIZABLE,),
+    master=True,
+    plan={
+        "focus": "scripts",
+        "founded": True,
+        "state": "dictionary",
+        "seconds": 2.0,
+        "rate": 60.0,
+        "clients": 8,
+    },
+    not_explored="the explorer's clients send no scripts. multipaxos simulate finds it.",
+)
+class KeepsEffectsOfScripts(BaseReplicatedValue):
+    """
+    Keeps a script's effects when their link is lost.
+
+    Mistake: the script has run, so only its writes stay in the queue. If another server's link is
+    chosen instead, they go into a later one, whose state the script has never seen.
+
+    Rule: a command takes effect on the state that all earlier ones have left (Schneider, The State
+    Machine Approach, 1990, section 3.2).
+
+    Met: where a leader executes first and replicates the outcome, and an entry is proposed again
+    after a failover.
+    """
+
+    @override
+    def evaluated(self, link: Link | None, after: Sequence[Link] = ()) -> Link | None:
+        """Replace the queued scripts too."""
+        link = super().evaluated(link, after)
+        for update in () if link is None else updates_in(link):
+            self.queue[update.request_id] = update
+        return link

@@ -1,0 +1,155 @@
+"""What a server asks of the one that runs its scripts, what it gets back, and the limits."""
+
+from collections.abc import Container, Iterator, Sequence
+from enum import Enum
+from typing import Any, NamedTuple, Self, TypeAlias
+
+from msgspec import Struct, json, msgpack
+
+from multipaxos.machines.pipelines import SCRIPT
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts import bytes_of, text_of, value_of
+from multipaxos.runtime.node.rights import Rights
+
+SECONDS_MAX = 2
+"""The processor time of a script. Its commands add to that ..."""
+SECONDS_WITH_COMMANDS_MAX = 20
+"""... up to this."""
+WAIT_SECONDS_MAX = 120
+"""A server gives a script up after this long, even if it cannot stop it."""
+COMMANDS_MAX = 500_000
+MEMORY_BYTES_MAX = 256 * 2**20
+"""The limit on Lua's memory, with its garbage; and on what a script adds to the state."""
+DATA_BYTES_MAX = 64 * 2**20
+"""The limit on a script's writes and its reply together, as they travel in a link."""
+WORK_MAX = 3_000_000_000
+"""What its writes may spend, in about nanoseconds. All servers do nothing else meanwhile."""
+
+UNKNOWN_DIGEST = ""
+"""Stands for a script that the server that was asked does not have."""
+
+
+class Stop(Enum):
+    """Why a task has no effect."""
+
+    TIME = (
+        f"the script ran for more than {SECONDS_MAX} seconds, or for more than "
+        f"{SECONDS_WITH_COMMANDS_MAX} with its commands"
+    )
+    COMMANDS = f"the script calls more than {COMMANDS_MAX} commands"
+    MEMORY = f"the script needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory"
+    DATA = f"the script writes and returns more than {DATA_BYTES_MAX // 2**20} MiB"
+    WORK = "the script changes too many elements, for which all other clients would wait"
+    COMMAND = "a value, or the reply to a command of the script, is too large"
+    CONTESTED = "other clients kept changing the script's keys while it ran"
+    SERVER_MEMORY = "the server's memory has no room for a larger state"
+    THREADS = "the server has no thread left for the script"
+    FAULT = "the script met a fault in the server, whose standard error has the details"
+    SOURCE = "the server that was to run the script does not have it"
+
+    @property
+    def refusal(self) -> str:
+        """The reason that the client is given."""
+        return f"{self.value}; nothing was written"
+
+    def report(self) -> "Report":
+        """Return the report of a task that was stopped."""
+        return Report(None, [], self.refusal)
+
+
+class Part(Struct, array_like=True, tag=True):
+    """A task, or a part of one."""
+
+
+class Call(Part):
+    """Run the script with this *digest*. The first *key_count* of its *arguments* are keys."""
+
+    digest: str
+    key_count: int
+    arguments: list[bytes]
+    is_read_only: bool = False
+
+
+class Compile(Part):
+    """Check the syntax of the script with this *digest*, and reply with the digest."""
+
+    digest: str
+
+
+class Apply(Part):
+    """Apply a *command* that stands beside a script in a transaction."""
+
+    command: Command
+
+
+ScriptStep: TypeAlias = Call | Compile | Apply
+
+
+class Task(Part):
+    """
+    *steps* that run atomically if the *conditions* hold, and reply in a version of *resp*.
+
+    Its scripts may call what its *rights* allow; None allows all. If it *is_audited*, all its
+    writes are logged, and otherwise only those that clear keys. It may bring *sources* by digest.
+    PUBLISH counts the subscribers of *channels* and *patterns* at the server that was asked.
+    """
+
+    steps: list[ScriptStep]
+    conditions: list[Command]
+    resp: int
+    rights: Rights | None = None
+    is_audited: bool = False
+    sources: dict[str, bytes] = {}
+    channels: dict[str, int] = {}
+    patterns: dict[str, int] = {}
+
+    def digests(self) -> list[str]:
+        """Return the digests of its scripts."""
+        named = [step.digest for step in self.steps if not isinstance(step, Apply)]
+        return [digest for digest in named if digest != UNKNOWN_DIGEST]
+
+    def lacks(self, sources: Container[str]) -> bool:
+        """Tell whether it has a script that is not among *sources*."""
+        return not all(map(sources.__contains__, self.digests()))
+
+    def keys(self) -> Iterator[str]:
+        """Yield the keys that its scripts are given."""
+        for step in self.steps:
+            if isinstance(step, Call):
+                yield from map(text_of, step.arguments[: step.key_count])
+
+
+_TASKS, _LOGS = msgpack.Decoder(Task), json.Decoder(list[Command])
+
+
+def request_for(task: Task) -> Command:
+    """Return the request that has *task* run. Like any other, it can be retried under its id."""
+    return SCRIPT, value_of(msgpack.encode(task))
+
+
+def task_in(request: Command) -> Task:
+    """Invert :func:`request_for`."""
+    return _TASKS.decode(bytes_of(request[1]))
+
+
+class Report(NamedTuple):
+    """
+    The *replies* to a task's steps; None if its conditions failed, or if there is a *refusal*.
+
+    Each of its *logged* writes is a command's name, followed by its keys.
+    """
+
+    replies: list[bytes] | None
+    logged: list[Command]
+    refusal: str = ""
+
+    def words(self) -> Command:
+        """Return the report as the result of a request."""
+        logged = json.encode(self.logged).decode() if self.logged else ""
+        return self.refusal, logged, *map(value_of, self.replies or ())
+
+    @classmethod
+    def parse(cls, words: Sequence[Any]) -> Self:
+        """Invert :meth:`words`."""
+        refusal, logged, *replies = words
+        return cls([*map(bytes_of, replies)] or None, _LOGS.decode(logged or "[]"), refusal)

@@ -1,0 +1,226 @@
+"""Runs a task in its workspace, and holds it to the limits of scripts."""
+
+import time
+from functools import lru_cache, partial
+
+from multipaxos.machines.commands.publishing import is_message, touched_by
+from multipaxos.machines.declaring.reply_shapes import PLAIN, STATUS, Shape
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import holds
+from multipaxos.machines.keyed import CLEARING
+from multipaxos.machines.pipelines import knows_fingerprints
+from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.machines.texts import spelled, value_of
+from multipaxos.machines.texts.patterns import matcher, work_to_compile, work_to_match
+from multipaxos.machines.texts.sizes import characters_of
+from multipaxos.machines.versions.conversions import asked_of
+from multipaxos.machines.versions.earlier import with_durations
+from multipaxos.runtime.node.rights import ALL_RIGHTS
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
+from multipaxos.runtime.redis.commands.command_table import shown
+from multipaxos.runtime.redis.commands.interpreter import TABLE, plain_command
+from multipaxos.runtime.redis.commands.left_out import NO_SUCH_DATABASE, reason_for
+from multipaxos.runtime.redis.commands.own_commands import machine_command
+from multipaxos.runtime.redis.commands.script_sources import NO_WRITES, flags_of
+from multipaxos.runtime.redis.commands.script_tasks import (
+    COMMANDS_MAX,
+    DATA_BYTES_MAX,
+    MEMORY_BYTES_MAX,
+    SECONDS_MAX,
+    SECONDS_WITH_COMMANDS_MAX,
+    Apply,
+    Call,
+    ScriptStep,
+    Stop,
+    Task,
+)
+from multipaxos.runtime.redis.scripting.runs import Run
+from multipaxos.runtime.redis.scripting.sandbox import (
+    Sandbox,
+    StoppedError,
+)
+from multipaxos.runtime.redis.scripting.sandbox import reason_for as reason_to_stop
+from multipaxos.system.clock import wall_microseconds
+
+LOOK_SECONDS = 0.01
+"""How often a script's processor time is looked at."""
+COMMAND_SECONDS, WORK_SECONDS = 1e-4, 4e-9
+"""What a command adds to the time that its script may take, and what each unit of its work does."""
+PATTERN_WORK_MAX = 10_000_000
+"""PUBLISH counts no subscribers of a pattern that takes more work to match."""
+REMEMBERED_BYTES_MAX = 1024
+"""A longer command is parsed again each time."""
+
+NO_SCRIPT = resp.error("NOSCRIPT No matching script. Please use EVAL.")
+WRONG_NUMBER = Failure("ERR Wrong number of args calling Redis command from script")
+NOT_ALLOWED = Failure("ERR This Redis command is not allowed from script")
+READ_ONLY = Failure("ERR Write commands are not allowed from read-only scripts.")
+
+
+class Executor:
+    """
+    Executes runs, one after the other.
+
+    State: the *sandbox*; the current *run* and its time of day; the processor time at which it
+    *began*, and when to *look* at that again; how many *commands* it has called, and the
+    *characters* of its writes; and whether the current script is read-only.
+    """
+
+    def __init__(self, value_bytes_max: int) -> None:
+        """Start an interpreter; no value may take more than *value_bytes_max*."""
+        self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
+        # Scripts on a hot key call the same commands again and again.
+        self._parse = lru_cache(partial(plain_command, rules=self._rules, rights=ALL_RIGHTS))
+        self._sandbox = Sandbox(self)
+        self._run: Run
+        self._is_read_only = False
+        self._began = self._look_at = 0.0
+        self._wall_microseconds = self._commands = self._characters = 0
+
+    def execute(self, run: Run) -> None:
+        """Give *run* its replies, or a reason to stop."""
+        self._run, self._wall_microseconds = run, wall_microseconds()
+        self._began, self._look_at = time.thread_time(), time.monotonic() + LOOK_SECONDS
+        self._commands = self._characters = 0
+        task, keys = run.task, run.workspace
+        conditions = (asked_of(keys.machine, condition) for condition in task.conditions)
+        try:
+            if task.lacks(run.sources):
+                self.stop(Stop.SOURCE)
+            elif all(holds(keys.machine, keys, condition) for condition in conditions):
+                run.replies = [self._reply_to(step) for step in task.steps if not self.must_stop()]
+        except Exception as error:  # noqa: BLE001 - the script's client is told
+            self.stop(reason_to_stop(error))
+        del self._run  # It holds a state.
+
+    def _reply_to(self, step: ScriptStep) -> bytes:
+        version = self._run.task.resp
+        if isinstance(step, Apply):
+            result = self._apply(self._dated(step.command))
+            return self._rules.encoding_of(step.command, resp.Encoding(version)).result(result)
+        source = self._run.sources.get(step.digest)
+        if source is None:
+            return NO_SCRIPT
+        fault = self._sandbox.compile(step.digest, source)
+        if fault is not None:
+            return resp.error(fault)
+        if not isinstance(step, Call):
+            return resp.bulk(step.digest)
+        self._is_read_only = step.is_read_only or NO_WRITES in flags_of(source)
+        keys, arguments = step.arguments[: step.key_count], step.arguments[step.key_count :]
+        reply = self._sandbox.run(step.digest, keys, arguments, version)
+        self._count(len(reply))
+        return reply
+
+    # -- the limits --------------------------------------------------------------------------------
+
+    def stop(self, reason: Stop) -> None:
+        """Note that the run must stop. The first reason counts."""
+        self._run.stop = self._run.stop or reason
+
+    def must_stop(self) -> bool:
+        """Tell whether the run has exceeded a limit, or its server has stopped it."""
+        if (now := time.monotonic()) > self._look_at:
+            self._look_at = now + LOOK_SECONDS
+            added = COMMAND_SECONDS * self._commands + WORK_SECONDS * self._run.workspace.spent
+            if time.thread_time() - self._began > min(
+                SECONDS_MAX + added, SECONDS_WITH_COMMANDS_MAX
+            ):
+                self.stop(Stop.TIME)
+        return self._run.stop is not None
+
+    def _count(self, characters: int) -> None:
+        self._characters += characters
+        if self._characters > DATA_BYTES_MAX:
+            raise StoppedError(Stop.DATA)
+
+    # -- the commands that a script calls ----------------------------------------------------------
+
+    def perform(self, words: list[bytes]) -> tuple[Result, Shape]:
+        """Perform the command in *words*; return its result and the shape of its reply."""
+        self._commands += 1
+        if self._commands > COMMANDS_MAX:
+            raise StoppedError(Stop.COMMANDS)
+        size = sum(map(len, words))
+        if size > DATA_BYTES_MAX:
+            raise StoppedError(Stop.DATA)
+        command = self._parse(tuple(words)) if size <= REMEMBERED_BYTES_MAX else None
+        if command is None:
+            name = shown(words[0]).upper()
+            form = self._rules.machine.forms.get(name)
+            if name in TABLE or form is None:
+                is_status = name == "PING" and len(words) == 1
+                return self._result_without_state(name, words[1:]), STATUS if is_status else PLAIN
+            if not form.fits(len(words) - 1):
+                return WRONG_NUMBER, PLAIN
+            try:
+                command = self._dated(machine_command(words[0], words[1:], self._rules))
+            except RefusedError as error:
+                return _unless_refused(Failure(str(error))), PLAIN
+        return self._checked(command), self._rules.shape_of(command)
+
+    def _checked(self, command: Command) -> Result:
+        if self._is_read_only and not self._rules.machine.is_read(command):
+            return READ_ONLY
+        rights = self._run.task.rights
+        if rights is not None and (refusal := rights.refusal(command, self._rules.machine)):
+            return Failure(refusal)
+        return self._apply(command)
+
+    def _apply(self, command: Command) -> Result:
+        run, machine = self._run, self._rules.machine
+        keys, count = run.workspace, len(run.workspace.writes)
+        result = _unless_refused(keys.apply(command))
+        if len(keys.writes) > count:
+            self._count(sum(map(len, command)))
+            if run.task.is_audited or command[0] in CLEARING:
+                run.logged.append((command[0], *touched_by(machine, command)))
+        is_long = type(result) is tuple and characters_of(result) > MEMORY_BYTES_MAX
+        if is_long or keys.growth > MEMORY_BYTES_MAX:
+            raise StoppedError(Stop.MEMORY)
+        is_sent = result == 0 and is_message(machine, command)
+        return _receivers(run.task, command[1]) if is_sent else result
+
+    def _dated(self, command: Command) -> Command:
+        command = self._rules.machine.dated(command, self._wall_microseconds // 1000)
+        return (
+            command if knows_fingerprints(self._run.workspace.machine) else with_durations(command)
+        )
+
+    def _result_without_state(self, name: str, arguments: list[bytes]) -> Result:
+        match name, arguments:
+            case "PING", []:
+                return "PONG"
+            case "PING" | "ECHO", [message]:
+                return value_of(message)
+            case "SELECT", [number]:
+                return number == b"0" or Failure(NO_SUCH_DATABASE)
+            case "TIME", []:
+                # Time stands still while a script runs.
+                return tuple(map(str, divmod(self._wall_microseconds, 10**6)))
+            case "PING" | "ECHO" | "SELECT" | "TIME", _:
+                return WRONG_NUMBER
+            case _:
+                unknown = (
+                    f"ERR Unknown Redis command called from script: '{name}' {reason_for(name)}"
+                )
+                return NOT_ALLOWED if name in TABLE else Failure(unknown.rstrip())
+
+
+def _unless_refused(result: Result) -> Result:
+    """Return *result*, unless it is REFUSED: that promises that nothing of a script remains."""
+    if type(result) is Failure and result.text.startswith("REFUSED"):
+        raise StoppedError(Stop.COMMAND)
+    return result
+
+
+def _receivers(task: Task, channel: str) -> int:
+    """Return how many subscriptions cover *channel* at the server that was asked."""
+    name, count = spelled(channel), task.channels.get(channel, 0)
+    for pattern, subscribers in zip(
+        map(spelled, task.patterns), task.patterns.values(), strict=True
+    ):
+        work = work_to_compile(pattern) + work_to_match(pattern)[1] * len(name)
+        count += subscribers if work <= PATTERN_WORK_MAX and matcher(pattern)(name) else 0
+    return count

@@ -1,0 +1,237 @@
+"""Runs scripts for the links that this server proposes; see :mod:`multipaxos.chain.evaluation`."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import cast
+
+from multipaxos.chain.evaluation import Evaluated
+from multipaxos.chain.links import RequestID, Snapshot, Update
+from multipaxos.machines.charter import quota_mib_of
+from multipaxos.machines.execution import Application, apply_within, inner
+from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyspace.entries import SECOND
+from multipaxos.machines.keyspace.quota import Tally
+from multipaxos.machines.pipelines import SCRIPT
+from multipaxos.machines.state_machine import EXPIRED, Command
+from multipaxos.machines.texts.sizes import fits_message
+from multipaxos.machines.workspace import WRITES_MAX, Workspace, effects_of
+from multipaxos.runtime.loop.reactor import Timeout
+from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.redis.commands.script_sources import SourceCache
+from multipaxos.runtime.redis.commands.script_tasks import (
+    DATA_BYTES_MAX,
+    WAIT_SECONDS_MAX,
+    WORK_MAX,
+    Stop,
+    task_in,
+)
+from multipaxos.runtime.redis.scripting.runs import Batch, Run
+from multipaxos.runtime.redis.scripting.threads import Threads
+
+LOOK_SECONDS = 0.005
+"""How often the server looks after its slow scripts."""
+LINK_CHARACTERS = 2**20
+"""Once the effects in a link are this long, the other scripts wait for the next."""
+RUNS_MAX = 4
+"""A slow script is refused once so many of its runs were outdated."""
+LATE_SECONDS = 0.01
+"""A slow script that reads a time to live must be ready at most this long after the time it had."""
+AHEAD = 1.5
+"""One that was later runs again at a time ahead, by this multiple of what it took."""
+
+
+@dataclass(slots=True, eq=False)
+class Slow:
+    """
+    A *script* for which its link did not wait. Its *run* *began* then on the server's clock.
+
+    It is proposed once it is *ready*, which it has been since then. If its run is outdated by then,
+    the keys that it used are *held* for it, and the next run begins at the *link* after those in
+    flight. Its time is then *ahead* of the chain's, by a multiple of what the last run *took*.
+    """
+
+    script: Update
+    run: Run | None = None
+    effects: dict[Run, tuple[Command, Application | None]] = field(default_factory=dict)
+    began: float = 0.0
+    took: int | None = None
+    ready: float | None = None
+    outdated: int = 0
+    link: int = 0
+    ahead: int = 0
+    held: frozenset[str] = frozenset()
+
+
+class ScriptRunner:
+    """
+    Turns scripts into their effects. A quick script runs once, on the state that its link meets.
+
+    A slow one goes on by itself while other links pass it. A later link takes its effects if all
+    that it has read is still the same there, so that it would have done the same (Linearizable,
+    I11). Otherwise it runs again, and this time the writes to its keys wait.
+
+    State: the *slow* scripts, of which only the first runs; and the scripts that are *blocked*
+    because they would write its keys.
+    """
+
+    def __init__(self, server: Node, cache: SourceCache, threads: Threads) -> None:
+        """Work for *server*, with the scripts in *cache*."""
+        self._server, self._cache, self._threads = server, cache, threads
+        self._slow: dict[RequestID, Slow] = {}
+        self._blocked: set[RequestID] = set()
+        self._look = Timeout()
+
+    def close(self) -> None:
+        """Stop the slow script."""
+        self._look.cancel()
+        for request_id in tuple(self._slow):
+            self._drop(request_id)
+
+    # -- what the protocol asks --------------------------------------------------------------------
+
+    def is_held(self, update: Update) -> bool:
+        """Tell whether *update* is a slow script that is not ready, or must wait for one."""
+        if not self._slow:
+            return False
+        request_id, command, machine = update.request_id, update.command, self._server.machine
+        if command[0] == SCRIPT:
+            slow = self._slow.get(request_id)
+            return slow.ready is None if slow else request_id in self._blocked
+        is_write = command[0] != EXPIRED and not machine.is_read(command)
+        return is_write and self._writes_any(self._held(), [command])
+
+    def evaluate(self, scripts: Sequence[Update], before: Snapshot, time: int) -> list[Evaluated]:
+        """Return the effects of some *scripts* for the link that follows *before* at *time*."""
+        ready = [self._slow[one.request_id] for one in scripts if one.request_id in self._slow]
+        done = self._conclude(ready[0], before, time) if ready else self._run(scripts, before, time)
+        if self._slow or not done:
+            self._look.set(self._server.reactor, 0, self._look_after_slow)
+        return done
+
+    # -- quick scripts -----------------------------------------------------------------------------
+
+    def _run(self, scripts: Sequence[Update], before: Snapshot, time: int) -> list[Evaluated]:
+        began, done = self._server.driver.clock.seconds(), []
+        batch, effects = self._batch(scripts, before, time, self._held())
+        self._threads.run(batch)
+        for script, run in zip(scripts, batch.begun, strict=False):
+            if not run.is_done:
+                slow = self._slow[script.request_id] = Slow(script, run, effects, began)
+                if len(self._slow) > 1:
+                    run.stop, slow.run = Stop.TIME, None  # It starts again in its turn.
+            elif run in effects:
+                self._cache.remember(run.task, run.replies)
+                done.append(Evaluated(script, *effects[run]))
+            else:
+                self._blocked.add(script.request_id)
+        return done
+
+    def _batch(
+        self, scripts: Sequence[Update], before: Snapshot, time: int, held: frozenset[str]
+    ) -> tuple[Batch, dict[Run, tuple[Command, Application | None]]]:
+        """Return a batch, and the effects that it will find for those that write no *held* key."""
+        machine, tally = self._server.replica.machine, before.tally()
+        bytes_max = tally.bytes + self._server.requests.headroom.room(tally.bytes)
+        apply = partial(apply_within, quota_mib_of(before.charter), machine, time=time)
+        effects: dict[Run, tuple[Command, Application | None]] = {}
+        room = LINK_CHARACTERS
+
+        def settle(run: Run) -> Tally | None:
+            nonlocal room
+            keys = run.workspace
+            if self._writes_any(held, keys.writes) and run.stop is None:
+                return keys.before
+            if keys.growth > max(0, bytes_max - keys.before.bytes):
+                run.stop = run.stop or Stop.SERVER_MEMORY
+            command, is_as_run = _effects_of(run)
+            application = apply(keys.before, command, ran=keys) if is_as_run else None
+            effects[run], room = (command, application), room - sum(map(len, command))
+            return application[0] if application and room > 0 else None
+
+        tasks = [task_in(script.command) for script in scripts]
+        runs = [Run(task, self._cache.sources_of(task)) for task in tasks]
+        return Batch(runs, cast("KeyedMachine", inner(machine).at(time)), tally, settle), effects
+
+    # -- slow scripts ------------------------------------------------------------------------------
+
+    def _held(self) -> frozenset[str]:
+        return next(iter(self._slow.values())).held if self._slow else frozenset()
+
+    def _writes_any(self, keys: frozenset[str], commands: Sequence[Command]) -> bool:
+        named = self._server.machine.keys_of_all(commands) if keys else ()
+        return named is None or not keys.isdisjoint(named)
+
+    def _look_after_slow(self) -> None:
+        """Start the first slow script, or see whether it is ready; then propose what may go."""
+        replica, driver = self._server.replica, self._server.driver
+        is_proposer = replica.leader() in (None, replica.uid)
+        for request_id in [one for one in self._slow if not (is_proposer and one in replica.queue)]:
+            self._drop(request_id)
+        if self._slow and not driver.halted:
+            self._look.set(self._server.reactor, LOOK_SECONDS, self._look_after_slow)
+            replica.now = driver.clock.seconds()  # The last event may be long past.
+            self._advance(next(iter(self._slow.values())), replica.now, replica.time_to_read_at())
+        if is_proposer and not replica.links_in_flight():
+            driver.run(replica.propose_next)
+
+    def _advance(self, slow: Slow, now: float, time: int) -> None:
+        replica, run = self._server.replica, slow.run
+        if run is None:
+            if replica.instance >= slow.link:
+                time += slow.ahead
+                batch, slow.effects = self._batch(
+                    [slow.script], replica.snapshot, time, frozenset()
+                )
+                slow.run, slow.began, slow.took = batch.begun[0], now, None
+                self._threads.run(batch, waits=False)
+        elif not run.is_done and now > slow.began + WAIT_SECONDS_MAX:
+            run.stop, slow.ready = Stop.TIME, now
+        elif run.is_done and slow.ready is None:
+            slow.took = slow.took or max(0, time - run.workspace.time + slow.ahead)
+            slow.ready = now if run.stop or not slow.ahead or time >= run.workspace.time else None
+
+    def _conclude(self, slow: Slow, before: Snapshot, time: int) -> list[Evaluated]:
+        """Return the effects of *slow* if they hold in this link, or else have it run again."""
+        run = slow.run
+        assert run is not None, "only a script that has run is ready"
+        if run.stop is None and self._must_run_again(slow, run.workspace, before, time):
+            if slow.outdated < RUNS_MAX:
+                replica, slow.run, slow.ready = self._server.replica, None, None
+                slow.link = replica.instance + len(replica.links_in_flight())
+                return []
+            run.stop = Stop.CONTESTED
+        if run.stop is not None:
+            return [Evaluated(slow.script, effects_of(run.stop.report().words(), ()))]
+        self._cache.remember(run.task, run.replies)
+        return [Evaluated(slow.script, slow.effects[run][0])]
+
+    def _must_run_again(self, slow: Slow, keys: Workspace, before: Snapshot, time: int) -> bool:
+        """Tell whether the run in *keys* is outdated in this link; if so, prepare the next."""
+        waited = self._server.driver.clock.seconds() - (slow.ready or 0.0)
+        is_timely = 0 <= (time - keys.time) / SECOND <= waited + LATE_SECONDS
+        if not keys.would_see_the_same(before.value, time):
+            slow.held |= keys.keys_used()
+        elif is_timely or not keys.reads_time:
+            return False
+        slow.outdated += 1
+        slow.ahead = int(AHEAD * (slow.took or 0)) if keys.reads_time else 0
+        return True
+
+    def _drop(self, request_id: RequestID) -> None:
+        run = self._slow.pop(request_id).run
+        if run is not None:
+            run.stop = run.stop or Stop.TIME
+        self._blocked.clear()
+
+
+def _effects_of(run: Run) -> tuple[Command, bool]:
+    """Return the effects of *run*, and whether they do exactly what its workspace has done."""
+    keys = run.workspace
+    if run.stop is None:
+        writes, work = keys.joined_writes()
+        command = effects_of(run.report().words(), writes)
+        if work <= WORK_MAX and fits_message(command, DATA_BYTES_MAX):
+            return command, len(keys.writes) <= WRITES_MAX
+        run.stop = Stop.WORK if work > WORK_MAX else Stop.DATA
+    return effects_of(run.report().words(), ()), False

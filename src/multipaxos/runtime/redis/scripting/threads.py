@@ -1,0 +1,88 @@
+"""
+Lua runs in threads of its own, so whatever a script does, its server goes on.
+
+The server waits a moment for each batch, and nearly all end in that time. States are immutable, so
+a script that takes longer can keep its own while further links are applied.
+"""
+
+import time
+from queue import SimpleQueue
+from threading import Lock, Thread
+from typing import TypeAlias
+
+from multipaxos.runtime.redis.commands.script_tasks import Stop
+from multipaxos.runtime.redis.scripting.runs import Batch, Run
+
+PATIENCE_SECONDS = 0.1
+"""The server waits for this long. A script that is still running then is *slow*."""
+BATCH_SECONDS = 0.03
+"""Once a batch has taken this long, its other scripts wait for the next."""
+THREADS_MAX = 8
+"""Two are enough, unless scripts that were stopped take a while to notice."""
+
+_Inbox: TypeAlias = "SimpleQueue[tuple[Batch, Lock] | None]"
+
+
+class Threads:
+    """
+    Starts threads as they are needed. Each has its own Lua interpreter.
+
+    State: the inboxes of *all* threads, and of those that are *idle*.
+    """
+
+    def __init__(self, value_bytes_max: int) -> None:
+        """Let no value take more than *value_bytes_max*."""
+        self._value_bytes_max = value_bytes_max
+        self._all: list[_Inbox] = []
+        self._idle: list[_Inbox] = []
+
+    def run(self, batch: Batch, *, waits: bool = True) -> None:
+        """Begin *batch*. On return it is closed, and only its last run may still be going on."""
+        inbox, ended = self._idle.pop() if self._idle else self._start(), Lock()
+        if inbox is None:
+            batch.work(_refuse)
+            return
+        ended.acquire()
+        inbox.put((batch, ended))
+        ended.acquire(timeout=PATIENCE_SECONDS if waits else 0)
+        batch.close()
+
+    def close(self) -> None:
+        """Have each thread end after its batch."""
+        for inbox in self._all:
+            inbox.put(None)
+
+    def _start(self) -> "_Inbox | None":
+        if len(self._all) >= THREADS_MAX:
+            return None
+        # Imported late, so that a server without scripts never loads Lua.
+        from multipaxos.runtime.redis.scripting.executor import Executor  # noqa: PLC0415
+
+        inbox: _Inbox = SimpleQueue()
+        executor = Executor(self._value_bytes_max)
+
+        def execute(run: Run) -> bool:
+            executor.execute(run)
+            return time.monotonic() < deadline
+
+        def serve() -> None:
+            nonlocal deadline
+            for batch, ended in iter(inbox.get, None):
+                deadline = time.monotonic() + BATCH_SECONDS
+                batch.work(execute)
+                del batch  # It holds a state.
+                self._idle.append(inbox)
+                ended.release()
+
+        deadline = 0.0
+        try:
+            Thread(target=serve, name="multipaxos-scripts", daemon=True).start()
+        except RuntimeError:
+            return None
+        self._all.append(inbox)
+        return inbox
+
+
+def _refuse(run: Run) -> bool:
+    run.stop = Stop.THREADS
+    return True

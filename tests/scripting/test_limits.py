@@ -1,0 +1,192 @@
+"""A script can be stopped wherever it is, and cannot harm the process that runs it."""
+
+from itertools import count
+from random import Random
+from threading import Event
+
+import pytest
+from tests.scripting.host import Host
+from tests.scripting.servers import Client
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace.quota import tally_of
+from multipaxos.runtime.redis.commands.script_tasks import Call, Stop, Task
+from multipaxos.runtime.redis.scripting import executor, runner, sandbox, threads
+from multipaxos.runtime.redis.scripting.runs import Batch, Run
+
+LOOP = "function() while true do end end"
+RUNAWAYS = (
+    "while true do end",
+    f"while true do pcall({LOOP}) end",
+    f"while true do xpcall({LOOP}, {LOOP}) end",
+    f"while true do xpcall(error, {LOOP}) end",
+    f"while true do coroutine.resume(coroutine.create({LOOP})) end",
+    "local function f() coroutine.wrap(f)() end while true do pcall(f) end",
+    # At the end of the C stack, the hook itself fails.
+    f"local function f() while true do pcall(f) pcall({LOOP}) end end f()",
+    "local function f() while true do pcall(string.gsub, 'x', 'x', f) end end f()",
+    "string.find(('a'):rep(5000), ('a*'):rep(20) .. 'b')",
+    "return (('a'):rep(40)):match(('a?'):rep(40) .. ('a'):rep(41))",
+    "for _ in (('('):rep(1e6)):gmatch('%b()') do end",
+    "return (('a'):rep(1e6)):gsub('a-b', '')",
+    "return (('a'):rep(1e5)):gsub('(b*)', ('%1'):rep(1e5))",
+    "return (('a'):rep(4e5)):find(('a'):rep(1e5) .. 'b', 1, true)",
+    "local t = {} for i = 1, 2e4 do t[i] = 1 end table.sort(t) table.sort(t)",
+    "local t = {} for i = 1, 40 do t = {t, t} end cjson.encode(t)",
+    "local t = {} for i = 1, 99 do t[i] = t end cmsgpack.pack(t)",
+    "local t = {} for i = 1, 40 do t = {t, t} end return t",
+    "while true do redis.pcall('get', 'k') end",
+)
+
+
+@pytest.mark.parametrize("script", RUNAWAYS)
+def test_a_runaway_script_is_stopped(script: str) -> None:
+    """Whatever it catches, and inside Lua's libraries too."""
+    host = Host(asks=500)
+
+    host.run(script)
+
+    assert host.reason is Stop.TIME
+
+
+@pytest.mark.parametrize(
+    "script, reply",
+    [
+        ("return (''):rep(2^31 - 1)", b"$0"),
+        ("table.insert({}, -2^31, 1)", b"-ERR"),
+        ("local p = ('a?'):rep(3e4) return string.find(('a'):rep(3e4), p)", b"-ERR"),
+        ("return cjson.decode('[' .. ('[],'):rep(2^20) .. '1]')", b"-ERR"),
+        ("local function f() redis.call('ping') string.gsub('x', 'x', f) end f()", b"-ERR C stack"),
+        ("return select(2, loadstring('return function(a, b, c, d, ...) return ... end'))", b"$57"),
+        ("return (function(a, b, c, ...) return ... end)(1, 2, 3, 4.5, 'x', nil, true)", b":4"),
+    ],
+)
+def test_what_would_hang_or_crash_lua_ends_at_once(script: str, reply: bytes) -> None:
+    """An error of this kind is the script's own."""
+    host = Host()
+
+    assert host.run(script).startswith(reply)
+    assert host.reason is None
+
+
+@pytest.mark.parametrize(
+    "catch", ["pcall(f)", "xpcall(f, type)", "coroutine.wrap(f)()", "resume(coroutine.create(f))"]
+)
+@pytest.mark.parametrize(
+    "greed",
+    [
+        "local s = 'x' while true do s = s .. s end",
+        "return ('x'):rep(2^31 - 1)",
+        "local t = {} while true do t[#t + 1] = redis.call('get', 'k') end",
+    ],
+)
+def test_no_script_catches_a_lack_of_memory(
+    catch: str, greed: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not even if it runs out in a command's reply. The next script runs as usual."""
+    monkeypatch.setattr(sandbox, "MEMORY_BYTES_MAX", 2**22)
+    monkeypatch.setattr(sandbox, "GARBAGE_BYTES_MAX", 2**20)
+    sizes = count(2**20)
+    host = Host(lambda: "x" * next(sizes))
+
+    host.run(f"local resume = coroutine.resume local function f() {greed} end {catch}")
+
+    reason, host.reason = host.reason, None
+    assert (reason, host.run("return 1")) == (Stop.MEMORY, b":1\r\n")
+
+
+def test_a_fault_of_ours_stops_the_script(capsys: pytest.CaptureFixture[str]) -> None:
+    """The operator gets its traceback, and the script never sees a Python object."""
+    host = Host(lambda: {1: 1}[2])
+
+    host.run("while true do pcall(redis.call, 'get', 'k') end")
+
+    assert host.reason is Stop.FAULT
+    assert "KeyError: 2" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "owner, limit, script, stop",
+    [
+        (executor, "COMMANDS_MAX", "while true do redis.call('ping') end", Stop.COMMANDS),
+        (executor, "DATA_BYTES_MAX", "while true do redis.call('incr', 'n') end", Stop.DATA),
+        (executor, "DATA_BYTES_MAX", "return ('x'):rep(2000)", Stop.DATA),
+        (runner, "DATA_BYTES_MAX", "return ('\\1'):rep(200)", Stop.DATA),
+        (executor, "MEMORY_BYTES_MAX", "redis.call('setrange', 'n', 2000, 'x')", Stop.MEMORY),
+        (runner, "WORK_MAX", "for i = 1, 9 do redis.call('zadd', 'z', i, i) end", Stop.WORK),
+    ],
+)
+def test_a_script_over_a_limit_writes_nothing(
+    client: Client, owner: object, limit: str, script: str, stop: Stop
+) -> None:
+    """It is told which."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, limit, 1000)
+        reply = client.eval(f"redis.call('set', 'written', 1) {script}")
+
+    assert (reply, client.ask("DBSIZE")) == (f"-REFUSED {stop.refusal}", 0)
+
+
+def test_the_server_goes_on_without_a_slow_script_and_can_stop_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """No later script of its batch begins."""
+    monkeypatch.setattr(executor, "SECONDS_MAX", 600)
+    monkeypatch.setattr(executor, "SECONDS_WITH_COMMANDS_MAX", 600)
+    monkeypatch.setattr(threads, "THREADS_MAX", 1)
+    pool, ended, state = threads.Threads(1024), Event(), tally_of(Dictionary().initial())
+    runs = [Run(Task([Call("d", 0, [])], [], 2), {"d": b"while true do end"}) for _ in range(3)]
+    batch = Batch(runs[:2], Dictionary(), state, lambda _: ended.set() or state)
+
+    pool.run(batch, waits=False)
+    pool.run(Batch(runs[2:], Dictionary(), state, lambda _: state))
+    is_done, runs[0].stop = runs[0].is_done, Stop.TIME
+    ended.wait()
+    pool.close()
+
+    assert (is_done, batch.begun, runs[2].stop) == (False, runs[:1], Stop.THREADS)
+
+
+# ----------------------------------------------------------------------------------------- patterns
+
+ITEMS = (
+    *("a", "b", ".", "%a", "%d", "%S", "[ab]", "[^a]", "[]a]", "[%d-]", "%.", "%(", "^", "$"),
+    *("a*", ".*", "%a+", ".-", "b-", "a?", "[ab]+", "%b()", "%f[%a]", "()", "(a*)", "(.(b?))"),
+    *("(.)%1", "(%a-)b"),
+)
+COMPARISON = """
+local long, found = '[' .. ('\\255'):rep(200) .. ']?', {}
+local function all(text, pattern, from)
+  local each = {}
+  for one, other in text:gmatch(pattern) do each[#each + 1] = {one, other} end
+  return cjson.encode({
+    {text:find(pattern, from)}, {text:match(pattern, from)}, each,
+    {text:gsub(pattern, '<%0%1%%>')}, {text:gsub(pattern, {a = 1, b = false}, 2)},
+    {text:gsub(pattern, function(...) return select('#', ...) end)},
+  })
+end
+for _, case in ipairs({CASES}) do
+  local text, head, tail, from = unpack(case)
+  if all(text, head .. tail, from) ~= all(text, head .. long .. tail, from) then
+    found[#found + 1] = case
+  end
+end
+return found
+"""
+
+
+def test_the_matcher_that_can_be_stopped_finds_what_lua_does() -> None:
+    """A long class that matches nothing makes a pattern too long for Lua's own matcher."""
+    rng = Random(1)
+    cases = [
+        (
+            "".join(rng.choices("aab1 ().", k=rng.randrange(7))),
+            rng.choice(("", "^")) + rng.choice(ITEMS),
+            "".join(rng.choices(ITEMS[:-2], k=rng.randrange(1, 3))),
+            rng.randrange(-8, 9),
+        )
+        for _ in range(400)
+    ]
+    tables = ", ".join(f"{{{str(case)[1:-1]}}}" for case in cases if case[1] != "^")
+
+    assert Host().run(COMPARISON.replace("CASES", tables)) == b"*0\r\n"

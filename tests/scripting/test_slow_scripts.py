@@ -1,0 +1,182 @@
+"""A script for which its link did not wait goes on by itself, and backlogs drain."""
+
+from random import Random
+from typing import Any
+
+import pytest
+from tests.scripting import servers
+from tests.scripting.servers import UIDS, Client, Cluster
+from tests.scripting.test_replication import ADD, stop_all
+
+from multipaxos.machines import workspace
+from multipaxos.machines.keyspace import work
+
+SLOW_ADD = f"{ADD} -- slow"
+
+
+def test_a_slow_script_runs_once_and_delays_nobody(cluster: Cluster) -> None:
+    """Unless its keys change."""
+    slow, other = cluster.connect(cluster.follower), cluster.connect(cluster.master)
+    slow.send(["EVAL", SLOW_ADD, 1, "k"])
+    cluster.run(0.1)
+
+    replies = other.ask_all(["INCR", "n"], ["EVAL", ADD, 1, "n"], ["GET", "k"])
+
+    assert (replies, slow.replies) == ([1, 2, None], [])
+    cluster.run_until(lambda: bool(slow.replies))
+    assert (slow.replies, cluster.servers[cluster.master].threads.runs) == ([1], 2)
+
+
+@pytest.mark.parametrize("rival", [("INCR", "hot"), ("EVAL", ADD, 1, "hot")])
+def test_a_slow_script_on_a_hot_key_gets_through(
+    cluster: Cluster, rival: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In its second run, the writes to that key wait, and no others do."""
+    monkeypatch.setattr(servers, "SLOW_SECONDS", 0.1)
+    clients, slow = [cluster.connect(uid) for uid in UIDS], cluster.connect(cluster.follower)
+    for client in clients:
+        client.repeat(*rival)
+    slow.send(["EVAL", SLOW_ADD, 1, "hot"])
+    cluster.run(0.13)
+
+    others = cluster.connect().ask_all(["INCR", "n"], ["EVAL", ADD, 1, "n"])
+
+    assert (others, slow.replies) == ([1, 2], [])
+    cluster.run_until(lambda: bool(slow.replies))
+    cluster.run(0.05)
+    counts = sorted(slow.replies + stop_all(cluster, clients))
+    assert counts == list(range(1, len(counts) + 1))
+    assert all(max(client.replies) > slow.replies[0] for client in clients)
+
+
+@pytest.mark.parametrize(
+    "look, change, reply",
+    [
+        ("#redis.call('keys', 'k*')", ("SET", "k2", 1), 2),
+        ("redis.call('dbsize')", ("SET", "other", 1), 2),
+        ("redis.call('exists', 'k1')", ("PEXPIRE", "k1", 300), 0),
+        ("redis.call('scard', 's')", ("SADD", "s", "m"), 1),
+    ],
+)
+def test_a_slow_script_sees_what_has_changed_before_its_link(
+    client: Client, shared_cluster: Cluster, look: str, change: tuple[Any, ...], reply: int
+) -> None:
+    """It runs again."""
+    slow = shared_cluster.connect("B")
+    client.ask("SET", "k1", 1)
+    slow.send(["EVAL", f"return {look} -- slow", 0])
+    shared_cluster.run(0.1)
+
+    client.ask(*change)
+
+    shared_cluster.run_until(lambda: bool(slow.replies))
+    assert slow.replies == [reply]
+
+
+def test_a_slow_script_is_refused_if_each_run_is_outdated(cluster: Cluster) -> None:
+    """No key can be held against new ones."""
+    slow, writer = cluster.connect(), cluster.connect()
+    slow.send(["EVAL", "redis.call('set', 'size', redis.call('dbsize')) -- slow", 0])
+
+    while not slow.replies:
+        writer.ask("SET", f"k{cluster.clock.seconds()}", 1)
+        cluster.run(0.2)
+
+    assert slow.replies[0].startswith("-REFUSED other clients kept changing the script's keys")
+    assert writer.ask("GET", "size") is None
+
+
+def test_slow_scripts_follow_each_other_and_outlive_their_master(cluster: Cluster) -> None:
+    """The next master runs those that the old one had begun."""
+    clients = [cluster.connect(cluster.follower) for _ in range(3)]
+    for client in clients:
+        client.send(["EVAL", SLOW_ADD, 1, "k"])
+    cluster.run_until(lambda: any(client.replies for client in clients))
+
+    cluster.cut_off = {cluster.master}
+
+    assert stop_all(cluster, clients) == [1, 2, 3]
+
+
+# ----------------------------------------------------------------------------------------- backlogs
+
+
+def test_a_script_takes_more_elements_than_a_command_may(client: Client) -> None:
+    """The scheduler of huey takes all due tasks like this. All servers remove them."""
+    script = """
+        local due = redis.call('zrangebyscore', KEYS[1], '-inf', 1199)
+        if redis.call('zremrangebyscore', KEYS[1], '-inf', 1199) == #due then return due end
+    """
+    client.ask("ZADD", "z", *(word for n in range(2000) for word in (n, f"task{n}")))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(work, "CHARGE_MAX", 100_000)
+        assert client.ask("ZRANGE", "z", 0, 1199).startswith("-REFUSED")
+        assert client.eval(script, "z") == [f"task{n}" for n in range(1200)]
+
+    assert client.ask("ZCARD", "z") == 800
+
+
+@pytest.mark.parametrize(
+    "use, reply",
+    [
+        ("{#a, a[1], a[1500], a[0] or 0, a.x or 0, type(a)}", [1500, "1", "1500", 0, 0, "table"]),
+        ("(function() local n = 0 for _, x in ipairs(a) do n = n + x end return n end)()", 1125750),
+        ("{next(a)}", [1, "1"]),
+        ("{unpack(a, 1499)}", ["1499", "1500"]),
+        ("{table.remove(a), #a, #table.concat(a)}", ["1500", 1499, 4889]),
+        ("(function() a[#a + 1] = 'x' return {#a, a[1501]} end)()", [1501, "x"]),
+        ("#cjson.decode(cjson.encode({a}))[1] + #cmsgpack.unpack(cmsgpack.pack(a))", 3000),
+        ("{a, table.insert(a, 'x')}", [[*map(str, range(1, 1501)), "x"]]),
+        ("{#ARGV, ARGV[1500]}", [1500, "1500"]),
+    ],
+)
+def test_a_long_array_is_a_table_like_any_other(client: Client, use: str, reply: object) -> None:
+    """Although its elements stay in Python for as long as they can."""
+    fill = "redis.call('rpush', 'l', unpack(ARGV))"
+    script = f"{fill} local a = redis.call('lrange', 'l', 0, -1) return {use}"
+
+    assert client.ask("EVAL", script, 0, *range(1, 1501)) == reply
+
+
+def test_a_script_may_have_more_arguments_than_a_command(client: Client) -> None:
+    """A worker of Dramatiq gives its messages back in one call."""
+    words = ["x" * 200] * 17_000
+
+    assert client.ask("EVAL", "return #ARGV", 0, *words) == len(words)
+    assert client.ask("DEL", *words).startswith("-REFUSED the request is too large")
+
+
+WRITES = (
+    *("RPUSH {} 1", "RPUSH {} 2 3", "LPUSH {} 4", "RPOP {}", "SADD {} 1", "SADD {} 2", "SREM {} 1"),
+    *("HSET {} f 1", "HSET {} f 2", "HDEL {} f", "DEL {}", "RENAME {} {}", "COPY {} {}", "FLUSHDB"),
+)
+
+
+LOOKS = ("LRANGE {} 0 -1", "SMEMBERS {}", "HGETALL {}")
+
+
+def test_joined_writes_have_the_effect_of_single_ones(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They are joined across those to other keys, but not across any that could see them."""
+    monkeypatch.setattr(workspace, "WRITES_MAX", 0)
+    rng = Random(0)
+    look = [[*form.format(key).split()] for key in "ab" for form in LOOKS]
+
+    for _ in range(40):
+        forms = rng.choices(rng.sample(WRITES, 5), k=12)
+        commands = [form.format(*rng.sample("ab", 2)).split() for form in forms]
+        script = " ".join(f"redis.pcall({str(words)[1:-1]})" for words in commands)
+        wanted = client.ask_all(["FLUSHDB"], *commands, *look)[-len(look) :]
+
+        assert client.ask_all(["FLUSHDB"], ["EVAL", script, 0], *look)[2:] == wanted, commands
+
+
+def test_many_writes_to_few_collections_travel_as_few(cluster: Cluster) -> None:
+    """Dramatiq gives messages back like this."""
+    script = "for n = 1, 600 do redis.call('srem', 's', n) redis.call('rpush', 'q', n) end"
+
+    cluster.connect().eval(script)
+
+    assert [one[:2] for one in cluster.servers["A"].applied] == [("SREM", "s"), ("RPUSH", "q")]
