@@ -171,6 +171,7 @@ def promise_kept(_: World) -> bool:
     return all(
         p.charter.life_of(s) in s.lives
         and (not s.is_member(p) or s.saved.place > p.place or (s.saved == p and s.promised >= b))
+        and (not s.is_member(p) or s.promised_in.place >= p.place)
         for p in every(Link)
         for s, b, _, _ in p.promises
     )

@@ -182,7 +182,9 @@ class Server:
     proposed: set[Link] = field(default_factory=set)  # The links that it was first to propose.
     asked: set[Renewal] = field(default_factory=set)  # As master.
 
-    # On no disk. A restart keeps these all the same, because it waits out a whole lease.
+    # On no disk. A restart keeps these all the same, because it waits out a whole lease, and
+    # assumes a promise in every instance that it has left.
+    promised_in: Link  # The instance of its newest promise.
     granted: set[Renewal] = field(default_factory=set)
 
     def is_member(self, p: Link) -> bool:
@@ -235,6 +237,7 @@ class World(ABC):
         if b.uid != s.uid:
             s.asked = set()
         s.promised = b
+        s.promised_in = s.saved
         s.saved.promises.add((s, b, s.accepted, s.value))
 
     def propose(
@@ -395,10 +398,7 @@ class World(ABC):
 
     def _back(self, s: Server, r: Renewal) -> None:
         self.require("members-only", s.is_member(r.link))
-        self.require(
-            "no-rival-yet",
-            s.saved.place < r.link.place or (s.saved.place == r.link.place and s.promised <= ONE),
-        )
+        self.require("no-rival-yet", s.promised_in.place < r.link.place)
 
     # -- disks and faults --------------------------------------------------------------------------
 
@@ -426,7 +426,7 @@ class World(ABC):
         self.require("new-life", life not in s.lives)
         s.lives.add(life)
         s.life = life
-        s.saved = s.value = self.founding
+        s.saved = s.value = s.promised_in = self.founding
         s.promised = s.accepted = NONE
         s.early_votes = set()
         s.numbers = set()

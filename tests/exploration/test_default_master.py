@@ -14,6 +14,7 @@ from multipaxos.speed.heartbeats import Heartbeats
 LED = {"master": 1, "elected": 1, "firings": 0, "writes": 0, "swaps": 1}
 QUICK = ("brevity", "group-commit")
 RENEWED = Heartbeats.lease_renewed
+COUNTED = vars(Express)["_count_masters_vote"]
 STEPS = ("_propose", "_vote", "_count")
 
 
@@ -68,6 +69,25 @@ def test_a_renewal_without_a_link_is_safe_beside_a_rival() -> None:
 
     assert (found.complete, found.violation, found.missing) == (True, None, ())
     assert {call.args[0].uid for call in renewed.call_args_list} == {"A", "B"}
+
+
+@pytest.mark.parametrize(
+    "bounds",
+    [
+        pytest.param({"reads": 1}, id="a read at the master"),
+        pytest.param({"crashes": 1}, id="a crash"),
+    ],
+)
+def test_a_follower_that_counts_the_masters_vote_is_safe(bounds: Mapping[str, int]) -> None:
+    """Its client writes, and may have the answer before the master knows of the decision."""
+    case = chain_case(LED | {"swaps": 0, "writes": 1, **bounds}, extra=("heartbeats",))
+
+    with patch.object(Express, "_count_masters_vote", autospec=True) as counted:
+        counted.side_effect = COUNTED
+        found = explore(case.model)
+
+    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert {call.args[0].uid for call in counted.call_args_list} == {"B"}
 
 
 def test_with_pipelining_and_heartbeats_nothing_is_left_out() -> None:

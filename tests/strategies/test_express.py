@@ -24,6 +24,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
 from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.network import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.runtime.driver import Driver
 from multipaxos.speed.express import Express
@@ -101,7 +102,13 @@ def without_machines(outbox: Outbox) -> Outbox:
     ]
     # The fast path casts its own vote at once, the strategies last: a grant may come between.
     events = sorted(outbox.events, key=lambda event: event.kind is EventKind.LEASE_BEGAN)
-    return replace(outbox, changes=changes, timers={}, events=tuple(events))
+    # So the vote that it sends to a learner may also come before the event's other messages.
+    send = sorted(outbox.send, key=lambda envelope: _is_own_vote(envelope.message))
+    return replace(outbox, changes=changes, timers={}, events=tuple(events), send=tuple(send))
+
+
+def _is_own_vote(message: object) -> bool:
+    return isinstance(message, Accepted) and message.acceptor == message.proposal_id.uid
 
 
 class TwinDriver(Driver):
@@ -228,6 +235,7 @@ def test_a_write_at_a_follower_stays_on_the_fast_path() -> None:
     """It is forwarded, proposed, voted for, counted and announced without the strategies."""
     cluster, master = running_with_master()
     cluster.run_for(0.2)  # By then the election is saved everywhere.
+    cluster.network.weather = NetworkModel(delay_seconds_min=0.001, delay_seconds_max=0.001)
     left: list[str] = []
     for uid, server in cluster.servers.items():
         vars(server.replica).update(has_open_window=False, _step_aside=partial(left.append, uid))

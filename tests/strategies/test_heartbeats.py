@@ -18,7 +18,7 @@ from tests.strategies.support import (
 
 from composable_paxos import LOWEST, Accept, Accepted, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox, Timer
-from multipaxos.chain.links import NewMaster, Snapshot
+from multipaxos.chain.links import NewMaster, Nothing, Snapshot
 from multipaxos.chain.messages import RELEASE, CatchUp, Envelope, Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -63,6 +63,18 @@ def promised() -> Hand:
     return hand
 
 
+def moved_on(hand: Hand) -> Hand:
+    """Return *hand* after one more link."""
+    hand.decide(Nothing())
+    return hand
+
+
+@pytest.mark.parametrize("hand, instance", [(moved_on(follower()), 5), (moved_on(promised()), 6)])
+def test_a_grant_needs_only_no_promise_from_the_masters_link_on(hand: Hand, instance: int) -> None:
+    """A follower that counts the master's votes is beyond that link most of the time."""
+    assert sent(hand.receive(REQUEST, instance=instance)) == [("B", GRANT)]
+
+
 def test_a_grant_starts_the_wait_again_and_saves_nothing() -> None:
     """The length is that in the master's link."""
     outbox = follower().receive(REQUEST)
@@ -80,7 +92,7 @@ def test_a_grant_starts_the_wait_again_and_saves_nothing() -> None:
         pytest.param(follower(birth="another life"), REQUEST, 5, id="no member"),
         pytest.param(follower(), replace(REQUEST, members_since=3), 5, id="other members"),
         pytest.param(follower(), replace(REQUEST, bid="another"), 5, id="another bid"),
-        pytest.param(follower(), REQUEST, 4, id="beyond the master"),
+        pytest.param(moved_on(promised()), REQUEST, 5, id="promised, and beyond the master"),
     ],
 )
 def test_a_renewal_is_refused(hand: Hand, request_: RenewLease, instance: int) -> None:

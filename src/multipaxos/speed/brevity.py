@@ -8,10 +8,22 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, PeerID, ProposalID, Resolution
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Founding, Link, RequestID, Snapshot, Update, updates_in
+from multipaxos.chain.links import (
+    Founding,
+    Link,
+    RequestID,
+    Snapshot,
+    Update,
+    keep_charter,
+    updates_in,
+)
 from multipaxos.chain.messages import Envelope, Sync
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.hooks import SpeedHooks
+
+LEARNERS_VOTES = 2
+"""How many votes a follower gets to count: the master's, and its own."""
 
 
 class DistinguishedLearner(SpeedHooks):
@@ -25,11 +37,18 @@ class DistinguishedLearner(SpeedHooks):
     waits is told at once. With n servers a link takes 2(n - 1) messages; telling all takes
     (n + 1)(n - 1), most of them with the value. (Paxos Made Simple, 2.3: a distinguished learner)
 
+    Where two votes decide, a follower whose client waits need not be told. The master makes it a
+    second *learner*: it sends that follower its own vote, and the follower adds its own. That saves
+    a round trip. The Accept cannot stand for this vote, because it leaves before the master's save
+    (ResolvedMeansChosen). The follower then knows the link before the master does, which is why a
+    master's reads wait for the links in flight (Linearizable).
+
     State:
 
     - *_resolved_by*: the proposal that resolved the current link.
     - *_origins*: the server that each queued request came from, unless it is this one.
     - *_untold*: the peers that have yet to hear of the last decision, while the timer runs.
+    - *_masters_vote*: a vote that has overtaken its Accept, as it does if the link is large.
     """
 
     strategy = Strategy("brevity", is_plain=False, for_masters=True)
@@ -39,16 +58,17 @@ class DistinguishedLearner(SpeedHooks):
         self._resolved_by: ProposalID | None = None
         self._origins: dict[RequestID, PeerID] = {}
         self._untold: tuple[PeerID, ...] = ()
+        self._masters_vote: Accepted | None = None
 
     @override
     def is_steady(self) -> bool:
         """Also require that a server which is no longer the master owes no announcement."""
-        owes = (self._origins or self._untold) and self.master != self.uid
-        return not owes and super().is_steady()
+        owes = (self._origins or self._untold or self.learners) and self.master != self.uid
+        return not (owes or self._masters_vote) and super().is_steady()
 
     @override
     def tell_acceptance(self, accepted: Accepted) -> None:
-        """Tell the proposer, this server, and plain servers; super() tells all."""
+        """Tell the proposer, this server, its learners, and plain servers; super() tells all."""
         if self.speaks_plainly(accepted.proposal_id.uid):
             # A plain proposer announces no decision, so everybody must count the votes.
             super().tell_acceptance(accepted)
@@ -59,6 +79,29 @@ class DistinguishedLearner(SpeedHooks):
                 self.send(uid, accepted)
             elif uid == accepted.proposal_id.uid:
                 self.send(uid, replace(accepted, value=None))
+        self.tell_learners(accepted)
+        if self._masters_vote is not None:
+            self.take_later(self._masters_vote)
+            self._masters_vote = None
+
+    def tell_learners(self, accepted: Accepted) -> None:
+        """Send this server's vote to its learners, if it is the master's for its own proposal."""
+        if self.learners and accepted.proposal_id == (MASTERS_NUMBER, self.uid):
+            vote = Accepted(acceptor=self.uid, proposal_id=accepted.proposal_id, value=None)
+            for uid in self.learners:
+                self.send(uid, vote)
+
+    @override
+    def enlist_learners(self, number: int, link: Link) -> None:
+        """Enlist the origins of ordinary updates, if two votes decide; super() enlists none."""
+        if not self._origins:
+            return
+        updates = updates_in(link)
+        if self.quorums.accept_size == LEARNERS_VOTES and keep_charter(updates):
+            for update in updates:
+                if self._origins.get(update.request_id) in self.may_learn_first:
+                    uid = self._origins.pop(update.request_id)
+                    self.learners[uid] = max(number, self.learners.get(uid, number))
 
     @override
     def found_plain(self, uid: PeerID) -> None:
@@ -72,7 +115,13 @@ class DistinguishedLearner(SpeedHooks):
     def receive_accepted(self, message: Accepted) -> None:
         """Fill in the value that an acceptor left out: a number stands for one value."""
         if message.value is None:
-            message = replace(message, value=self.paxos.value_of(message.proposal_id))
+            number = message.proposal_id
+            message = replace(message, value=self.paxos.value_of(number))
+            if number == (MASTERS_NUMBER, message.acceptor):
+                if message.value is None:
+                    self._masters_vote = message
+                else:  # This server's own vote is not counted yet if it was cast early.
+                    self.paxos.receive_accepted(replace(message, acceptor=self.uid))
         super().receive_accepted(message)
 
     @override
@@ -111,18 +160,22 @@ class DistinguishedLearner(SpeedHooks):
         super().resolve(resolution)
         self._resolved_by = None
         if resolution.proposal_id.uid == self.uid and self.instance == number + 1:
-            self._announce(link, waiting)
+            self.announce_link(link, waiting)
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         self.decided_by, self._resolved_by = self._resolved_by, None
+        self._masters_vote = None
         self.cancel_announcement()
+        self._dismiss_learners(instance)
         super().advance_instance(instance, snapshot, learned=learned)
         self._forget_origins()
 
     @override
     def send_accept(self, accept: Accept) -> None:
         self.cancel_announcement()
+        if accept.proposal_id.number == MASTERS_NUMBER:
+            self.enlist_learners(self.instance, accept.value)
         super().send_accept(accept)
 
     def timeout_tell(self) -> None:
@@ -144,16 +197,20 @@ class DistinguishedLearner(SpeedHooks):
         if self._origins:
             self._origins = {key: uid for key, uid in self._origins.items() if key in self.queue}
 
-    def announce_own(self, link: Link) -> bool:
-        """Announce this server's *link*, which it has applied; return whether a client waited."""
-        waiting: Collection[PeerID] = ()
-        if self._origins:
-            waiting = self._servers_waiting_for(link)
-            self._forget_origins()
-        self._announce(link, waiting)
-        return bool(waiting)
+    def _dismiss_learners(self, instance: int) -> None:
+        if self.learners:
+            self.learners = {uid: last for uid, last in self.learners.items() if last >= instance}
 
-    def _announce(self, link: Link, waiting: Collection[PeerID]) -> None:
+    def settle_origins(self, link: Link) -> Collection[PeerID]:
+        """Forget who waited for *link*, which was just applied; return those that must be told."""
+        if not (self._origins or self.learners):
+            return ()
+        waiting = self._servers_waiting_for(link)
+        self._forget_origins()
+        self._dismiss_learners(self.instance)
+        return waiting
+
+    def announce_link(self, link: Link, waiting: Collection[PeerID]) -> None:
         """Tell the *waiting* servers of *link* now, and the rest soon, unless an Accept did."""
         if self.paxos.asked_to_accept:
             return

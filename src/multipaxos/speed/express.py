@@ -102,7 +102,7 @@ class Express(
     - *_complete*: what completes the outbox of this event; None if the strategies do that.
     - *_foreseen*: an instance's roles, the link that they accepted, and what that link would do.
     - *_reply*: a follower's vote, which is the same for each link of one master.
-    - *_is_uncounted*: true if a follower has not counted its own vote. Only the master gets others.
+    - *_is_uncounted*: true if a follower has not counted its own vote. It seldom gets another.
     """
 
     strategy = Strategy("express", is_plain=False, for_masters=True, is_explored=False)
@@ -136,6 +136,7 @@ class Express(
            Each step keeps that true. After anything else, the strategies are asked again.
         2. This event has cast no vote. So all of this server's votes are on its disk, and whatever
            a step decides, answers or sends before the save survives a crash (SavedBeforeSent).
+           Only a follower may still count the master's vote, and then nothing overtakes the save.
         3. The message is the next one of that round, in this chain and under the master's number.
            A number stands for one value, so the link that it decides is the one accepted here
            (ResolvedMeansChosen). A vote on a closed link changes nothing, so it may come any time.
@@ -150,15 +151,8 @@ class Express(
             return False
         message, ahead = envelope.message, envelope.instance - self.instance
         if type(message) is Accepted:
-            return message.value is None and (
-                ahead < 0
-                or (
-                    self._takes_more_steps
-                    and self.driving
-                    and not ahead
-                    and message.proposal_id == number
-                )
-            )
+            is_next = not ahead and message.proposal_id == number and self._may_count(message)
+            return message.value is None and (ahead < 0 or is_next)
         if type(message) is Forward:
             is_next = number.uid == self.uid and ahead <= 0 and keep_charter(message.updates)
             return is_next and self._takes_more_steps and self._are_new_writes(message.updates)
@@ -171,8 +165,14 @@ class Express(
                 and _is_routine(message.value)
             )
         else:
-            is_next = decides and type(message) is Sync and message.digest is None
+            is_next = (decides or not ahead) and type(message) is Sync and message.digest is None
         return is_next and self._takes_more_steps and number.uid != self.uid
+
+    def _may_count(self, vote: Accepted) -> bool:
+        """Tell whether *vote* is for the master's link in flight, or is the master's own."""
+        if self.driving:
+            return self._takes_more_steps
+        return self.paxos.state.accepted_id == (MASTERS_NUMBER, vote.acceptor)
 
     def _open_number(self) -> ProposalID | None:
         """Return the master's number if this server is steady, and at rest or in a routine link."""
@@ -278,16 +278,14 @@ class Express(
         self._complete = self._complete or _do_nothing
         if type(message) is Accepted:
             if envelope.instance == self.instance:
-                self._count(message)
+                (self._count if self.driving else self._count_masters_vote)(message)
         elif type(message) is Forward:
             for update in message.updates:
                 self.queue[update.request_id] = update
             self.note_origin(message.updates, envelope.sender)
             self._propose_if_due()
-        else:
-            self.cancel_timer(Timer.TAKEOVER)
-            self._learn(self.paxos.state.accepted_id)
-            self._complete = self.save_later
+        elif envelope.instance > self.instance:
+            self._learn_as_follower()
 
     @override
     def propose_next(self) -> None:
@@ -397,7 +395,11 @@ class Express(
         first = self.outbox.before_save = Outbox()
         for uid in self.peers:
             first.send += (self.envelope_to(uid, accept),)
-        self.paxos.receive_accepted(self._accept(accept))
+        accepted = self._accept(accept)
+        self.paxos.receive_accepted(accepted)
+        self.enlist_learners(self.instance, link)
+        if self.learners:
+            self.tell_learners(accepted)
 
     def _vote(self, message: Accept) -> None:
         """Accept the master's link, and tell the master."""
@@ -429,12 +431,30 @@ class Express(
         self._learn(number)
         self._complete, self.driving = self.save_later, False
         self.end_clients_turn()
+        waiting = self.settle_origins(link)
         if self.reads:
             self.answer_due_reads()
         if self.queue:
             self._propose_if_due()
-        if self.announce_own(link):
+        self.announce_link(link, waiting)
+        if waiting:
             self._takes_more_steps = False  # A later Accept would overtake the announcement.
+
+    def _count_masters_vote(self, message: Accepted) -> None:
+        """Count the master's vote beside this follower's own, and apply the link if they decide."""
+        number, link = message.proposal_id, self.paxos.state.accepted_value
+        self._is_uncounted = False
+        for uid in (self.uid, message.acceptor):
+            self.paxos.receive_accepted(Accepted(acceptor=uid, proposal_id=number, value=link))
+        if self.paxos.resolution:
+            self._learn_as_follower()
+
+    def _learn_as_follower(self) -> None:
+        """Apply the accepted link; if this very event accepted it, all must wait for the save."""
+        self.cancel_timer(Timer.TAKEOVER)
+        self._learn(self.paxos.state.accepted_id)
+        self.has_unsaved_vote = not self._takes_more_steps
+        self._complete = self._save_decision if self.has_unsaved_vote else self.save_later
 
     def _learn(self, number: ProposalID) -> None:
         """Apply the link that this server voted for, which is decided, and move on."""
@@ -452,6 +472,11 @@ class Express(
         self.paxos = self._new_paxos(NO_VOTES)
         self.follow_accepted_updates(are_own=self.driving)
         self.digests.append(self.snapshot.digest)
+
+    def _save_decision(self) -> None:
+        """Complete the outbox with the save of a deciding vote, which nothing overtakes."""
+        self.outbox.save, self.save_decides = ChainPosition.take_save(self), True
+        self.has_unsaved_vote = False
 
     def _save_vote(self) -> None:
         """Complete the outbox with the save of a vote, which answers need not wait for."""

@@ -24,8 +24,14 @@ from composable_paxos import Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import Reason, Refusal
 from multipaxos.chain.fields import Natural
-from multipaxos.chain.links import Link, NewMaster, keep_charter, updates_in
-from multipaxos.chain.messages import HEARTBEAT_RELEASE, Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.links import Link, NewMaster, Snapshot, keep_charter, updates_in
+from multipaxos.chain.messages import (
+    HEARTBEAT_RELEASE,
+    LEARNER_RELEASE,
+    Envelope,
+    IAmAt,
+    WhereAreYou,
+)
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.hooks import SpeedHooks
@@ -74,8 +80,9 @@ class Heartbeats(SpeedHooks):
     - *_busy_at*: the link that was in flight when the last renewal was due.
 
     State of any server: the bid that it knows to be *_renewed* this way, and the *_rivals* that it
-    has refused since, each with its link; the newest request that it has *_granted*; and the bid
-    that it found on its disk, *_bid_at_start*.
+    has refused since, each with its link; the newest request that it has *_granted*; the bid that
+    it found on its disk, *_bid_at_start*; and *_free_since*, the link from which on it has left no
+    instance with a promise.
 
     Invariant (OneReader, I10): while a master trusts its lease, no quorum promises a rival.
     """
@@ -98,6 +105,7 @@ class Heartbeats(SpeedHooks):
         self._rivals: dict[PeerID, int] = {}
         self._granted: RenewLease | None = None
         self._bid_at_start = self.snapshot.master
+        self._free_since = self.instance
 
     # -- asking ------------------------------------------------------------------------------------
 
@@ -178,6 +186,11 @@ class Heartbeats(SpeedHooks):
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
         self._present.add(envelope.sender)
+        # An older release refuses a renewal when it is beyond the master's link.
+        if message.release >= LEARNER_RELEASE:
+            self.may_learn_first.add(envelope.sender)
+        else:
+            self.may_learn_first.discard(envelope.sender)
 
     # -- what ends such a lease, or must wait for its end ------------------------------------------
 
@@ -250,8 +263,8 @@ class Heartbeats(SpeedHooks):
             self._is_following()
             and master is not None
             and (message.bid, message.members_since) == (master.bid, self._members_since())
-            # Beyond the master's link, a rival may have had its turn.
-            and self.instance <= envelope.instance
+            # A learner is beyond the master's link. It must have helped no rival on the way.
+            and self._free_since <= envelope.instance
         )
         if is_granted:
             self._granted = message
@@ -260,6 +273,12 @@ class Heartbeats(SpeedHooks):
         self.send(envelope.sender, reply)
         if self.instance < envelope.instance:
             self.ask_for_help(envelope.sender)
+
+    @override
+    def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
+        if self.paxos.state.promised_id.number >= LOWEST_ORDINARY_NUMBER:
+            self._free_since = self.instance + 1
+        super().advance_instance(instance, snapshot, learned=learned)
 
     def _is_repeated(self, request: RenewLease) -> bool:
         last = self._granted

@@ -25,6 +25,8 @@ class SpeedHooks(BaseReplicatedValue):
     *has_open_window*: true while this server, as master, may have several links in flight.
     *round_trip_seconds*: how far its nearest quorum that votes early is; 0 if there is none.
     *window*: its early proposals, from this instance on.
+    *may_learn_first*: the peers that still renew its lease if they learn a link before it does.
+    *learners*: those that get its votes, each with the last link that its clients wait for.
     """
 
     def __init__(self, **arguments: Any) -> None:
@@ -34,6 +36,8 @@ class SpeedHooks(BaseReplicatedValue):
         self.has_open_window = False
         self.round_trip_seconds = 0.0
         self.window: list[EarlyVote] = []
+        self.may_learn_first: set[PeerID] = set()
+        self.learners: dict[PeerID, int] = {}
 
     def draw_tag(self) -> str:
         """Return the tag for a link of updates that is proposed while the window is open."""
@@ -89,6 +93,9 @@ class SpeedHooks(BaseReplicatedValue):
     def seconds_to_tell(self, decided: Link) -> float:  # noqa: ARG002 - for strategies
         """Return how long the news of the *decided* link waits for a message to carry it."""
         return self.settings.tell_seconds
+
+    def enlist_learners(self, number: int, link: Link) -> None:
+        """Add to *learners* for this master's proposal of *link* as link *number*, if any wait."""
 
     def speaks_plainly(self, uid: PeerID) -> bool:  # noqa: ARG002 - for strategies
         """Return whether *uid* needs textbook messages. False by default."""

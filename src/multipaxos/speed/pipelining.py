@@ -96,7 +96,7 @@ class AcceptedEarly:
     """
     Acceptor to the master: I have saved an early vote for the value with *tag* on *link*.
 
-    When the master's lease has run out, it goes to all peers.
+    The master sends its own to its learners. When its lease has run out, votes go to all peers.
     """
 
     link: Natural
@@ -127,7 +127,7 @@ class Pipelining(SpeedHooks):
     State of a master, beside its *window*:
 
     - *_early_voters*: by tag, the peers that were asked and whether they have voted early. A
-      follower too collects such votes, once its master is silent.
+      follower too collects such votes: the master's if it is a learner, its peers' in a failover.
     - *_round_trips*, *_probed_at*: each peer's recent round trips, and when it last answered.
     - *_tagged_at*: when each link in flight left. *_slow_links*: how many in a row were slow.
     - *_is_pausing*: true while updates wait for the timer, or for all links in flight.
@@ -260,6 +260,24 @@ class Pipelining(SpeedHooks):
         self._early_voters[tag_of(link)] = dict.fromkeys(asked, False)
         self._vote_early(vote)
         self._ask_early(vote)
+        self._share_votes(vote)
+
+    def _share_votes(self, newest: EarlyVote) -> None:
+        """Send each learner of the *newest* link the votes that it lacks: it counts in turn."""
+        before = dict(self.learners)
+        self.enlist_learners(newest.link, newest.value)
+        for uid in self._early_voters[tag_of(newest.value)]:
+            sent = before.get(uid, self.instance - 1)
+            if self.learners.get(uid, sent) == sent:
+                continue
+            # A vote that this event has yet to cast goes to the learners when it is cast.
+            if sent < self.instance and self.paxos.state.accepted_id == newest.proposal_id:
+                self.send(
+                    uid, Accepted(acceptor=self.uid, proposal_id=newest.proposal_id, value=None)
+                )
+            for vote in self.window:
+                if vote.link > max(sent, self.instance):
+                    self.send(uid, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
 
     def _ask_early(self, vote: EarlyVote) -> None:
         request = AcceptEarly(
@@ -376,8 +394,12 @@ class Pipelining(SpeedHooks):
         voters = self._early_voters[tag_of(vote.value)]
         accept = self.paxos.skip_prepare(vote.proposal_id, vote.value)
         for uid in self.peers:
-            # Those that have the value need only learn that the link before it is decided.
-            self.send(uid, Sync(votes_from=self.votes_from) if uid in voters else accept)
+            # Those that have the value need only learn that the link before it is decided. The vote
+            # below tells a learner: it is usually ahead, and would take a Sync as a call for help.
+            if uid not in voters:
+                self.send(uid, accept)
+            elif uid not in self.learners:
+                self.send(uid, Sync(votes_from=self.votes_from))
         own = Accepted(acceptor=self.uid, proposal_id=vote.proposal_id, value=vote.value)
         self.tell_acceptance(own)
         for uid, has_voted in voters.items():

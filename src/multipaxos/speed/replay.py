@@ -2,8 +2,6 @@
 
 from collections import deque
 from collections.abc import Iterator
-from itertools import chain
-from operator import attrgetter
 from typing import Any, ClassVar
 
 from immutables import Map
@@ -28,8 +26,6 @@ MESSAGE_CHARACTERS_MAX = 56_000
 """The size of one message, which fits a datagram, unless its first link is longer."""
 LONG_LINKS_AT_ONCE = 4
 """How many longer links share a message. With only one, a server would never gain on a master."""
-
-_command_of = attrgetter("command")
 
 
 class Replaying(SpeedHooks):
@@ -121,5 +117,7 @@ def characters_of(link: Link) -> int:
     """Estimate how many characters *link* takes in a message; its values make it long."""
     if not isinstance(link, Updates):
         return 160
-    words = chain.from_iterable(map(_command_of, link.updates))
-    return 160 * len(link.updates) + sum(map(len, words))
+    characters = 0
+    for update in link.updates:
+        characters += 160 + sum(map(len, update.command))
+    return characters

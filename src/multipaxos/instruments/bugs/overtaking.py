@@ -2,8 +2,8 @@
 
 from typing_extensions import override
 
-from composable_paxos import LOWEST, Accept, Message, Prepare, ProposalID, Resolution
-from multipaxos.chain.links import DurableState
+from composable_paxos import LOWEST, Accept, Accepted, Message, Prepare, ProposalID, Resolution
+from multipaxos.chain.links import DurableState, updates_in
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.instruments.bugs.bug import bug, of_saving
@@ -90,6 +90,36 @@ class OvertakesTheDecidingVote(SpeedHooks):
     def answers_may_overtake_save(self) -> bool:
         """Send any answer before the save, without super()."""
         return True
+
+
+@bug(
+    "accept-counted-as-vote",
+    breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
+    master=True,
+    plan={"faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
+    bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
+    shortest={RESOLVED_MEANS_CHOSEN: (3, 209)},
+)
+class CountsTheMastersAccept(BaseReplicatedValue):
+    """
+    Counts the master's Accept as its vote.
+
+    Mistake: a master accepts what it proposes, so a follower adds its own vote and has two. But the
+    Accept leaves before the master's save. If the master crashes then, only one disk has the link,
+    and another value may be chosen after the follower has answered its client.
+
+    Rule: a learner counts acceptances (Paxos Made Simple, 2.3), and an acceptor sends one only
+    after it has saved it (2.5).
+
+    Met: where followers commit on their own, and the leader writes its log in parallel with them.
+    """
+
+    @override
+    def receive_accept(self, message: Accept) -> None:
+        super().receive_accept(message)
+        number = message.proposal_id
+        if number.number == MASTERS_NUMBER and number.uid != self.uid and updates_in(message.value):
+            self.take_later(Accepted(acceptor=number.uid, proposal_id=number, value=message.value))
 
 
 @bug(

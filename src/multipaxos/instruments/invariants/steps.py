@@ -106,7 +106,9 @@ class Steps(rules.World):
         s = self.servers.get(uid)
         if s is None:
             root, run = self.founding, rules.Run(uid=uid, is_named=True)
-            s = rules.Server(uid=uid, life="", saved=root, value=root, known=root, run=run)
+            s = rules.Server(
+                uid=uid, life="", saved=root, value=root, known=root, run=run, promised_in=root
+            )
             self.servers[uid], self.heard[uid] = s, {}
         return s
 

@@ -132,9 +132,9 @@ def _with_open_window(right: type[Pipelining], links: int) -> type[Pipelining]:
 
 
 def _with_willing_peers(right: type[Heartbeats]) -> type[Heartbeats]:
-    """Return *right* with a master that asks all peers for grants, without any offer."""
+    """Return *right* with a master that knows what all peers can do, without asking them."""
     everybody = property(lambda self: set(self.peers), lambda *_: None)
-    changed = {"_willing": everybody, "ask_around": lambda _: None}
+    changed = {"_willing": everybody, "may_learn_first": everybody, "ask_around": lambda _: None}
     return type("ExploredReplicatedValue", (right,), changed)
 
 

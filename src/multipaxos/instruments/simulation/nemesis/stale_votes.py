@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 
-from composable_paxos import Accept, PeerID
+from composable_paxos import Accept, Accepted, PeerID
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
@@ -28,7 +28,7 @@ RESTARTS = 0.2
 """The share of traps that end with a restart of a holder, which then respects the lease anew."""
 LINKS_BEYOND = (1, 1, 1, 2)
 """How far beyond the link of their vote the first news for the holders is."""
-HINTS = (Accept, AcceptEarly, Sync)
+HINTS = (Accept, Accepted, AcceptEarly, Sync)
 NEWS = (HINTS, HINTS, HINTS, (Sync,), (object,))
 """The kinds of message that count as news. Most others only make a holder ask for help."""
 LATE = 0.3

@@ -1,0 +1,281 @@
+"""A follower whose client waits counts the master's vote beside its own, and so learns first."""
+
+from dataclasses import replace
+
+import pytest
+from tests.chain.support import CHARTER, MASTER_B, Hand, link_of, request, sent, stored, write
+from tests.strategies.support import MASTER, kind_of, master_of, messages, result_of, traced
+from tests.strategies.test_pipelining import ROUND_TRIP, distant, slowest, stream
+
+from composable_paxos import Accept, Accepted, ProposalID
+from multipaxos.chain.effects import Answer, Outbox, Timer
+from multipaxos.chain.links import Chosen, Snapshot
+from multipaxos.chain.messages import LEARNER_RELEASE, Forward
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import compose, strategy_names
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.speed.pipelining import AcceptedEarly
+
+WITH_AND_WITHOUT_FAST_PATH = pytest.mark.parametrize(
+    "strategies", [MASTER, strategy_names(master=True, without=["express"])], ids=["fast", "slow"]
+)
+
+# -- a follower ------------------------------------------------------------------------------------
+
+B1 = ProposalID(1, "B")
+ACCEPT = Accept(proposal_id=B1, value=link_of(write("x")))
+MASTERS_VOTE = Accepted(acceptor="B", proposal_id=B1, value=None)
+ANSWER = Answer(request_id=request(1), outcome=Chosen(link=1, result=True))
+
+
+def waiting_follower(strategies: tuple[str, ...], servers: str = "ABC") -> Hand:
+    """Return server A, which has forwarded a write to its master B."""
+    members = tuple(replace(CHARTER.members[0], uid=uid) for uid in servers[1:])
+    charter = replace(CHARTER, members=(CHARTER.members[0], *members))
+    state = stored(snapshot=Snapshot(master=MASTER_B, charter=charter))
+    hand = Hand(compose(strategies), state=state, servers=servers)
+    hand.start()
+    hand.receive(replace(MASTERS_VOTE, acceptor="C"), sender="C", instance=0)  # It is not alone.
+    hand.write("x")
+    return hand
+
+
+def receive_together(hand: Hand, *batch: Accept | Accepted) -> Outbox:
+    """Deliver these messages of B in one event."""
+    for message in batch:
+        hand.value.receive(replace(hand.value.envelope_to("A", message), sender="B"))
+    return hand.value.take_outbox()
+
+
+@WITH_AND_WITHOUT_FAST_PATH
+@pytest.mark.parametrize("first, second", [(ACCEPT, MASTERS_VOTE), (MASTERS_VOTE, ACCEPT)])
+def test_a_follower_answers_once_it_has_the_accept_and_the_masters_vote(
+    strategies: tuple[str, ...], first: Accept | Accepted, second: Accept | Accepted
+) -> None:
+    """The Accept is no vote. A large one travels by TCP, so the vote may come first."""
+    hand = waiting_follower(strategies)
+
+    before, after = hand.receive(first), hand.receive(second)
+
+    assert (before.answers, before.learned) == ((), ())
+    assert after.answers == (ANSWER,)
+
+
+@WITH_AND_WITHOUT_FAST_PATH
+def test_an_answer_waits_for_the_save_of_the_followers_deciding_vote(
+    strategies: tuple[str, ...],
+) -> None:
+    """Nobody may read the new state meanwhile, so that save is not one for the background."""
+    hand = waiting_follower(strategies)
+
+    outbox = receive_together(hand, ACCEPT, MASTERS_VOTE)
+
+    assert outbox.save is not None
+    assert [decided.link for decided in outbox.save.decided] == [ACCEPT.value]
+    assert (outbox.before_save, outbox.answers) == (None, (ANSWER,))
+    assert sent(outbox) == [("B", replace(MASTERS_VOTE, acceptor="A"))]
+    assert hand.value.save_decides
+
+
+@WITH_AND_WITHOUT_FAST_PATH
+def test_two_votes_of_five_decide_nothing(strategies: tuple[str, ...]) -> None:
+    """A follower counts by the chain's quorums, whatever it is sent."""
+    hand = waiting_follower(strategies, "ABCDE")
+
+    assert receive_together(hand, ACCEPT, MASTERS_VOTE).learned == ()
+
+
+# -- the master ------------------------------------------------------------------------------------
+
+
+def votes_of_master(cluster: SimulatedCluster, since: float) -> list[object]:
+    """Return the receiver of each vote that the master A has sent."""
+    events = traced(cluster, "sent", server="A", since=since)
+    return [event.fields["receiver"] for event in events if kind_of(event).startswith("Accepted")]
+
+
+@WITH_AND_WITHOUT_FAST_PATH
+def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
+    strategies: tuple[str, ...],
+) -> None:
+    """Only the follower whose client waits gets the vote."""
+    cluster, _ = distant(strategies=strategies)
+    master = cluster.servers["A"].replica
+    forward = Forward(updates=(replace(write("x"), command=("SET", "k", "x")),))
+
+    master.receive(replace(master.envelope_to("A", forward), sender="B"))
+    outbox = master.take_outbox()
+
+    assert outbox.before_save is not None
+    assert [type(envelope.message) for envelope in outbox.before_save.send] == [Accept, Accept]
+    assert [(envelope.receiver, envelope.message) for envelope in outbox.send] == [
+        ("B", Accepted(acceptor="A", proposal_id=ProposalID(1, "A"), value=None))
+    ]
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize("round_trip", [0.0004, 0.002, 0.04])
+def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:
+    """Links stay in flight, renewals need no link, and nobody takes the master for a straggler."""
+    cluster, _ = distant(round_trip)
+    since, bid = cluster.time.now, cluster.servers["A"].replica.snapshot.master
+
+    calls = stream(cluster, "B", 90)
+
+    assert cluster.run_until(lambda: not cluster.unanswered, limit_seconds=1)
+    counted = messages(cluster, since=since)
+    assert slowest(calls) < 1.05 * round_trip
+    assert [result_of(call) for call in calls] == list(range(1, 91))
+    assert ("AcceptEarly" in counted) == (round_trip == 0.04)
+    assert counted["LeaseRenewed"] > 0
+    assert cluster.servers["A"].replica.snapshot.master == bid
+    assert not counted.keys() & {"Decided", "CatchUp"}
+
+
+@pytest.mark.parametrize("busy", ["A", "C"])
+def test_a_follower_also_gets_the_votes_on_the_links_before_its_own(busy: str) -> None:
+    """It counts in turn. The master sends each of them once, and none for later links."""
+    cluster, _ = distant()
+    since = cluster.time.now
+    stream(cluster, busy, 10)
+
+    calls = stream(cluster, "B", 2)
+    stream(cluster, busy, 10)
+    cluster.run_for(0.1)
+
+    assert slowest(calls) < 1.05 * ROUND_TRIP
+    # Each of about seven links in flight has an early vote, and one when the master reaches it.
+    assert 7 <= votes_of_master(cluster, since).count("B") <= 2 * 9
+
+
+def test_writes_that_arrive_together_share_the_masters_vote_on_the_first_link() -> None:
+    """The second link is proposed early before the master has cast its vote on the first."""
+    cluster, _ = distant(strategies=strategy_names(master=True, without=["express", "batching"]))
+    master = cluster.servers["A"].replica
+    vars(master).update(sends_probes=False)  # So it makes no pause between links.
+    for uid in "BC":
+        forward = Forward(updates=(replace(write(uid, client=uid), command=("SET", "k", uid)),))
+        master.receive(replace(master.envelope_to("A", forward), sender=uid))
+
+    votes = sent(master.take_outbox(), Accepted, AcceptedEarly)
+
+    assert sorted((uid, type(vote).__name__) for uid, vote in votes) == [
+        ("B", "Accepted"),
+        ("C", "Accepted"),
+        ("C", "AcceptedEarly"),
+    ]
+
+
+@pytest.mark.parametrize("is_flexible, round_trips", [(False, 2), (True, 1)])
+def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
+    round_trips: int, *, is_flexible: bool
+) -> None:
+    """Otherwise the master's vote would be of no use, and is not sent."""
+    cluster, _ = distant(servers="ABCDE")
+    if is_flexible:
+        for rule in (("promise_size", "4"), ("accept_size", "2")):
+            assert cluster.charter is not None
+            cluster.submit("A", (MULTIPAXOS, "RULES", "SET", str(cluster.charter.since), *rule))
+            cluster.run_for(0.5)
+    since = cluster.time.now
+
+    calls = stream(cluster, "B", 10)
+    cluster.run_for(0.1)
+
+    assert slowest(calls) == pytest.approx(round_trips * ROUND_TRIP, rel=0.05)
+    assert bool(votes_of_master(cluster, since)) == is_flexible
+
+
+def test_a_follower_of_an_older_release_is_told_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If it learned first, it would refuse renewals. The others need not wait for its upgrade."""
+    monkeypatch.setattr(
+        BaseReplicatedValue, "release_for", lambda self, _: LEARNER_RELEASE - (self.uid == "B")
+    )
+    cluster, _ = distant()
+    since = cluster.time.now
+
+    old, new = stream(cluster, "B", 5), stream(cluster, "C", 5)
+    cluster.run_for(0.1)
+
+    assert slowest(old) == pytest.approx(2 * ROUND_TRIP, rel=0.05)
+    assert slowest(new) < 1.05 * ROUND_TRIP
+    assert set(votes_of_master(cluster, since)) == {"C"}
+
+
+def test_the_master_is_the_first_to_know_a_change_of_rules() -> None:
+    """So the operator's next step finds it there."""
+    cluster, _ = distant()
+
+    call = cluster.submit("B", (MULTIPAXOS, "RULES", "SET", "0", "sessions_max", "7"))
+
+    assert cluster.run_until(lambda: call.answered, limit_seconds=1)
+    assert cluster.servers["A"].replica.sessions_max == 7
+
+
+# -- what the master does not know yet -------------------------------------------------------------
+
+
+def answered_behind_the_masters_back() -> SimulatedCluster:
+    """Return a cluster whose follower B has answered a write that A does not know to be chosen."""
+    cluster, _ = distant()
+    call = cluster.submit("B", ("SET", "k", "new"))
+    cluster.run_for(0.75 * ROUND_TRIP)
+    cluster.set_blocked([("B", "A"), ("C", "A")])
+    assert cluster.run_until(lambda: call.answered, limit_seconds=0.1)
+    assert cluster.servers["A"].replica.instance < cluster.servers["B"].replica.instance
+    return cluster
+
+
+def finish(cluster: SimulatedCluster, call: ClientCall) -> object:
+    """Return the result of *call*."""
+    assert cluster.run_until(lambda: call.answered, limit_seconds=10)
+    return result_of(call)
+
+
+def test_a_read_at_the_master_waits_for_a_write_that_a_follower_has_answered() -> None:
+    """A read of another key does not."""
+    cluster = answered_behind_the_masters_back()
+
+    read, other = cluster.submit("A", ("GET", "k")), cluster.submit("A", ("GET", "other"))
+    cluster.run_for(0.1)
+    answered = read.answered, other.answered
+    cluster.heal()
+
+    assert answered == (False, True)
+    assert finish(cluster, read) == "new"
+
+
+@pytest.mark.parametrize("hands_over", [False, True])
+def test_the_next_master_reads_a_write_that_only_a_follower_knew(*, hands_over: bool) -> None:
+    """That follower is down. The master has handed over, or has been restarted."""
+    cluster = answered_behind_the_masters_back()
+    cluster.crash("B")
+    cluster.heal()
+
+    if hands_over:
+        driver = cluster.servers["A"].driver
+        driver.run(driver.replica.hand_over, "C")
+    else:
+        cluster.crash("A")
+        cluster.start("A")
+        cluster.run_for(1.5)
+        cluster.hurry("C", Timer.ELECTION)
+    cluster.run_for(2)
+
+    assert master_of(cluster) == "C"
+    assert finish(cluster, cluster.submit("C", ("GET", "k"))) == "new"
+
+
+def test_a_follower_gives_no_answer_if_the_master_dies_before_its_save() -> None:
+    """Both followers have the Accept, but neither knows of two saved votes."""
+    cluster, _ = distant()
+    cluster.cut_at_save("A", Cut.BEFORE_SAVE)
+
+    call = cluster.submit("B", ("SET", "k", "new"))
+    cluster.run_for(5 * ROUND_TRIP)
+
+    assert cluster.servers["B"].replica.paxos.state.accepted_value is not None
+    assert not call.answered
