@@ -60,8 +60,8 @@ from multipaxos.strategies.upgrade import Upgrading
 
 K = TypeVar("K")
 
-HARMLESS = frozenset({"choose_quorums", "first_rules", "roles"})
-"""Hooks that another strategy may extend: they are called here too, or much earlier."""
+HARMLESS = frozenset({"ask_around", "choose_quorums", "first_rules", "roles"})
+"""Hooks that another strategy may extend: they are called here too, or in no step."""
 _RESOLVED = Event(kind=EventKind.RESOLVED, template="a link is decided", details={})
 _UNFORESEEN = None, None, None
 
