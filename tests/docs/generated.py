@@ -359,7 +359,8 @@ def hooks() -> str:
         for name, value in vars(mixin).items()
         if getattr(value, "__override__", False)
     } | {"may_propose", "receive_from_ahead"}  # Only users' strategies extend these.
-    extended.remove("is_steady")  # Only the fast path asks, which a user's strategy turns off.
+    # These serve the fast path and heartbeats, which a user's strategy turns off.
+    extended -= {"is_steady", "enlist_learners"}
     on_base = dict.fromkeys(name for layer in reversed(SpeedHooks.__mro__) for name in vars(layer))
     assert not extended - on_base.keys(), "an overridden method must be a hook of the base class"
     names = [name for name in on_base if name in extended and name[0] != "_"]

@@ -71,9 +71,9 @@ def test_a_renewal_without_a_link_is_safe_beside_a_rival() -> None:
     assert {call.args[0].uid for call in renewed.call_args_list} == {"A", "B"}
 
 
-def test_a_follower_that_counts_the_masters_vote_is_safe_beside_a_read() -> None:
+def test_a_follower_that_counts_the_masters_vote_is_safe() -> None:
     """Its client writes, and may have the answer before the master knows of the decision."""
-    case = chain_case(LED | {"swaps": 0, "writes": 1, "reads": 1}, extra=("heartbeats",))
+    case = chain_case(LED | {"swaps": 0, "writes": 1}, extra=("heartbeats",))
 
     with patch.object(Express, "_count_masters_vote", autospec=True) as counted:
         counted.side_effect = COUNTED

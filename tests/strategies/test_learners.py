@@ -257,6 +257,7 @@ def test_the_next_master_reads_a_write_that_only_a_follower_knew(*, hands_over: 
 
     if hands_over:
         driver = cluster.servers["A"].driver
+        assert driver is not None
         driver.run(driver.replica.hand_over, "C")
     else:
         cluster.crash("A")

@@ -28,7 +28,7 @@ LEARNERS_VOTES = 2
 
 class DistinguishedLearner(SpeedHooks):
     """
-    Sends acceptances, without their value, only to the proposer, which announces decisions.
+    Sends acceptances, without their value, only to the proposer and to followers that wait.
 
     Every server is asked to accept, and a number stands for one value (OneValuePerNumber). So an
     acceptance needs no value; and a server that accepted the decided proposal needs only its number

@@ -76,6 +76,11 @@ def why_vote_leaves(now: EventContext) -> Why:
     n = number(message["proposal_id"])
     safe = _is_on_disk(now, message)
     if message["type"] == "Accepted" and message["value"] is None:
+        if rank(message["proposal_id"]).uid == now.fields["sender"]:
+            return "brevity", (
+                f"{now.who} sends {receiver} its own vote for {n}, because a client waits there. "
+                f"{receiver} adds its own, and need not wait to be told the decision. {safe}"
+            )
         return "brevity", (
             f"{now.who} tells {receiver}, which proposed {n}, and nobody else, that it has "
             f"accepted it. It leaves the value out: {receiver} knows what {n} stands for. {safe}"
