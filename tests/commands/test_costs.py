@@ -6,6 +6,7 @@ import pytest
 from tests.commands.costly import BYTES_PER_UNIT, MACHINE, SMALL, as_command, filled, search
 
 from multipaxos.machines import execution
+from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
 from multipaxos.machines.execution import TOO_COSTLY, Pipelined, apply_within
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace import work
@@ -81,3 +82,13 @@ def test_version_6_copies_for_free_as_its_release_does(monkeypatch: pytest.Monke
         _, result, _ = apply_within(0, Pipelined(machine), filled(), request, 0)
 
         assert (result == (0, *[1] * 120)) if is_done else isinstance(result, Failure)
+
+
+@pytest.mark.parametrize("byte", [b"x", b"\xff"])
+def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
+    """No charge may leave it stuck in its queue. Plain ones pay for their digest, too."""
+    pushes = (as_command((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b"))
+    keys = MACHINE.keyspace_of(MACHINE.apply_all(MACHINE.initial(), pushes)[0])
+
+    assert isinstance(execution.run(MACHINE, keys, ("RPOPLPUSH", "a", "b")), str)
+    assert keys.charged > 10 * ELEMENT_BYTES_MAX

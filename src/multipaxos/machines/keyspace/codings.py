@@ -26,7 +26,7 @@ class Coding(NamedTuple):
     search_work_max: float = 64_000_000
     """What a search of a lock's line may spend: enough for a full line of the recipes' names."""
     long_bytes: float = 8192
-    """A write that adds more than this spends work for it, even if the text is only shared."""
+    """A write of a longer text spends more work, even if the text is only shared."""
     heads: tuple[str, ...] = (HEAD,)
     """What the head of a collection begins with; nothing, in a version that has no collections."""
 
