@@ -11,6 +11,7 @@ from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined, command_from
 from multipaxos.machines.guard import GuardedMachine
+from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
@@ -148,3 +149,15 @@ def test_a_transaction_changes_its_connection_only_if_it_runs(
     *_, executed, found = Store().send([tuple(one.encode().split()) for one in line.split(";")])
 
     assert (isinstance(executed, list), found) == (name is not None, name)
+
+
+def test_a_script_in_a_full_store_takes_a_task_and_adds_none() -> None:
+    """Each has its own part of the reserve, even if they are sent together."""
+    store = Store()
+    store.send([(b"RPUSH", b"queue", b"a", b"b"), (b"SET", b"full", b"x" * (MIB - 400))])
+    take = b"return redis.call('hset', 'taken', redis.call('lpop', 'queue'), ('x'):rep(1e5))"
+    add = b"return redis.call('rpush', 'queue', ('x'):rep(500))"
+
+    refused, taken, again = store.send([(b"EVAL", one, b"0") for one in (add, take, add)])
+
+    assert (refused[:3], taken, again[:3]) == ("OOM", 1, "OOM")
