@@ -286,7 +286,7 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.
     drawing.now = time.time_ns() // 10**9 * 1000 + DAY // 5
     ours.reader = Reader()
-    vars(ours.server).update(role=lambda: SimpleNamespace(master=None))  # HELLO asks for it.
+    vars(ours.server).update(role=lambda: SimpleNamespace(is_master=True))  # HELLO asks for it.
     for store in (ours, redis):
         store.send([(b"HELLO", b"%d" % version)])
     seen: Counter[str] = Counter()
