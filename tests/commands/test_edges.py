@@ -16,6 +16,7 @@ from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.earlier import with_durations
+from multipaxos.system.memory import Headroom
 
 
 def run(store: Store, script: str) -> Any:
@@ -151,13 +152,15 @@ def test_a_transaction_changes_its_connection_only_if_it_runs(
     assert (isinstance(executed, list), found) == (name is not None, name)
 
 
-def test_a_script_in_a_full_store_takes_a_task_and_adds_none() -> None:
-    """Each has its own part of the reserve, even if they are sent together."""
-    store = Store()
+@pytest.mark.parametrize("quota_mib, error", [(1, "OOM"), (2, "REFUSED")])
+def test_a_script_in_a_full_store_takes_a_task_and_adds_none(quota_mib: int, error: str) -> None:
+    """Each has its own part of the reserve, be it that of the quota or of the server's memory."""
+    store = Store(quota_mib=quota_mib)
+    store.server.requests.headroom = Headroom(4 * MIB * (3 - quota_mib), lambda _: 0)
     store.send([(b"RPUSH", b"queue", b"a", b"b"), (b"SET", b"full", b"x" * (MIB - 400))])
     take = b"return redis.call('hset', 'taken', redis.call('lpop', 'queue'), ('x'):rep(1e5))"
     add = b"return redis.call('rpush', 'queue', ('x'):rep(500))"
 
     refused, taken, again = store.send([(b"EVAL", one, b"0") for one in (add, take, add)])
 
-    assert (refused[:3], taken, again[:3]) == ("OOM", 1, "OOM")
+    assert (refused.split()[0], taken, again.split()[0]) == (error, 1, error)

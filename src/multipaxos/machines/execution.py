@@ -20,7 +20,6 @@ from typing_extensions import override
 from multipaxos.machines.commands.publishing import has_published
 from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
-from multipaxos.machines.keyspace.entries import by_key
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
@@ -345,8 +344,7 @@ def apply_within(
                 command[0] != PIPELINE and after.bytes - before.bytes - keys.exempt <= max(0, room)
             )
         if not fits and keys is not None and command[0] != PIPELINE and has_reserve(machine):
-            states, named = (by_key(before.state), by_key(after.state)), machine.keys(command)
-            reserve = reserve_for(*states, named, time, quota_mib * MIB)
+            reserve = reserve_for(before.state, keys, machine.keys(command), time, quota_mib * MIB)
             fits = after.bytes - before.bytes - keys.exempt <= room + reserve
         if fits:
             return after, result, (command,)

@@ -9,22 +9,25 @@ sent a request, so it is judged by what it does to its keys. docs/quota.md gives
 from collections import Counter
 from collections.abc import Iterable
 
-from multipaxos.machines.keyspace.entries import Entries, Entry, expiry_of
-from multipaxos.machines.keyspace.pages import elements_at, head_in
+from multipaxos.machines.keyspace.draft import Draft
+from multipaxos.machines.keyspace.entries import Entry, by_key, expiry_of
+from multipaxos.machines.keyspace.pages import head_in
 from multipaxos.machines.keyspace.quota import growth_of
+from multipaxos.machines.state_machine import State
 
 RESERVE_PARTS = 8
 """The reserve is one of so many parts of the limit."""
 
 
-def reserve_for(before: Entries, after: Entries, keys: Iterable[str], time: int, limit: int) -> int:
+def reserve_for(before: State, after: Draft, keys: Iterable[str], time: int, limit: int) -> int:
     """Return by how many bytes a request may exceed *limit*, given what it did to its *keys*."""
+    entries = by_key(before)
     added, lasting = Counter[str | None](), Counter[str | None]()
     removed = string_growth = 0
     has_new_object = False
     for key in keys:
-        (_, had), (kind, has) = (elements_at(one, key, time) for one in (before, after))
-        old, new = before.get(key), after.get(key)
+        old, new = entries.get(key), after.entry(key)
+        (_, had), (kind, has) = _elements_in(old, time), _elements_in(new, time)
         string_growth += _size_if_lasting_string(key, new) - _size_if_lasting_string(key, old)
         removed += max(0, had - has)
         added[kind] += max(0, has - had)
@@ -38,6 +41,11 @@ def reserve_for(before: Entries, after: Entries, keys: Iterable[str], time: int,
         return 0
     reserve = limit // RESERVE_PARTS
     return reserve if removed or is_record else reserve // 2
+
+
+def _elements_in(entry: Entry, time: int) -> tuple[str | None, int]:
+    head = head_in(entry, time)
+    return (head.kind, head.elements) if head else (None, 0)
 
 
 def _size_if_lasting_string(key: str, entry: Entry) -> int:

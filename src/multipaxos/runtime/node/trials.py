@@ -89,7 +89,7 @@ def try_out(
                 run(machine, keys, command)
             finished += 1
     growth, reserve = keys.growth - keys.exempt, 0
-    if limit and finished == len(commands) and (after := keys.finish()) is not None:
-        before, named = by_key(replica.snapshot.value), replica.machine.keys_of_all(commands)
-        reserve = reserve_for(before, after, named or (), machine.time, limit)
+    if limit and finished == len(commands) and growth > 0:
+        named = replica.machine.keys_of_all(commands) or ()
+        reserve = reserve_for(replica.snapshot.value, keys, named, machine.time, limit)
     return Trial(finished, keys.spent, growth, reserve)

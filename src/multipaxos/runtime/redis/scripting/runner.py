@@ -12,6 +12,7 @@ from multipaxos.machines.execution import Application, apply_within, inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.keyspace.quota import Tally
+from multipaxos.machines.keyspace.reserve import reserve_for
 from multipaxos.machines.pipelines import SCRIPT
 from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.machines.texts.sizes import fits_message
@@ -142,8 +143,12 @@ class ScriptRunner:
             keys = run.workspace
             if self._writes_any(held, keys.writes) and run.stop is None:
                 return keys.before
-            if keys.growth > max(0, bytes_max - keys.before.bytes):
-                run.stop = run.stop or Stop.SERVER_MEMORY
+            if keys.growth > max(0, left := bytes_max - keys.before.bytes):
+                named = machine.keys_of_all(keys.writes) or ()
+                if keys.growth > left + reserve_for(
+                    keys.before.state, keys, named, time, bytes_max
+                ):
+                    run.stop = run.stop or Stop.SERVER_MEMORY
             command, is_as_run = _effects_of(run)
             application = apply(keys.before, command, ran=keys) if is_as_run else None
             effects[run], room = (command, application), room - sum(map(len, command))
