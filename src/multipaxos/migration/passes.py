@@ -185,7 +185,8 @@ class Migration:
 
     def _expires(self, key: bytes, part: Hash) -> bool:
         fields = part.texts[::2]
-        return max(self._source.ask(b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields)) >= 0
+        lefts = self._source.ask(b"HPTTL", key, b"FIELDS", b"%d" % len(fields), *fields)
+        return any(left >= 0 for left in lefts)
 
     # -- the walk ----------------------------------------------------------------------------------
 
