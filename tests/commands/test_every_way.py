@@ -28,7 +28,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands.interpreter import TABLE
-from multipaxos.runtime.redis.scripting import runner
+from multipaxos.runtime.redis.scripting import settlement
 
 SERVED = {name: one for name, one in COMMANDS.items() if name not in TABLE}
 WAYS = ONE_BY_ONE | AT_ONCE
@@ -197,7 +197,7 @@ def test_a_refused_unit_leaves_nothing(
     """Whatever its other commands did before the one that was too much."""
     drawing = Drawing(Random(cause), {name: one for name, one in SERVED.items() if not one.clears})
     store = started(monkeypatch, drawing.now)
-    for limited in (execution, runner) if "costly" in cause else ():
+    for limited in (execution, settlement) if "costly" in cause else ():
         monkeypatch.setattr(limited, "WORK_MAX", MIB)
 
     for _ in range(3):

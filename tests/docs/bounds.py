@@ -329,7 +329,6 @@ INTERNAL = frozenset(
         "READS_MAX",
         "REASON_LENGTH_MAX",
         "RELEASE_DIGITS_MAX",
-        "REMEMBERED_BYTES_MAX",
         "REST_SECONDS_MAX",
         "SCAN_STEPS_MAX",
         "SCOUT_SECONDS_MAX",

@@ -11,7 +11,7 @@ from tests.scripting.servers import Client
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.quota import tally_of
 from multipaxos.runtime.redis.commands.script_tasks import Call, Stop, Task
-from multipaxos.runtime.redis.scripting import executor, runner, sandbox, threads
+from multipaxos.runtime.redis.scripting import executor, sandbox, settlement, threads
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
 
 LOOP = "function() while true do end end"
@@ -111,9 +111,9 @@ def test_a_fault_of_ours_stops_the_script(capsys: pytest.CaptureFixture[str]) ->
         (executor, "COMMANDS_MAX", "while true do redis.call('ping') end", Stop.COMMANDS),
         (executor, "DATA_BYTES_MAX", "while true do redis.call('incr', 'n') end", Stop.DATA),
         (executor, "DATA_BYTES_MAX", "return ('x'):rep(2000)", Stop.DATA),
-        (runner, "DATA_BYTES_MAX", "return ('\\1'):rep(200)", Stop.DATA),
+        (settlement, "DATA_BYTES_MAX", "return ('\\1'):rep(200)", Stop.DATA),
         (executor, "MEMORY_BYTES_MAX", "redis.call('setrange', 'n', 2000, 'x')", Stop.MEMORY),
-        (runner, "WORK_MAX", "for i = 1, 9 do redis.call('zadd', 'z', i, i) end", Stop.WORK),
+        (settlement, "WORK_MAX", "for i = 1, 9 do redis.call('zadd', 'z', i, i) end", Stop.WORK),
     ],
 )
 def test_a_script_over_a_limit_writes_nothing(

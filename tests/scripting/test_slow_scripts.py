@@ -27,6 +27,18 @@ def test_a_slow_script_runs_once_and_delays_nobody(cluster: Cluster) -> None:
     assert (slow.replies, cluster.servers[cluster.master].threads.runs) == ([1], 2)
 
 
+def test_scripts_that_arrive_with_a_slow_one_do_not_wait_for_it(cluster: Cluster) -> None:
+    """Their request is divided, and nothing of it is applied twice."""
+    clients = [cluster.connect(cluster.follower) for _ in range(3)]
+    for client, script, key in zip(clients, (ADD, SLOW_ADD, ADD), "aba", strict=True):
+        client.send(["EVAL", script, 1, key])
+
+    cluster.run(0.1)
+
+    assert [client.replies for client in clients] == [[1], [], [2]]
+    assert stop_all(cluster, clients) == [1, 1, 2]
+
+
 @pytest.mark.parametrize("rival", [("INCR", "hot"), ("EVAL", ADD, 1, "hot")])
 def test_a_slow_script_on_a_hot_key_gets_through(
     cluster: Cluster, rival: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch

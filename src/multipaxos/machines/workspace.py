@@ -127,13 +127,13 @@ class Workspace(Keyspace):
     @override
     def entry(self, key: str) -> Entry:
         self._seen.add(key)
-        return super().entry(key)
+        return Keyspace.entry(self, key)
 
     @override
     def stored(self, key: str) -> str | None:
         # The head of a collection vouches for its pages.
         self._seen.add(key)
-        return super().stored(key)
+        return Keyspace.stored(self, key)
 
     @override
     def left(self, expiry: Expiry) -> int | None:

@@ -45,6 +45,7 @@ class Stop(Enum):
     SERVER_MEMORY = "the server's memory has no room for a larger state"
     THREADS = "the server has no thread left for the script"
     FAULT = "the script met a fault in the server, whose standard error has the details"
+    COALESCED = "the script must run by itself"
     SOURCE = "the server that was to run the script does not have it"
 
     @property
@@ -92,6 +93,7 @@ class Task(Part):
     Its scripts may call what its *rights* allow; None allows all. If it *is_audited*, all its
     writes are logged, and otherwise only those that clear keys. It may bring *sources* by digest.
     PUBLISH counts the subscribers of *channels* and *patterns* at the server that was asked.
+    One that *is_coalesced* from those of several clients is stopped unless all goes well at once.
     """
 
     steps: list[ScriptStep]
@@ -102,6 +104,7 @@ class Task(Part):
     sources: dict[str, bytes] = {}
     channels: dict[str, int] = {}
     patterns: dict[str, int] = {}
+    is_coalesced: bool = False
 
     def digests(self) -> list[str]:
         """Return the digests of its scripts."""

@@ -182,7 +182,7 @@ class Proposals:
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:
-            self.port.scripts.withdraw(asked.job)
+            asked.job.on_outcome = None  # If it was submitted, its writes may still be applied.
             return
         self.port.service.requests.forget(asked.request_id, self._answer)
         if asked.proposes[0].request_id is None:

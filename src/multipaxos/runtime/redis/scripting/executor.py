@@ -1,18 +1,17 @@
 """Runs a task in its workspace, and holds it to the limits of scripts."""
 
 import time
-from functools import lru_cache, partial
 
 from multipaxos.machines.commands.publishing import is_message, touched_by
 from multipaxos.machines.declaring.reply_shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import holds
-from multipaxos.machines.keyed import CLEARING
+from multipaxos.machines.keyed import CLEARING, COMMANDS
 from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import spelled, value_of
 from multipaxos.machines.texts.patterns import matcher, work_to_compile, work_to_match
-from multipaxos.machines.texts.sizes import characters_of
+from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, characters_of
 from multipaxos.machines.versions.conversions import asked_of
 from multipaxos.machines.versions.earlier import with_durations
 from multipaxos.runtime.node.rights import ALL_RIGHTS
@@ -49,8 +48,6 @@ COMMAND_SECONDS, WORK_SECONDS = 1e-4, 4e-9
 """What a command adds to the time that its script may take, and what each unit of its work does."""
 PATTERN_WORK_MAX = 10_000_000
 """PUBLISH counts no subscribers of a pattern that takes more work to match."""
-REMEMBERED_BYTES_MAX = 1024
-"""A longer command is parsed again each time."""
 
 NO_SCRIPT = resp.error("NOSCRIPT No matching script. Please use EVAL.")
 WRONG_NUMBER = Failure("ERR Wrong number of args calling Redis command from script")
@@ -70,8 +67,13 @@ class Executor:
     def __init__(self, value_bytes_max: int) -> None:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
-        # Scripts on a hot key call the same commands again and again.
-        self._parse = lru_cache(partial(plain_command, rules=self._rules, rights=ALL_RIGHTS))
+        # These commands need nothing from the server, and are checked as they run.
+        self._as_given = {
+            written: declared
+            for written, (name, *_) in self._rules.names.items()
+            if name not in TABLE
+            and not ((declared := COMMANDS[name]).syntax.supplied or declared.syntax.takes_moment)
+        }
         self._sandbox = Sandbox(self)
         self._run: Run
         self._is_read_only = False
@@ -145,7 +147,9 @@ class Executor:
         size = sum(map(len, words))
         if size > DATA_BYTES_MAX:
             raise StoppedError(Stop.DATA)
-        command = self._parse(tuple(words)) if size <= REMEMBERED_BYTES_MAX else None
+        command = (
+            self._parse(words) if ESCAPE_BYTES_MAX * size < self._rules.value_bytes_max else None
+        )
         if command is None:
             name = shown(words[0]).upper()
             form = self._rules.machine.forms.get(name)
@@ -159,6 +163,15 @@ class Executor:
             except RefusedError as error:
                 return _unless_refused(Failure(str(error))), PLAIN
         return self._checked(command), self._rules.shape_of(command)
+
+    def _parse(self, words: list[bytes]) -> Command | None:
+        """Return the command in *words*; None for a closer look. It may yet be invalid."""
+        rules, declared, whole = self._rules, self._as_given.get(words[0]), b"".join(words)
+        is_plain = whole.isascii() and 0 not in whole and self._run.task.rights is None
+        if declared is None or not is_plain or not declared.form.fits(len(words) - 1):
+            return plain_command(words, rules, ALL_RIGHTS)
+        command = (words[0].decode().upper(), *map(bytes.decode, words[1:]))
+        return rules.machine.bounded(command, rules.value_bytes_max) if declared.builds else command
 
     def _checked(self, command: Command) -> Result:
         if self._is_read_only and not self._rules.machine.is_read(command):

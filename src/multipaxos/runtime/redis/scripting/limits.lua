@@ -45,14 +45,21 @@ local function hook()
   checked()
 end
 
--- Calls `body` like xpcall, within the limits.
-function limits.call(body, on_error)
+local function limited(body, ...)
+  return body(checked(...))
+end
+
+-- Calls `body` within the limits. Returns its first two results, or nothing if it fails.
+function limits.call(body, ...)
   sethook(hook, "", INSTRUCTIONS_PER_HOOK)
-  local is_ok, result = xpcall(function() return checked(body)() end, on_error)
+  local is_ok, result, second = pcall(limited, body, ...)
   sethook()
   host.lift()
-  notice(not is_ok and result)
-  return is_ok, result
+  if is_ok then
+    return result, second
+  end
+  notice(result)
+  return nil, nil
 end
 
 -- The handler is called afterwards: no hook would run in it if the error came from the hook.

@@ -26,13 +26,12 @@ from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Submitter
 from multipaxos.runtime.redis.commands.script_tasks import DATA_BYTES_MAX, Stop
-from multipaxos.runtime.redis.scripting.jobs import Job
+from multipaxos.runtime.redis.scripting.jobs import JOBS_TOGETHER, Job
 from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 from multipaxos.runtime.redis.scripting.runner import LOOK_SECONDS
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
 from multipaxos.runtime.redis.scripting.threads import Threads
 
-JOBS_TOGETHER = 128
 CONFLICTS_TOGETHER = 8
 """After this many conflicts a job runs alone, because another job may be their cause."""
 CONFLICTS_MAX = 32

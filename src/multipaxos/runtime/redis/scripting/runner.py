@@ -1,39 +1,32 @@
 """Runs scripts for the links that this server proposes; see :mod:`multipaxos.chain.evaluation`."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass
 from typing import cast
 
 from multipaxos.chain.evaluation import Evaluated
 from multipaxos.chain.links import RequestID, Snapshot, Update
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.execution import Application, apply_within, inner
+from multipaxos.machines.execution import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
-from multipaxos.machines.keyspace.quota import Tally
-from multipaxos.machines.keyspace.reserve import reserve_for
 from multipaxos.machines.pipelines import SCRIPT
-from multipaxos.machines.state_machine import EXPIRED, Command
-from multipaxos.machines.texts.sizes import fits_message
-from multipaxos.machines.workspace import WRITES_MAX, Workspace, effects_of
+from multipaxos.machines.state_machine import EXPIRED
+from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.script_sources import SourceCache
 from multipaxos.runtime.redis.commands.script_tasks import (
-    DATA_BYTES_MAX,
     WAIT_SECONDS_MAX,
-    WORK_MAX,
     Stop,
     task_in,
 )
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
+from multipaxos.runtime.redis.scripting.settlement import Settlement, refused, writes_any
 from multipaxos.runtime.redis.scripting.threads import Threads
 
 LOOK_SECONDS = 0.005
 """How often the server looks after its slow scripts."""
-LINK_CHARACTERS = 2**20
-"""Once the effects in a link are this long, the other scripts wait for the next."""
 RUNS_MAX = 4
 """A slow script is refused once so many of its runs were outdated."""
 LATE_SECONDS = 0.01
@@ -45,7 +38,7 @@ AHEAD = 1.5
 @dataclass(slots=True, eq=False)
 class Slow:
     """
-    A *script* for which its link did not wait. Its *run* *began* then on the server's clock.
+    A *script* for which its link did not wait. Its *run* *began* then, and has a *settlement*.
 
     It is proposed once it is *ready*, which it has been since then. If its run is outdated by then,
     the keys that it used are *held* for it, and the next run begins at the *link* after those in
@@ -53,9 +46,9 @@ class Slow:
     """
 
     script: Update
-    run: Run | None = None
-    effects: dict[Run, tuple[Command, Application | None]] = field(default_factory=dict)
-    began: float = 0.0
+    run: Run | None
+    settlement: Settlement
+    began: float
     took: int | None = None
     ready: float | None = None
     outdated: int = 0
@@ -100,7 +93,7 @@ class ScriptRunner:
             slow = self._slow.get(request_id)
             return slow.ready is None if slow else request_id in self._blocked
         is_write = command[0] != EXPIRED and not machine.is_read(command)
-        return is_write and self._writes_any(self._held(), [command])
+        return is_write and writes_any(machine, [command], self._held())
 
     def evaluate(self, scripts: Sequence[Update], before: Snapshot, time: int) -> list[Evaluated]:
         """Return the effects of some *scripts* for the link that follows *before* at *time*."""
@@ -114,58 +107,40 @@ class ScriptRunner:
 
     def _run(self, scripts: Sequence[Update], before: Snapshot, time: int) -> list[Evaluated]:
         began, done = self._server.driver.clock.seconds(), []
-        batch, effects = self._batch(scripts, before, time, self._held())
+        batch, settlement = self._batch(scripts, before, time, self._held())
         self._threads.run(batch)
         for script, run in zip(scripts, batch.begun, strict=False):
-            if not run.is_done:
-                slow = self._slow[script.request_id] = Slow(script, run, effects, began)
+            if run.task.is_coalesced and not run.is_done:
+                run.stop = Stop.COALESCED
+                done.append(refused(script, run.stop))
+            elif not run.is_done:
+                slow = self._slow[script.request_id] = Slow(script, run, settlement, began)
                 if len(self._slow) > 1:
                     run.stop, slow.run = Stop.TIME, None  # It starts again in its turn.
-            elif run in effects:
+            elif run in settlement.effects:
                 self._cache.remember(run.task, run.replies)
-                done.append(Evaluated(script, *effects[run]))
+                done.append(Evaluated(script, *settlement.effects[run]))
             else:
                 self._blocked.add(script.request_id)
         return done
 
     def _batch(
         self, scripts: Sequence[Update], before: Snapshot, time: int, held: frozenset[str]
-    ) -> tuple[Batch, dict[Run, tuple[Command, Application | None]]]:
-        """Return a batch, and the effects that it will find for those that write no *held* key."""
+    ) -> tuple[Batch, Settlement]:
+        """Return a batch of *scripts*, and what will find their effects."""
         machine, tally = self._server.replica.machine, before.tally()
         bytes_max = tally.bytes + self._server.requests.headroom.room(tally.bytes)
-        apply = partial(apply_within, quota_mib_of(before.charter), machine, time=time)
-        effects: dict[Run, tuple[Command, Application | None]] = {}
-        room = LINK_CHARACTERS
-
-        def settle(run: Run) -> Tally | None:
-            nonlocal room
-            keys = run.workspace
-            if self._writes_any(held, keys.writes) and run.stop is None:
-                return keys.before
-            if keys.growth > max(0, left := bytes_max - keys.before.bytes):
-                named = machine.keys_of_all(keys.writes) or ()
-                if keys.growth > left + reserve_for(
-                    keys.before.state, keys, named, time, bytes_max
-                ):
-                    run.stop = run.stop or Stop.SERVER_MEMORY
-            command, is_as_run = _effects_of(run)
-            application = apply(keys.before, command, ran=keys) if is_as_run else None
-            effects[run], room = (command, application), room - sum(map(len, command))
-            return application[0] if application and room > 0 else None
-
+        quota_mib = quota_mib_of(before.charter)
+        settlement = Settlement(machine, quota_mib=quota_mib, bytes_max=bytes_max, held=held)
         tasks = [task_in(script.command) for script in scripts]
         runs = [Run(task, self._cache.sources_of(task)) for task in tasks]
-        return Batch(runs, cast("KeyedMachine", inner(machine).at(time)), tally, settle), effects
+        keyed = cast("KeyedMachine", inner(machine).at(time))
+        return Batch(runs, keyed, tally, settlement.settle), settlement
 
     # -- slow scripts ------------------------------------------------------------------------------
 
     def _held(self) -> frozenset[str]:
         return next(iter(self._slow.values())).held if self._slow else frozenset()
-
-    def _writes_any(self, keys: frozenset[str], commands: Sequence[Command]) -> bool:
-        named = self._server.machine.keys_of_all(commands) if keys else ()
-        return named is None or not keys.isdisjoint(named)
 
     def _look_after_slow(self) -> None:
         """Start the first slow script, or see whether it is ready; then propose what may go."""
@@ -185,7 +160,7 @@ class ScriptRunner:
         if run is None:
             if replica.instance >= slow.link:
                 time += slow.ahead
-                batch, slow.effects = self._batch(
+                batch, slow.settlement = self._batch(
                     [slow.script], replica.snapshot, time, frozenset()
                 )
                 slow.run, slow.began, slow.took = batch.begun[0], now, None
@@ -207,9 +182,9 @@ class ScriptRunner:
                 return []
             run.stop = Stop.CONTESTED
         if run.stop is not None:
-            return [Evaluated(slow.script, effects_of(run.stop.report().words(), ()))]
+            return [refused(slow.script, run.stop)]
         self._cache.remember(run.task, run.replies)
-        return [Evaluated(slow.script, slow.effects[run][0])]
+        return [Evaluated(slow.script, slow.settlement.effects[run][0])]
 
     def _must_run_again(self, slow: Slow, keys: Workspace, before: Snapshot, time: int) -> bool:
         """Tell whether the run in *keys* is outdated in this link; if so, prepare the next."""
@@ -228,15 +203,3 @@ class ScriptRunner:
         if run is not None:
             run.stop = run.stop or Stop.TIME
         self._blocked.clear()
-
-
-def _effects_of(run: Run) -> tuple[Command, bool]:
-    """Return the effects of *run*, and whether they do exactly what its workspace has done."""
-    keys = run.workspace
-    if run.stop is None:
-        writes, work = keys.joined_writes()
-        command = effects_of(run.report().words(), writes)
-        if work <= WORK_MAX and fits_message(command, DATA_BYTES_MAX):
-            return command, len(keys.writes) <= WRITES_MAX
-        run.stop = Stop.WORK if work > WORK_MAX else Stop.DATA
-    return effects_of(run.report().words(), ()), False

@@ -60,7 +60,12 @@ class Batch:
         state = self._before
         for run in self.begun:
             run.workspace = Workspace(self._machine, state)
-            has_time, after = execute(run), self._settle(run)
+            has_time = execute(run)
+            try:
+                after = self._settle(run)
+            except MemoryError:
+                run.stop = Stop.SERVER_MEMORY
+                after = self._settle(run)
             with self._lock:
                 run.is_done = True
                 if has_time and after is not None:

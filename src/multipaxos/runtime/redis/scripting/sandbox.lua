@@ -232,9 +232,7 @@ math.randomseed(host.seed)
 ------------------------------------------------------------------------------------ running a script
 
 local function compile(source)
-  local script, fault
-  limits.call(function() script, fault = load_text(source, "@user_script") end, type)
-  return script, fault
+  return limits.call(load_text, source, "@user_script")
 end
 
 -- Turns an error into a reply that names the script, and the line unless a tail call has lost it.
@@ -256,23 +254,22 @@ local function describe(fault)
   return { err = ("%s script: %s, on @user_script%s."):format(text, running.digest, line) }
 end
 
--- Returns the script's reply in the client's version of the protocol, unless it was stopped.
-local function run(script, digest, keys, arguments, count, client_resp)
-  running.digest, running.resp, running.json = digest, 2, nil
-  local function begin()
-    globals.KEYS, globals.ARGV = keys, as_reply(arguments, false, count, true)
-    return script()
-  end
-  local is_ok, result = limits.call(begin, describe)
-  globals.KEYS, globals.ARGV = nil, nil
+local function reply_of(script, keys, arguments, count, client_resp)
+  globals.KEYS, globals.ARGV = keys, as_reply(arguments, false, count, true)
+  local is_ok, result = survived(xpcall(script, describe))
   if not is_ok and type(result) == "string" then
     -- The handler has failed too.
     result = describe(result)
   end
-  local function encode()
-    return encode_reply(result, client_resp, running.resp, host_double, arrays)
-  end
-  return select(2, limits.call(encode, type))
+  return encode_reply(result, client_resp, running.resp, host_double, arrays)
+end
+
+-- Returns the script's reply in the client's version of the protocol, unless it was stopped.
+local function run(digest, ...)
+  running.digest, running.resp, running.json = digest, 2, nil
+  local reply = limits.call(reply_of, ...)
+  globals.KEYS, globals.ARGV = nil, nil
+  return reply or "-ERR the script's result cannot be encoded\r\n"
 end
 
 return compile, run

@@ -148,7 +148,7 @@ class Sandbox:
         script, table = self._compiled[digest], self._lua.table_from
         is_long, self._array_bytes = len(arguments) > ITEMS_TOGETHER, 0
         given = (_Array(arguments), len(arguments)) if is_long else (table(arguments), None)
-        reply: bytes = self._run(script, digest.encode(), table(keys), *given, version)
+        reply: bytes = self._run(digest.encode(), script, table(keys), *given, version)
         if is_long or self._array_bytes or self._lua.get_memory_used() > GARBAGE_BYTES_MAX:
             self._collect()
         return reply

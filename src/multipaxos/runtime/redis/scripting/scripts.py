@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Update
 from multipaxos.machines.pipelines import is_effects, knows_effects, knows_transactions
@@ -20,7 +21,7 @@ from multipaxos.runtime.redis.commands.script_tasks import (
     Stop,
     request_for,
 )
-from multipaxos.runtime.redis.scripting.jobs import Job
+from multipaxos.runtime.redis.scripting.jobs import Job, take_together, task_of
 from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 from multipaxos.runtime.redis.scripting.older_chains import ConditionalScripts
 from multipaxos.runtime.redis.scripting.runner import ScriptRunner
@@ -41,9 +42,9 @@ def announcement(source: bytes) -> Command:
 
 class Scripts:
     """
-    Submits each job as a request, which whoever proposes it will run.
+    Submits the jobs of each turn of the reactor as a request, which whoever proposes it will run.
 
-    State: the *cache*; the jobs that are *waiting*, and those *under way*; and the free ids.
+    State: the *cache*; the *waiting* jobs; how many requests are *under way*; the free ids.
     """
 
     def __init__(self, server: Node, threads: Threads | None = None) -> None:
@@ -54,12 +55,14 @@ class Scripts:
         self._runner = server.replica.evaluator = ScriptRunner(server, self.cache, threads)
         self._conditional = ConditionalScripts(server, threads, self._answer)
         self._waiting: deque[Job] = deque()
-        self._under_way: dict[Job, tuple[RequestID, Callable[[Outcome], None]]] = {}
+        self._under_way = 0
+        self._is_planned = False
         self._free_ids: list[RequestID] = []
 
     def run(self, job: Job, on_outcome: Callable[[Outcome], None]) -> None:
         """Run *job*, and call *on_outcome* with its outcome."""
         job.on_outcome, job.sources = on_outcome, self.cache.sources_of(job.task)
+        job.is_alone = job.task.is_audited or bool(job.task.conditions)
         replica = self._server.replica
         if job.size > DATA_BYTES_MAX:
             self._answer(job, Refused(reason=Stop.DATA.refusal))
@@ -68,15 +71,6 @@ class Scripts:
             self._server.requests.looks.submit(LOOK, partial(self._caught_up, job))
         else:
             self._queue(job)
-
-    def withdraw(self, job: Job) -> None:
-        """Stop waiting for *job*. If it was submitted, its writes may still be applied."""
-        job.on_outcome = None
-        if job in self._under_way and not job.task.is_audited:
-            request_id, on_outcome = self._under_way.pop(job)
-            self._server.requests.forget(request_id, on_outcome)
-            self._server.requests.withdraw(request_id)
-            self._submit_waiting()
 
     def learn(self, transaction: Update) -> None:
         """Take the note in a *transaction* of the chain, if it has one."""
@@ -105,27 +99,51 @@ class Scripts:
     def _queue(self, job: Job) -> None:
         if knows_effects(self._server.replica.machine):
             self._waiting.append(job)
-            self._submit_waiting()
+            self._plan()
         else:
             self._conditional.add(job)
 
-    def _submit_waiting(self) -> None:
-        while self._waiting and len(self._under_way) < UNDER_WAY_MAX:
-            job = self._waiting.popleft()
-            if job.on_outcome is not None:
-                request_id = next_request_id(self._free_ids, "script")
-                on_outcome = partial(self._decided, job)
-                self._under_way[job] = request_id, on_outcome
-                self._server.requests.submit(request_id, request_for(job.task), on_outcome)
+    def _plan(self) -> None:
+        if self._waiting and not self._is_planned:
+            self._is_planned = True
+            self._server.reactor.callLater(0, self._submit_waiting)
 
-    def _decided(self, job: Job, outcome: Outcome) -> None:
-        self._free_ids.append(self._under_way.pop(job)[0])
-        if isinstance(outcome, Chosen) and outcome.result == _NO_SOURCE:
-            job.task.sources = job.sources  # The proposer lacks one, and has done nothing.
-            self._waiting.appendleft(job)
+    def _submit_waiting(self) -> None:
+        requests, self._is_planned = self._server.requests, False
+        while self._waiting and self._under_way < UNDER_WAY_MAX:
+            if jobs := [job for job in take_together(self._waiting) if job.on_outcome is not None]:
+                request_id, task = next_request_id(self._free_ids, "script"), task_of(jobs)
+                self._under_way += 1
+                requests.submit(
+                    request_id, request_for(task), partial(self._decided, request_id, jobs)
+                )
+        requests.hand_over()
+
+    def _decided(self, request_id: RequestID, jobs: list[Job], outcome: Outcome) -> None:
+        self._free_ids.append(request_id)
+        self._under_way -= 1
+        result = outcome.result if isinstance(outcome, Chosen) else None
+        if result == _NO_SOURCE:
+            for job in jobs:
+                job.task.sources = job.sources  # The proposer lacks one, and has done nothing.
+            self._waiting.extendleft(reversed(jobs))
+        elif len(jobs) == 1 or Job.may_have_run(outcome):
+            for job in jobs:
+                self._answer(job, outcome)
+        elif isinstance(outcome, Chosen) and isinstance(result, tuple) and not result[0]:
+            replies, done = (
+                iter(Report.parse(result).replies or ()),
+                Chosen(link=outcome.link, result=None),
+            )
+            for job in jobs:
+                job.replies = [*islice(replies, len(job.task.steps))]
+                self.cache.remember(job.task, job.replies)
+                job.finish(done)
         else:
-            self._answer(job, outcome)
-        self._submit_waiting()
+            for job in jobs:
+                job.is_alone = True  # Nothing was done, perhaps for the sake of one job.
+            self._waiting.extendleft(reversed(jobs))
+        self._plan()
 
     def _answer(self, job: Job, outcome: Outcome) -> None:
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):

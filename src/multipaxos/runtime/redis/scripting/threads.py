@@ -14,7 +14,9 @@ from multipaxos.runtime.redis.commands.script_tasks import Stop
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
 
 PATIENCE_SECONDS = 0.1
-"""The server waits for this long. A script that is still running then is *slow*."""
+"""The server waits for this long. A script that is still running then is *slow* ..."""
+WAITS = 3
+"""... unless the system has let it run for less than half of that: then it waits up to so often."""
 BATCH_SECONDS = 0.03
 """Once a batch has taken this long, its other scripts wait for the next."""
 THREADS_MAX = 8
@@ -44,7 +46,10 @@ class Threads:
             return
         ended.acquire()
         inbox.put((batch, ended))
-        ended.acquire(timeout=PATIENCE_SECONDS if waits else 0)
+        starved_until = time.process_time() + PATIENCE_SECONDS / 2
+        for _ in range(WAITS * waits):
+            if ended.acquire(timeout=PATIENCE_SECONDS) or time.process_time() > starved_until:
+                break
         batch.close()
 
     def close(self) -> None:
@@ -63,12 +68,12 @@ class Threads:
 
         def execute(run: Run) -> bool:
             executor.execute(run)
-            return time.monotonic() < deadline
+            return time.thread_time() < deadline
 
         def serve() -> None:
             nonlocal deadline
             for batch, ended in iter(inbox.get, None):
-                deadline = time.monotonic() + BATCH_SECONDS
+                deadline = time.thread_time() + BATCH_SECONDS
                 batch.work(execute)
                 del batch  # It holds a state.
                 self._idle.append(inbox)
