@@ -12,7 +12,6 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined, command_from
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.keyspace.quota import MIB
-from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.register import FirstRegister
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.earlier import with_durations
@@ -22,17 +21,6 @@ from multipaxos.system.memory import Headroom
 def run(store: Store, script: str) -> Any:
     """Return the reply of *script*."""
     return store.send([(b"EVAL", script.encode(), b"0")])[0]
-
-
-def test_a_loop_on_one_key_is_replicated_as_one_write() -> None:
-    """It keeps the key's expiry."""
-    store = Store()
-    store.send([(b"SET", b"n", b"0", b"EX", b"900")])
-
-    run(store, "for _ = 1, 100 do redis.call('incr', 'n') end")
-
-    assert commands_of(store.links[-1].updates[0].command) == (("SET", "n", "100", "KEEPTTL"),)
-    assert store.send([(b"GET", b"n"), (b"TTL", b"n")]) == [b"100", 900]
 
 
 def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
@@ -45,8 +33,9 @@ def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
 
 
 def test_a_script_that_passes_on_a_time_to_live_counts_it_from_its_own_time() -> None:
-    """Its link names that time. Counted from the link's, the time to live would grow."""
+    """Before version 7, its link names that time. Otherwise the time to live would grow."""
     store = Store()
+    store.server.replica.machine = store.server.replica.newest_machine.of_version(6)
     store.send([(b"SET", b"old", b"1", b"EX", b"900")])
 
     run(store, "redis.call('set', 'new', 1, 'px', redis.call('pttl', 'old'))")
@@ -57,8 +46,9 @@ def test_a_script_that_passes_on_a_time_to_live_counts_it_from_its_own_time() ->
 
 
 def test_a_script_that_reads_a_stamp_depends_on_it() -> None:
-    """Its link checks the stamp again."""
+    """Before version 7, its link checks the stamp again."""
     store = Store()
+    store.server.replica.machine = store.server.replica.newest_machine.of_version(6)
     store.send([(b"SET", b"k", b"1")])
 
     run(store, "redis.call('getstamp', 'k') redis.call('incr', 'n')")

@@ -31,6 +31,8 @@ FEW_WORDS = 10
 WRITES_MAX = 1000
 """If a script has more writes, those that add to one collection or take from it are joined."""
 JOINABLE = frozenset({"LPUSH", "RPUSH", "SADD", "SREM", "HSET", "HDEL", "ZREM"})
+WRITE_WORK = 5000
+"""What any write takes, beside the work that it records."""
 JOINED_SHARE = 8
 """A write takes at most this fraction of its work, once it is joined to another."""
 
@@ -74,7 +76,7 @@ class Workspace(Keyspace):
         has_failed = type(result) is Failure
         if not (machine.is_read(command) or (has_failed and self._is_invalid(command))):
             self.writes.append(command)
-            self._work.append(None if has_failed else self.spent - spent)
+            self._work.append(None if has_failed else self.spent - spent + WRITE_WORK)
         return result
 
     def _is_invalid(self, command: Command) -> bool:

@@ -5,7 +5,7 @@ from math import inf
 
 from multipaxos.chain.evaluation import Evaluated
 from multipaxos.chain.links import Update
-from multipaxos.machines.execution import Application, apply_within
+from multipaxos.machines.execution import Application, apply_within, work_allowed
 from multipaxos.machines.keyspace.quota import MIB, Tally
 from multipaxos.machines.keyspace.reserve import reserve_for
 from multipaxos.machines.state_machine import Command, StateMachine
@@ -16,6 +16,8 @@ from multipaxos.runtime.redis.scripting.runs import Run
 
 LINK_CHARACTERS = 2**20
 """Once the effects in a link are this long, the other scripts wait for the next."""
+WORK_FACTOR = 4
+"""A script's writes may spend this multiple of what a transaction as long as its effects may."""
 
 
 class Settlement:
@@ -83,7 +85,8 @@ def _effects_of(run: Run) -> Command:
     if run.stop is None:
         writes, work = run.workspace.joined_writes()
         command = effects_of(run.report().words(), writes)
-        if work <= WORK_MAX and fits_message(command, DATA_BYTES_MAX):
+        work_max = min(WORK_MAX, WORK_FACTOR * work_allowed(command))
+        if work <= work_max and fits_message(command, DATA_BYTES_MAX):
             return command
-        run.stop = Stop.WORK if work > WORK_MAX else Stop.DATA
+        run.stop = Stop.WORK if work > work_max else Stop.DATA
     return effects_of(run.report().words(), ())
