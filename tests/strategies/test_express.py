@@ -18,8 +18,8 @@ from typing_extensions import override
 from composable_paxos import Accept, Accepted, PaxosInstance, ProposalID
 from multipaxos.chain.effects import Answer, Applied, Outbox, Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import Chosen, Refused, RequestID
-from multipaxos.chain.messages import Envelope
+from multipaxos.chain.links import Chosen, Refused, RequestID, Update
+from multipaxos.chain.messages import Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
 from multipaxos.instruments.exploration.chain.events import parts_of
@@ -263,6 +263,23 @@ def test_the_fast_path_counts_only_votes_for_the_link_in_flight(
     replica.receive(replace(replica.envelope_to(master, vote), sender=peer))
 
     assert replica.take_outbox().learned == ()
+
+
+def test_an_event_leaves_the_fast_path_once_it_has_cast_a_vote() -> None:
+    """That vote is not saved yet. Here it helps to decide, so not even the Accept may go first."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    replica, peer = cluster.servers[master].replica, others(cluster, master)[0]
+    update = Update(request_id=RequestID("client", 1), command=("SET", "x"), since=replica.instance)
+    vote = Accepted(acceptor=peer, proposal_id=ProposalID(1, master), value=None)
+
+    for message in (Forward(updates=(update,)), vote):
+        replica.receive(replace(replica.envelope_to(master, message), sender=peer))
+    outbox = replica.take_outbox()
+
+    assert (len(outbox.learned), outbox.before_save) == (1, None)
+    assert outbox.save is not None
+    assert [type(envelope.message) for envelope in outbox.send[:2]] == [Accept, Accept]
 
 
 def test_the_fast_path_refuses_a_write_when_the_queue_is_full() -> None:

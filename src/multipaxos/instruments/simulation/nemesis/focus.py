@@ -36,7 +36,7 @@ class Focus:
     is; *faults* and *outages* hold the kinds and lengths to draw from. *plan* holds the arguments
     with which a campaign runs it, which draws it by its *weight*. The servers are one of
     *distances* seconds apart. If it *is_complete*, they have all strategies and usual quorums,
-    so the express lane is open. If it *flushes*, many writes are FLUSHDB. A share *stale_votes* of
+    so the fast path is open. If it *flushes*, many writes are FLUSHDB. A share *stale_votes* of
     the requests to accept leaves such votes behind. *ends* are the ways in which a minority may
     stay away, if not the usual ones.
     """

@@ -313,7 +313,7 @@ def draw_swarm_config(
 def _draw_missing(
     source: RandomSource, strategies: Sequence[str], *, share: float, is_plain: bool
 ) -> frozenset[str]:
-    # The express lane extends the other strategies, so it is dropped along with any of them.
+    # The fast path extends the other strategies, so it is dropped along with any of them.
     strategies = [name for name in strategies if name != "express"]
     optional = [name for name in strategies if name not in (*INDISPENSABLE, *LIVELY)]
     missing = {name for name in optional if source.happens(name, share)}
