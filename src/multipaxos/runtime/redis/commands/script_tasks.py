@@ -13,9 +13,9 @@ from multipaxos.runtime.node.rights import Rights
 
 SECONDS_MAX = 2
 """The processor time of a script. Its commands add to that ..."""
-SECONDS_WITH_COMMANDS_MAX = 20
+SECONDS_WITH_COMMANDS_MAX = 60
 """... up to this."""
-WAIT_SECONDS_MAX = 120
+WAIT_SECONDS_MAX = 300
 """A server gives a script up after this long, even if it cannot stop it."""
 COMMANDS_MAX = 500_000
 MEMORY_BYTES_MAX = 256 * 2**20

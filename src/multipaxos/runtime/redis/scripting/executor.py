@@ -46,6 +46,8 @@ LOOK_SECONDS = 0.01
 """How often a script's processor time is looked at."""
 COMMAND_SECONDS, WORK_SECONDS = 1e-4, 4e-9
 """What a command adds to the time that its script may take, and what each unit of its work does."""
+ALL_WORK_SECONDS = 10
+"""What all its work adds at most, so that a loop of costly commands ends soon."""
 PATTERN_WORK_MAX = 10_000_000
 """PUBLISH counts no subscribers of a pattern that takes more work to match."""
 
@@ -125,7 +127,8 @@ class Executor:
         """Tell whether the run has exceeded a limit, or its server has stopped it."""
         if (now := time.monotonic()) > self._look_at:
             self._look_at = now + LOOK_SECONDS
-            added = COMMAND_SECONDS * self._commands + WORK_SECONDS * self._run.workspace.spent
+            for_work = min(WORK_SECONDS * self._run.workspace.spent, ALL_WORK_SECONDS)
+            added = COMMAND_SECONDS * self._commands + for_work
             if time.thread_time() - self._began > min(
                 SECONDS_MAX + added, SECONDS_WITH_COMMANDS_MAX
             ):
