@@ -1,5 +1,7 @@
 """The entry point of every command: how errors are reported, and with which exit code."""
 
+import atexit
+import gc
 import os
 import signal
 import sys
@@ -139,6 +141,7 @@ class Commands(click.Group):
         run: Any = super().main
         if not standalone_mode:
             return run(*arguments, standalone_mode=False, **extra)
+        atexit.register(gc.freeze)  # Or the last collection takes a third of a short command.
         try:
             code = run(*arguments, standalone_mode=False, **extra)
             sys.stdout.flush()
