@@ -25,7 +25,7 @@ LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -55,7 +55,8 @@ quick-tests: test-venv
 
 test: check  ## install into .venv and run everything that CI runs
 
-check: format-check lint layers  ## run all checks below; the first failures show within seconds
+check: test-venv  ## run all checks below; the first failures show within seconds
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target bytecode format-check lint layers
 	@mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED)
 	@# Tests of real servers mostly wait, so their two halves run beside a job for each core.
 	@# The shortest come last, so that no core is idle for long at the end.
@@ -63,6 +64,10 @@ check: format-check lint layers  ## run all checks below; the first failures sho
 		$(MAKE) --no-print-directory --jobs=4 --output-sync=target \
 		live-1 live-2 others simulated attacks browser coverage types teaching-1 teaching-2
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
+
+# Otherwise the four jobs that start together would each compile the project, Twisted and pytest.
+bytecode: test-venv
+	@$(BIN)/pytest --collect-only --quiet tests/live/test_redis.py tests/simulation/test_plan.py >/dev/null || :
 
 format: test-venv  ## format the code and apply the linter's fixes
 	$(BIN)/ruff check --fix-only --quiet .
