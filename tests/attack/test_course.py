@@ -58,7 +58,7 @@ def test_an_undefined_value_is_traced_to_the_students_line(call: str) -> None:
     server = Path("server.js")
     server.write_text(server.read_text().replace("body) {}", f"body) {{ this.{call}; }}"))
 
-    violation = attacked(("node", "server.js"), 1).last.violation
+    violation = attacked(("node", "server.js"), 1, shrinks=False).last.violation
 
     assert violation is not None
     assert re.search(r"Error: You \w+ undefined.*server\.js:\d+", " ".join(violation.log))

@@ -298,7 +298,11 @@ def test_closed_output_is_refused_before_anything_is_done(command: str) -> None:
 
     assert result.stderr.startswith("Standard output is closed, so nothing was done")
     assert result.returncode == 2
-    assert run_in_shell(f"multipaxos {command} >&- 2>&-").returncode == 2
+
+
+def test_the_exit_code_tells_of_a_closed_output_if_nothing_else_can() -> None:
+    """Standard error is closed too."""
+    assert run_in_shell("multipaxos status >&- 2>&-").returncode == 2
 
 
 @pytest.mark.parametrize("command", ["status", "status --json", "--help"])

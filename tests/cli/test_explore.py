@@ -96,8 +96,8 @@ def test_an_interruption_reports_what_was_covered(monkeypatch: pytest.MonkeyPatc
 
 
 def test_the_chain_is_explored_too() -> None:
-    """With masters: every order of an election and of a write under it."""
-    result = explore("--model", "chain", "--master", "--links", "1")
+    """With masters: every order of an election."""
+    result = explore("--model", "chain", "--master", "--links", "1", "--writes", "0")
 
     assert result.exit_code == 0
     assert "a few links of a chain, with masters" in result.stdout

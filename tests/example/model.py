@@ -66,6 +66,9 @@ class Sent(NamedTuple):
     message: Any
 
 
+Action = str | Sent
+
+
 class World(NamedTuple):
     """The number of each server's local state, and one bit for each message that was sent."""
 
@@ -129,7 +132,7 @@ def frozen(thing: Any) -> Hashable:
     return thing.__name__ if callable(thing) else thing  # type: ignore[no-any-return]
 
 
-class ExampleModel(Model[World, str]):
+class ExampleModel(Model[World, Action]):
     """Numbers local states and messages as it meets them, and computes each local step once."""
 
     def __init__(self, example: Any, bounds: Bounds) -> None:
@@ -158,7 +161,7 @@ class ExampleModel(Model[World, str]):
         return [World(tuple(servers), 0)]
 
     @override
-    def successors(self, state: World) -> Iterator[tuple[str, World]]:
+    def successors(self, state: World) -> Iterator[tuple[Action, World]]:
         servers, network = state
         for place, uid in enumerate(UIDS):
             moves = self._moves(servers[place], network & self.inboxes[uid])
@@ -211,15 +214,15 @@ class ExampleModel(Model[World, str]):
                     return InvariantViolation(AGREEMENT, instance, f"{chosen[instance]}, {link}")
         return chosen
 
-    def _compute_moves(self, local: int, inbox: int) -> list[tuple[str, int, int]]:
+    def _compute_moves(self, local: int, inbox: int) -> list[tuple[Action, int, int]]:
         host = self.hosts[local]
         uid = host.server.uid
         events = [name for name in host.timers if name in self.bounds.timers.get(uid, "")]
         events += ["propose"] * bool(host.values) + ["crash"] * host.may_crash
-        moves = {self._step(local, event): f"{uid}: {event}" for event in events}
+        moves: dict[Any, Action] = {self._step(local, event): f"{uid}: {event}" for event in events}
         for bit in bits(inbox):
             for step in self._deliveries(local, bit, inbox):
-                moves.setdefault(step, str(self.messages[bit]))
+                moves.setdefault(step, self.messages[bit])
         return [(action, *step) for step, action in moves.items() if step is not None]
 
     def _deliveries(self, local: int, bit: int, inbox: int) -> Iterator[tuple[int, int] | None]:

@@ -41,8 +41,8 @@ PYTHON_WITH_LIBRARIES = (sys.executable, "-X", "libraries")
 
 LIBRARIES = (
     *("argparse", "asyncio", "click", "encodings.ascii", "encodings.idna", "hiredis", "immutables"),
-    *("msgspec", "rich.console", "rich.table", "sqlite3", "tomllib", "twisted.internet.default"),
-    *("twisted.internet.endpoints", "twisted.internet.epollreactor", "twisted.internet.threads"),
+    *("msgspec", "platformdirs", "rich.console", "rich.table", "sqlite3", "tomllib"),
+    *(f"twisted.internet.{name}" for name in ("default", "endpoints", "epollreactor", "threads")),
 )
 """The reactor is not among them: each process needs its own."""
 PACKAGES = ("multipaxos.cli", "multipaxos.client", "multipaxos.runtime")
@@ -189,6 +189,7 @@ def _become_source(libraries: int, program: int, ports: range, modules: Sequence
             import_module(module.name)
     for name in (*MODULES, *modules):
         import_module(name)
+    import_module("multipaxos.runtime.node.operator_log").release()  # It searches all packages.
     # Some programs start servers themselves.
     vars(import_module(PROCESSES))["PORTS"] = ports
     subprocess.Popen = ForkedPopen  # type: ignore[misc]

@@ -2,6 +2,7 @@
 
 import asyncio
 import doctest
+import linecache
 import os
 import socket
 import threading
@@ -65,6 +66,7 @@ def join_recipe_threads(before: set[threading.Thread]) -> None:
 @pytest.mark.parametrize("module", [configuration, counter, election, groups, lock, queue, session])
 def test_the_examples_hold(module: ModuleType, store: Value) -> None:
     """Each is run as it stands."""
+    linecache.clearcache()  # For each example, doctest looks at every file in it.
     failed, tried = doctest.testmod(module, extraglobs={**vars(recipes), "store": store})
 
     assert (failed, tried > 0) == (0, True)

@@ -13,7 +13,7 @@ from multipaxos.instruments.exploration.model import Action, Model, State
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.garbage import collecting_seldom
 
-SAMPLE, SAMPLE_QUICK = 5_000, 100
+SAMPLE, SAMPLE_QUICK = 1_000, 20
 """Sample sizes for estimating memory: for the result, and for progress reports."""
 
 NO_PARENT = 2**64 - 1

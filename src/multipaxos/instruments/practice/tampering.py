@@ -3,6 +3,7 @@
 import builtins
 import sys
 from collections.abc import Iterator
+from operator import is_
 from types import ModuleType
 
 from multipaxos.instruments.practice.solution import SolutionError
@@ -15,15 +16,14 @@ class Untouched:
 
     def __init__(self) -> None:
         """Take the snapshot."""
-        self._held = {id(owner): dict(vars(owner)) for _, owner in _owners()}
+        self._held = [(name, vars(owner), vars(owner).copy()) for name, owner in _owners()]
 
     def check(self) -> None:
         """Raise SolutionError if any attribute has changed."""
-        for name, owner in _owners():
-            before = self._held.get(id(owner))
-            if before is None:
-                continue  # It was imported since.
-            for key, value in vars(owner).items():
+        for name, now, before in self._held:
+            if len(now) == len(before) and all(map(is_, now.values(), before.values())):
+                continue
+            for key, value in now.items():
                 is_new = key not in before
                 if isinstance(value, ModuleType) if is_new else value is before[key]:
                     continue
