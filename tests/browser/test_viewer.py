@@ -8,8 +8,9 @@ import pytest
 from tests.browser.page import Page
 
 from multipaxos.instruments.lab.gallery import find, scenarios
-from multipaxos.instruments.lab.play import play, read_lines
+from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
+from multipaxos.instruments.lab.script import read_lines
 
 FIRST_DECISION = """
 const [name, script, done] = arguments;

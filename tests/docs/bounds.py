@@ -227,14 +227,14 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "The lab": [
         (
-            "A script: <instruments.lab.play.LINES_MAX> lines of "
-            "<instruments.lab.play.LINE_LENGTH_MAX> characters. One change adds up to "
+            "A script: <instruments.lab.script.LINES_MAX> lines of "
+            "<instruments.lab.script.LINE_LENGTH_MAX> characters. One change adds up to "
             "<instruments.lab.forking.COMMANDS_MAX> commands."
         ),
         (
             "A run: <instruments.lab.play.EVENTS_MAX> events, computed in "
             "<instruments.lab.play.PLAY_SECONDS_MAX> s. I11 is checked for up to "
-            "<instruments.lab.play.CALLS_MAX> requests."
+            "<instruments.lab.calls.CALLS_MAX> requests."
         ),
         "A trace: <instruments.lab.trace_files.EVENTS_MAX> events.",
         (

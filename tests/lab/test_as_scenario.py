@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.lab.play import ScriptError
 from multipaxos.instruments.lab.recording import scenario_of
+from multipaxos.instruments.lab.script import ScriptError
 from multipaxos.instruments.simulation.scenario import read_scenario
 
 SCRIPT = """\

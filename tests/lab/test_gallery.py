@@ -3,7 +3,7 @@
 import pytest
 
 from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios, story_of
-from multipaxos.instruments.lab.play import read_lines
+from multipaxos.instruments.lab.script import read_lines
 
 
 def test_every_scenario_has_an_introduction() -> None:

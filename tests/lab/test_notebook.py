@@ -10,7 +10,8 @@ from tests.lab.pages import Parsed, use_pages
 from typing_extensions import override
 
 from multipaxos.instruments.lab import Simulation
-from multipaxos.instruments.lab.play import ScriptError, play
+from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.script import ScriptError
 
 
 @pytest.fixture(autouse=True)

@@ -6,9 +6,11 @@ import pytest
 
 import multipaxos.instruments.lab.play as playing
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS, STEPS_ALLOWED
+from multipaxos.instruments.lab.calls import CALLS_MAX
 from multipaxos.instruments.lab.forking import fork
-from multipaxos.instruments.lab.play import CALLS_MAX, PLAY_SECONDS_MAX, ScriptError, play
+from multipaxos.instruments.lab.play import PLAY_SECONDS_MAX, play
 from multipaxos.instruments.lab.run import run_of
+from multipaxos.instruments.lab.script import ScriptError
 
 AUTOMATIC = """\
 # A run of two proposers.

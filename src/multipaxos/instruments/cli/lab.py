@@ -25,8 +25,9 @@ from multipaxos.instruments.lab.forking import with_strategies
 from multipaxos.instruments.lab.in_browser.building import write_worker
 from multipaxos.instruments.lab.in_browser.pyodide import PyodideError
 from multipaxos.instruments.lab.notebook import Simulation
-from multipaxos.instruments.lab.play import ScriptError, play
+from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import Run, run_of, run_of_trace
+from multipaxos.instruments.lab.script import ScriptError
 from multipaxos.instruments.lab.service import Service
 from multipaxos.instruments.lab.story.site import write_site
 from multipaxos.instruments.lab.trace_files import read_and_check

@@ -4,13 +4,8 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
-from multipaxos.instruments.lab.play import (
-    Played,
-    ScriptError,
-    go_on,
-    play_unchecked,
-    with_calls_checked,
-)
+from multipaxos.instruments.lab.play import Played, go_on, play_unchecked, with_calls_checked
+from multipaxos.instruments.lab.script import ScriptError
 from multipaxos.instruments.simulation.stage.cut import cut
 
 COMMANDS_MAX = 100

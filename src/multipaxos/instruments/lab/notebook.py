@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from multipaxos.instruments.lab.export import page_of
-from multipaxos.instruments.lab.play import Played, ScriptError, play
+from multipaxos.instruments.lab.play import Played, play
 from multipaxos.instruments.lab.run import Run, run_of
+from multipaxos.instruments.lab.script import ScriptError
 from multipaxos.trace import TraceEvent
 
 HEIGHT_PIXELS = 720

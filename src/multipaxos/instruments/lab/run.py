@@ -48,7 +48,8 @@ from typing import Any, TypeAlias
 from multipaxos.instruments.invariants.names import HARMS, RULES
 from multipaxos.instruments.lab.corrections import votes_first, with_what_is_trusted
 from multipaxos.instruments.lab.explain import explain
-from multipaxos.instruments.lab.play import OFFSTAGE, Played
+from multipaxos.instruments.lab.play import Played
+from multipaxos.instruments.lab.script import OFFSTAGE
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event

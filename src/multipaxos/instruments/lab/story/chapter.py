@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.lab.play import Line
+from multipaxos.instruments.lab.script import Line
 
 
 class StoryError(MultipaxosError, ValueError):

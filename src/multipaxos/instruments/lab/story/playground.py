@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from multipaxos.instruments.lab.play import Line
+from multipaxos.instruments.lab.script import Line
 from multipaxos.instruments.lab.story.chapter import Frame, StoryError
 from multipaxos.instruments.lab.story.moves import can_arrive, moves, offers
 from multipaxos.instruments.lab.story.outcome import GOALS, Change, small_talk, step, verdict

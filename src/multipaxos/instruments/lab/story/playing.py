@@ -5,7 +5,8 @@ from dataclasses import dataclass, fields, replace
 from itertools import takewhile
 from typing import Any
 
-from multipaxos.instruments.lab.play import OFFSTAGE, Line, ScriptError, perform
+from multipaxos.instruments.lab.play import perform
+from multipaxos.instruments.lab.script import OFFSTAGE, Line, ScriptError
 from multipaxos.instruments.lab.story.chapter import Frame, StoryError
 from multipaxos.instruments.lab.story.scene import Onlooker, Scene
 from multipaxos.instruments.simulation.stage import SETTINGS, Stage

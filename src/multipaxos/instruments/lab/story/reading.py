@@ -39,7 +39,7 @@ import re
 from functools import cache
 from importlib.resources import files
 
-from multipaxos.instruments.lab.play import Line
+from multipaxos.instruments.lab.script import Line
 from multipaxos.instruments.lab.story.chapter import Answer, Chapter, Frame, Question, StoryError
 
 INDENT = "    "

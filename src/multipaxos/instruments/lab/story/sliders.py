@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from multipaxos.instruments.lab.play import Line
+from multipaxos.instruments.lab.script import Line
 from multipaxos.instruments.lab.story.chapter import Frame
 from multipaxos.instruments.lab.story.playing import Playing
 

@@ -11,7 +11,7 @@ from functools import cache
 from itertools import pairwise
 from typing import Any
 
-from multipaxos.instruments.lab.play import OFFSTAGE
+from multipaxos.instruments.lab.script import OFFSTAGE
 from multipaxos.instruments.lab.story.chapter import Chapter, Frame, Question, StoryError
 from multipaxos.instruments.lab.story.excerpts import excerpt
 from multipaxos.instruments.lab.story.moves import offers
