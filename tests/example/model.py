@@ -219,7 +219,9 @@ class ExampleModel(Model[World, Action]):
         uid = host.server.uid
         events = [name for name in host.timers if name in self.bounds.timers.get(uid, "")]
         events += ["propose"] * bool(host.values) + ["crash"] * host.may_crash
-        moves: dict[Any, Action] = {self._step(local, event): f"{uid}: {event}" for event in events}
+        moves: dict[tuple[int, int] | None, Action] = {
+            self._step(local, event): f"{uid}: {event}" for event in events
+        }
         for bit in bits(inbox):
             for step in self._deliveries(local, bit, inbox):
                 moves.setdefault(step, self.messages[bit])
