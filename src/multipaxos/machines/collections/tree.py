@@ -15,7 +15,7 @@ from itertools import accumulate
 from typing import Any, TypeAlias
 
 from multipaxos.machines.collections.leaves import TAB, cut, line_at, merged, seek
-from multipaxos.machines.keyspace.entries import Expiry, text_at
+from multipaxos.machines.keyspace.entries import Expiry, stamp_of, text_at
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
 from multipaxos.machines.keyspace.pages import HEAD, Branch, Head, Page, leaf_in
 from multipaxos.machines.keyspace.work import PAGE_WORK
@@ -70,12 +70,11 @@ class Tree:
         self._keys, self._key = keys, key
         self._recounted: dict[str, tuple[tuple[str, ...], list[int], tuple[str, ...]]] = {}
         self._expiry: Expiry = ()
-        text = keys.entry(key)
-        if isinstance(text, str):
-            self._stored_length = len(text)
-        else:
-            text, self._stored_length = text_at(keys.time, text), 0
-            self._expiry = keys.expiry(key) if text else ()
+        text = entry = keys.entry(key)
+        if isinstance(text, tuple):
+            text, self._expiry = text_at(keys.time, text), keys.expiry(key)
+        # The first change drops a stamp, which changes the size.
+        self._stored_length = len(text) if text and (text is entry or not stamp_of(entry)) else 0
         if text is not None and not text.startswith(f"{HEAD}{kind} "):
             raise FailedError(WRONG_TYPE)
         self._text, self.head = text or "", Head.parse(text) if text else Head(kind)
