@@ -1,11 +1,14 @@
 """A state machine made of declared commands. The dictionary and the register are such."""
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import ClassVar, Self
 
 from immutables import Map
 from typing_extensions import override
 
+from multipaxos.machines.commands import hashes, lists, sets, sorted_sets
 from multipaxos.machines.declaring.declarations import Commands
 from multipaxos.machines.declaring.syntax import (
     KEY_AND_VALUE,
@@ -52,6 +55,15 @@ TAKING = frozenset(name for name, declared in COMMANDS.items() if declared.retur
 """Those whose result may be all that is left of a value."""
 DRAWN = frozenset(name for name, declared in COMMANDS.items() if declared.syntax.draws)
 """Those that need a random number, which must be the same on all servers."""
+_ON_TREES = frozenset(
+    name
+    for module in (hashes, lists, sets, sorted_sets)
+    for name, declared in module.COMMANDS.items()
+    if declared.is_light
+)
+"""Those that reach their keys only through the trees of collections."""
+TOGETHER_MIN = 3
+"""So many of these in a row share their trees."""
 
 
 def declared_in(machine: StateMachine) -> Commands:
@@ -227,7 +239,32 @@ class KeyedMachine(StateMachine):
 
     def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
         """Run *commands* in *keys*, and return their results."""
-        return [self.result_in(keys, command) for command in commands]
+        commands = tuple(commands)
+        if len(commands) < TOGETHER_MIN or _ON_TREES.isdisjoint(map(itemgetter(0), commands)):
+            return [self.result_in(keys, command) for command in commands]
+        results = []
+        for are_on_trees, (*some,) in groupby(commands, lambda command: command[0] in _ON_TREES):
+            together = are_on_trees and len(some) >= TOGETHER_MIN and self._together(keys, some)
+            results += together or [self.result_in(keys, command) for command in some]
+        return results
+
+    def _together(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result] | None:
+        """
+        Run *commands* on trees that stay open, so that each is opened and stored only once.
+
+        An open tree cannot take back a single command. So if one fails, take back all; return None.
+        """
+        take_back, results = keys.checkpoint(), []
+        keys.open_trees = {}
+        for command in commands:
+            results.append(result := self.result_in(keys, command))
+            if type(result) is Failure:
+                take_back()
+                return None
+        for tree in keys.open_trees.values():
+            tree.store()
+        keys.open_trees = None
+        return results
 
     def _parse_and_run(self, keys: Keyspace, command: Command) -> Result:
         command, limit = self._as_declared(command)

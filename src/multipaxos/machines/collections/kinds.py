@@ -24,7 +24,7 @@ from typing_extensions import override
 
 from multipaxos.machines import texts
 from multipaxos.machines.collections.leaves import TAB
-from multipaxos.machines.collections.tree import LINES_MAX, LIST, Tree
+from multipaxos.machines.collections.tree import LINES_MAX, LIST, open_tree
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import FailedError
 
@@ -61,7 +61,7 @@ class Collection(ABC, Generic[T]):
     def __init__(self, keys: Keyspace, key: str) -> None:
         """Open *key*; raise FailedError if it holds another kind."""
         self._keys = keys
-        self._tree = Tree(keys, key, self.kind)
+        self._tree = open_tree(keys, key, self.kind)
 
     def __len__(self) -> int:
         """Return the number of elements."""

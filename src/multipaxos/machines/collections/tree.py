@@ -56,7 +56,8 @@ class Tree:
     The lines of the collection at *key*, which nothing else may change while the tree is in use.
 
     A change of size is written at once, so the quota sees each step. The rest waits until the end
-    of the call, because it is the same for many leaves: the head, and the counts of branches.
+    of the call, because it is the same for many leaves: the head, and the counts of branches. While
+    the keyspace has *open_trees*, it waits even longer, until they are told to :meth:`store` it.
 
     State: the *head* and its text; the length of the text that is stored, or 0 if the next must be
     stored in any case; the expiry that the key had at first; and the *recounted* branches by key,
@@ -112,7 +113,7 @@ class Tree:
             change = [f"{begin} {removed}", *added]
             self._replace(leaf, "\n".join(pieces), len(added) - removed, change)
         if self._recounted:
-            self._store()
+            self._finish()
         return gone
 
     def _at(self, position: int) -> tuple[_Leaf, int]:
@@ -168,7 +169,7 @@ class Tree:
                 self._replace(leaf, text, added, change)
             begin = end
         if is_last and self._recounted:
-            self._store()
+            self._finish()
         return found
 
     def _with(self, name: str) -> _Leaf:
@@ -221,9 +222,17 @@ class Tree:
         if not path or len(self._text) != self._stored_length:
             self._store_head()
 
-    def _store(self) -> None:
-        self._store_counts()
-        self._store_head()
+    def _finish(self) -> None:
+        if self._keys.open_trees is None:
+            self.store()
+        else:
+            self._keys.open_trees[self._key] = self
+
+    def store(self) -> None:
+        """Write what has waited."""
+        if self._recounted:
+            self._store_counts()
+            self._store_head()
 
     def _store_counts(self) -> None:
         while self._recounted:
@@ -285,6 +294,16 @@ class Tree:
                 return
         yield from self._leaves(lines[: len(lines) // 2])
         yield from self._leaves(lines[len(lines) // 2 :])
+
+
+def open_tree(keys: Keyspace, key: str, kind: str) -> Tree:
+    """Return the tree at *key*; raise FailedError if it holds another *kind*."""
+    tree: Tree | None = keys.open_trees.get(key) if keys.open_trees else None
+    if tree is None or not tree.head.lines:
+        return Tree(keys, key, kind)
+    if tree.head.kind != kind:
+        raise FailedError(WRONG_TYPE)
+    return tree
 
 
 def _branches(branch: Branch) -> Iterator[_Part]:

@@ -1,5 +1,7 @@
 """The entries of a state, while commands change them."""
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from multipaxos.machines.keyspace.codings import Coding
@@ -40,6 +42,11 @@ class Draft(Meter):
         """Return the value of *key*, or the head of its collection; None if it is missing."""
         entry = self._entries.get(key)
         return text_at(self.time, entry) if type(entry) is tuple else entry
+
+    def checkpoint(self) -> Callable[[], None]:
+        """Return a function that takes everything back to now, even the work that was spent."""
+        self._all()
+        return partial(setattr, self, "__dict__", vars(self).copy())
 
     def _put(self, key: str, old: Entry, entry: Entry, growth: int) -> None:
         entries = self._entries

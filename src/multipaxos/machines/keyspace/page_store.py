@@ -35,6 +35,8 @@ class PageStore(Draft):
     """
 
     replaced = _pages_added = 0
+    open_trees: dict[str, Any] | None = None
+    """If set, the trees that stay open between commands, by key: see ``collections/tree.py``."""
 
     def page(self, key: str) -> Any:
         """Return the page *key*; None if there is none."""
