@@ -235,6 +235,28 @@ def test_undo_takes_back_pages() -> None:
     assert (keys.growth, keys.finish()) == (0, changed(state, lambda same: same.move(key, key)))
 
 
+@pytest.mark.usefixtures("small_pages")
+def test_commands_that_share_their_trees_do_what_they_do_alone() -> None:
+    """So it is if one fails, or if a collection with an expiry becomes empty in between."""
+    random, machine, state = Random(3), Dictionary(), Map[str, Any]()
+    for turn in range(150):
+        commands: list[tuple[str, ...]] = [("EXPIRE", "set", "9")]
+        for _ in range(6):
+            name, key = random.choice(
+                [("SADD", "set"), ("SREM", "set"), ("ZADD", "zset"), ("LPUSH", "list")] * 9
+                + [("SADD", "list")]
+            )
+            commands.append((name, key, *map(str, random.sample(range(8), 6))))
+        alone, together = Keyspace(state, turn, TODAY), Keyspace(state, turn, TODAY)
+
+        results = machine.results_in(together, commands)
+
+        assert results == [machine.result_in(alone, command) for command in commands]
+        assert (together.spent, together.peak) == (alone.spent, alone.peak)
+        state = together.finish() or state
+        assert state == alone.finish()
+
+
 def test_a_small_collection_is_one_entry() -> None:
     """A queue that goes from empty to a few elements and back needs no page."""
     state = changed(Map(), lambda keys: List(keys, "queue").splice(0, 0, ["task" * 200] * 3))

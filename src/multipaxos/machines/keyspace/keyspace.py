@@ -202,8 +202,13 @@ class Keyspace(PageStore, KeySearch):
 
     def put_head(self, key: str, head: str | None, expiry: Expiry) -> None:
         """Store the next *head* of the collection at *key*. It takes over the pages of the last."""
-        entry = (head, *expiry) if head and expiry else head
-        self._store(key, entry, frees=self.stored(key) is None)
+        old = self.entry(key)
+        if head and type(old) is str:  # Most changes: there is no expiry, and nothing to free.
+            self.new_era = object()
+            self._put(key, old, head, len(head.encode()) - len(old.encode()))
+        else:
+            entry = (head, *expiry) if head and expiry else head
+            self._store(key, entry, frees=self.stored(key) is None)
 
     def expire(self, key: str, expiry: Expiry) -> None:
         """Give the existing *key* this *expiry*, and keep its value."""
@@ -293,8 +298,6 @@ class Keyspace(PageStore, KeySearch):
             growth = len(entry) - len(old)
             if len(old) > ROUTINE_CHARACTERS:
                 self.new_era = object()
-        elif type(old) is str and type(entry) is str and not frees:
-            growth, self.new_era = size_of(entry) - size_of(old), object()
         else:
             if type(entry) is tuple and entry[1] <= self.time:
                 entry = None
