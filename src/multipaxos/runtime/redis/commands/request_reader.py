@@ -47,6 +47,7 @@ _SCRIPT_CALLS = (b"$4\r\nEVAL\r\n", b"$7\r\nEVALSHA\r\n")
 _ARRAY = ord("*")
 _TLS = 0x16
 """The first byte of a TLS handshake, and of no command. Without a reply the client would hang."""
+_USUAL_HEADER = re.compile(rb"([$*])([1-9][0-9]{,8})\r\n")
 _NUMBER = re.compile(rb"0|-?[1-9][0-9]*")
 
 # Its type hint allows only a one-element tuple, but it takes any length.
@@ -284,6 +285,8 @@ class _Headers:
 
 def _read_header(stream: bytearray, place: int, mark: bytes) -> tuple[int, int] | None:
     """Return the number after *mark* at *place* and the header's end, or None if incomplete."""
+    if (usual := _USUAL_HEADER.match(stream, place)) and usual[1] == mark:
+        return int(usual[2]), usual.end()
     found = bytes(stream[place : place + _HEADER_BYTES_MAX])
     if not found:
         return None
