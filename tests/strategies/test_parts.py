@@ -794,6 +794,20 @@ def test_a_larger_state_keeps_more_links(
     assert [type(message) for _, message in sent(outbox)] == [help_kind]
 
 
+@pytest.mark.parametrize("words, is_kept", [(["x" * 500], True), (["x"] * 500, False)])
+def test_many_short_words_count_for_the_memory_that_they_take(
+    words: list[str], is_kept: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Counted by their characters alone, the links of a bulk load would keep a hundred MB."""
+    monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 1000)
+    helper = helping()
+    helper.decide(link_of(Update(request_id=RequestID("c", 1), command=("DEL", *words), since=9)))
+
+    outbox = helper.receive(Sync(votes_from=0), sender="C", instance=9)
+
+    assert ([type(message) for _, message in sent(outbox)] == [Decided]) is is_kept
+
+
 def test_a_link_too_long_to_keep_does_not_stop_a_helper(monkeypatch: pytest.MonkeyPatch) -> None:
     """It leaves no link at all, while a snapshot is held."""
     monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 10)

@@ -18,6 +18,8 @@ KEPT_LINKS_MAX = 4096
 """How many links are kept: a few seconds' worth at full speed, under 2 MB if they are small."""
 KEPT_CHARACTERS_MAX = 8 * 2**20
 """The limit on their size, unless the state is large: at least a second's worth at full speed."""
+WORD_CHARACTERS = 20
+"""A kept word counts at least so many on average: it takes 57 bytes beside its characters."""
 KEPT_CHARACTERS_PER_ENTRY = 16
 """The limit for a large state, whose snapshot costs more than replaying that many links."""
 TRANSFER_LINKS_MAX = 2**20
@@ -59,11 +61,11 @@ class Replaying(SpeedHooks):
         """Keep the newest link, and drop the oldest ones beyond the limits."""
         kept = self.kept
         kept.append(decided)
-        self.kept_characters += characters_of(decided.link)
+        self.kept_characters += characters_of(decided.link, WORD_CHARACTERS)
         while len(kept) > self.kept_links_max or self.kept_characters > KEPT_CHARACTERS_MAX:
             if self._may_keep_more():
                 return
-            self.kept_characters -= characters_of(kept.popleft().link)
+            self.kept_characters -= characters_of(kept.popleft().link, WORD_CHARACTERS)
 
     def _may_keep_more(self) -> bool:
         """Tell whether a large state, or a transfer of it, justifies the links that are kept."""
@@ -113,11 +115,11 @@ class Replaying(SpeedHooks):
             yield decided
 
 
-def characters_of(link: Link) -> int:
-    """Estimate how many characters *link* takes in a message; its values make it long."""
+def characters_of(link: Link, per_word: int = 0) -> int:
+    """Estimate how many characters *link* takes in a message, but at least *per_word*."""
     if not isinstance(link, Updates):
         return 160
     characters = 0
     for update in link.updates:
-        characters += 160 + sum(map(len, update.command))
+        characters += 160 + max(sum(map(len, update.command)), per_word * len(update.command))
     return characters
