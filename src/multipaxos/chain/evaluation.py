@@ -93,7 +93,7 @@ class ScriptEvaluation(RequestQueue):
 
     def _effect_of(self, link: Link) -> Effect:
         """Return what *link* does if this instance chooses it."""
-        effect = self._foreseen_for(self.snapshot, self.instance, link)
+        effect = self._foreseen_links and self._foreseen_for(self.snapshot, self.instance, link)
         return effect() if effect else self._apply(self.snapshot, self.instance, link, ())
 
     def _apply(self, before: Snapshot, number: int, link: Link, known: Sequence[Any]) -> Effect:

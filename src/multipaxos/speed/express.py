@@ -150,23 +150,30 @@ class Express(
         if number is None or envelope.chain_id != self.chain_id:
             return False
         message, ahead = envelope.message, envelope.instance - self.instance
-        if type(message) is Accepted:
-            is_next = not ahead and message.proposal_id == number and self._may_count(message)
-            return message.value is None and (ahead < 0 or is_next)
-        if type(message) is Forward:
-            is_next = number.uid == self.uid and ahead <= 0 and keep_charter(message.updates)
-            return is_next and self._takes_more_steps and self._are_new_writes(message.updates)
-        voted = self.paxos.state.accepted_id
-        decides = ahead == 1 and envelope.decided_by == voted == number
         if type(message) is Accept:
+            voted = self.paxos.state.accepted_id
             is_next = (
-                (decides or (not ahead and voted == LOWEST))
+                (envelope.decided_by == voted == number if ahead else voted == LOWEST)
+                and ahead in (0, 1)
                 and message.proposal_id == number
+                and number.uid != self.uid
                 and _is_routine(message.value)
             )
+        elif type(message) is Accepted:
+            return message.value is None and (
+                ahead < 0
+                or (not ahead and message.proposal_id == number and self._may_count(message))
+            )
+        elif type(message) is Forward:
+            is_for_me = number.uid == self.uid and ahead <= 0
+            updates = message.updates
+            is_next = is_for_me and keep_charter(updates) and self._are_new_writes(updates)
+        elif type(message) is Sync and message.digest is None and number.uid != self.uid:
+            voted = self.paxos.state.accepted_id
+            is_next = not ahead or (ahead == 1 and envelope.decided_by == voted == number)
         else:
-            is_next = (decides or not ahead) and type(message) is Sync and message.digest is None
-        return is_next and self._takes_more_steps and number.uid != self.uid
+            is_next = False
+        return is_next and self._takes_more_steps
 
     def _may_count(self, vote: Accepted) -> bool:
         """Tell whether *vote* is for the master's link in flight, or is the master's own."""
