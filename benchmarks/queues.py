@@ -98,7 +98,7 @@ def run(system: System, command: Sequence[str], clients: int, requests: int) -> 
 
 
 def _cpu_seconds(system: System) -> float:
-    """Return the processor time of the servers and of the workers that run their scripts."""
+    """Return the processor time of the servers and of their child processes."""
     pids = [*system.target.pids.values()]
     children = [Path(f"/proc/{pid}/task/{pid}/children").read_text("ascii") for pid in pids]
     pids += map(int, " ".join(children).split())

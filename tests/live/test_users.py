@@ -189,7 +189,7 @@ def test_a_command_says_which_right_is_missing(
 
 
 def test_redis_py_logs_in_and_is_audited(cluster: LiveCluster) -> None:
-    """Its lock runs a script in a worker process, and a busy connection goes to the I/O worker."""
+    """Its lock runs a script, and a busy connection goes to the I/O worker."""
     host, port = cluster.config.server("B").client.endpoint
     with redis.Redis(host, port, username="bob", password="pw", socket_timeout=60) as bob:
         with bob.lock("bob/lock"):

@@ -136,7 +136,7 @@ def test_the_server_goes_on_without_a_slow_script_and_can_stop_it(
     monkeypatch.setattr(threads, "THREADS_MAX", 1)
     pool, ended, state = threads.Threads(1024), Event(), tally_of(Dictionary().initial())
     runs = [Run(Task([Call("d", 0, [])], [], 2), {"d": b"while true do end"}) for _ in range(3)]
-    batch = Batch(runs[:2], Dictionary(), state, lambda _: ended.set() or state)
+    batch = Batch(runs[:2], Dictionary(), state, lambda _: ended.set())
 
     pool.run(batch, waits=False)
     pool.run(Batch(runs[2:], Dictionary(), state, lambda _: state))

@@ -6,6 +6,7 @@ import pytest
 from tests.scripting.servers import UIDS, Cluster
 from tests.scripting.test_replication import ADD, GET, stop_all
 
+from multipaxos.machines.commands import lifetimes
 from multipaxos.runtime.redis.scripting.older_chains import TURN_SECONDS
 
 
@@ -98,3 +99,15 @@ def test_beside_the_second_release_no_script_looks_at_all_keys() -> None:
     client = held_at(2).connect()
 
     assert "until all servers are upgraded" in client.eval("return redis.call('dbsize')")
+
+
+def test_a_script_whose_reads_no_condition_could_cover_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The fingerprint of a failed read would match any state in which it fails too."""
+    client = held_at(6).connect()
+    client.ask("SET", "k", "long")
+    monkeypatch.setattr(lifetimes, "FINGERPRINTED_CHARACTERS_MAX", 1)
+
+    assert client.eval(GET, "k").startswith("-REFUSED")
+    assert client.eval("return ('x'):rep(2^30)").startswith("-REFUSED the script needs more")

@@ -278,7 +278,8 @@ def test_a_script_runs_once_and_its_writes_once_at_each_server(
 
     assert stop_all(cluster, clients) == list(range(1, 13))
     assert commands == {"GET": 12, "INCRBY": 3 * 12}
-    assert cluster.servers[cluster.master].replica.has_open_window == (hop_seconds > 0.001)
+    master: Any = cluster.servers[cluster.master].replica
+    assert master.has_open_window == (hop_seconds > 0.001)
 
 
 def test_a_retry_under_the_same_id_gets_the_first_reply(cluster: Cluster) -> None:

@@ -114,5 +114,5 @@ def test_the_conditions_of_a_script_name_its_keys_in_order() -> None:
 
     workspace.apply(("MGET", *reversed(keys)))
 
-    (condition,) = conditions_of([workspace]) or ()
+    (condition,) = conditions_of([workspace]) or []
     assert read_of(condition) == ("FINGERPRINT", *keys)

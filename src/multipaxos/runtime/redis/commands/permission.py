@@ -62,7 +62,7 @@ def permitted(  # noqa: C901 - a case for each action
             require(rights.refusal_of_prefix(prefix, reads=True))
             return replace(action, hides_keyless=EVERY_KEY not in rights.read)
         case Evaluate(step=step):
-            # The worker checks each command that the script calls.
+            # The executor checks each command that the script calls.
             declared = step.arguments[: step.key_count] if isinstance(step, Call) else ()
             require(rights.refusal_of_keys(map(text_of, declared), reads=True))
         case Subscribe(names=names, is_pattern=is_pattern, ends=False):

@@ -6,6 +6,7 @@ a script that takes longer can keep its own while further links are applied.
 """
 
 import time
+from functools import partial
 from queue import SimpleQueue
 from threading import Lock, Thread
 from typing import TypeAlias
@@ -66,20 +67,17 @@ class Threads:
         inbox: _Inbox = SimpleQueue()
         executor = Executor(self._value_bytes_max)
 
-        def execute(run: Run) -> bool:
+        def execute(deadline: float, run: Run) -> bool:
             executor.execute(run)
             return time.thread_time() < deadline
 
         def serve() -> None:
-            nonlocal deadline
             for batch, ended in iter(inbox.get, None):
-                deadline = time.thread_time() + BATCH_SECONDS
-                batch.work(execute)
+                batch.work(partial(execute, time.thread_time() + BATCH_SECONDS))
                 del batch  # It holds a state.
                 self._idle.append(inbox)
                 ended.release()
 
-        deadline = 0.0
         try:
             Thread(target=serve, name="multipaxos-scripts", daemon=True).start()
         except RuntimeError:
