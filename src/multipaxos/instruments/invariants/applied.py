@@ -36,6 +36,7 @@ class Applied:
         self.votes = votes
         self.model = ChainModel(machine, sessions_max)
         self._digests: dict[int, int] = {}
+        self._equal_charters: dict[int, object] = {}
 
     def extend(self) -> None:
         """Add chosen links to the model, up to the first gap."""
@@ -106,8 +107,12 @@ class Applied:
 
     def _differences(self, instance: int, snapshot: Snapshot, *, in_full: bool) -> Iterator[str]:
         prefix = self.model.prefix(instance)
-        if snapshot.charter != prefix.charter:
-            yield f"goes by {snapshot.charter}; the chosen links give {prefix.charter}"
+        # Charters are slow to compare, and rarely change. A tuple compares identities first.
+        if (snapshot.charter, prefix.charter) != self._equal_charters.get(id(snapshot.charter)):
+            if snapshot.charter != prefix.charter:
+                yield f"goes by {snapshot.charter}; the chosen links give {prefix.charter}"
+            else:
+                self._equal_charters[id(snapshot.charter)] = snapshot.charter, prefix.charter
         if snapshot.time != prefix.time:
             yield f"has the time {snapshot.time}; the chosen links give {prefix.time}"
         if snapshot.digest != self._digests.setdefault(instance, snapshot.digest):

@@ -152,11 +152,16 @@ class ServerCheck:
         """Check the state that is on the disk now against the one before."""
         assert outbox.save is not None
         state, before = outbox.save.state, self.before
+        acceptor = state.acceptor
+        is_counted = self._counted[1] is acceptor and self._counted[0] == state.instance
         # Several votes may have been cast before one save: an acceptance first.
         self._count_votes(state, outbox)
+        # This comes last, so that links that are chosen in one save are reported in order.
+        if acceptor.accepted_id.number > 0 and not is_counted:
+            self._accepted(state.instance, acceptor.accepted_id, acceptor.accepted_value)
         for vote in state.early_votes:
             self.cluster.votes.accepted_early(vote, self.uid, life=self.disk.life)
-        self._check_position(state)
+        self._check_position(state, is_counted=is_counted)
         if outbox.save.decided or before is None or before.snapshot is not state.snapshot:
             self.cluster.run_check(self._check_applied, outbox.save, before)
         self.before = state
@@ -223,16 +228,13 @@ class ServerCheck:
                 )
             )
 
-    def _is_counted(self, state: DurableState) -> bool:
-        return self._counted[1] is state.acceptor and self._counted[0] == state.instance
-
-    def _check_position(self, state: DurableState) -> None:
+    def _check_position(self, state: DurableState, *, is_counted: bool) -> None:
         acceptor, votes, link = state.acceptor, self.cluster.votes, state.instance
         accepted_id, promised_id = acceptor.accepted_id, acceptor.promised_id
         if accepted_id is not promised_id:
             self.cluster.run_check(check_within_promise, link, accepted_id, promised_id, self.uid)
         self._check_forward(state)
-        if self._is_counted(state):
+        if is_counted:
             return
         # An early vote that takes effect is not cast anew.
         early = votes.record(link).early if promised_id.number == MASTERS_NUMBER else None
@@ -259,9 +261,6 @@ class ServerCheck:
                     self._accepted(link, proposal_id, details["value"])
             elif link != state.instance:
                 self._promised(link, proposal_id)
-        # This comes last, so that links that are chosen in one save are reported in order.
-        if acceptor.accepted_id.number > 0 and not self._is_counted(state):
-            self._accepted(state.instance, acceptor.accepted_id, acceptor.accepted_value)
 
     def _promised(self, link: int, proposal_id: ProposalID) -> None:
         votes = self.cluster.votes

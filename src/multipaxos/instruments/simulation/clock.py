@@ -1,11 +1,12 @@
 """Virtual time, and drifting clocks that stand in for a server's boot-time clock."""
 
-import heapq
+import itertools
 import math
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from heapq import heappop, heappush
 from random import Random
 from typing import TypeAlias, TypeVar
 
@@ -39,19 +40,17 @@ class VirtualTime:
         """Begin at zero, with nothing planned."""
         self.now = 0.0
         self.steps = 0
-        self.steps_max: int | None = None
-        """The step limit, beyond which TooManyStepsError is raised; None for no limit."""
+        self.steps_max = math.inf
+        """The step limit, beyond which TooManyStepsError is raised."""
         # Ordered by time, then by order of scheduling.
         self._planned: list[tuple[float, int, Planned]] = []
-        self._next_number = 0
+        self._numbers = itertools.count()
 
     def call_at(self, at: float, action: Action) -> Planned:
         """Plan *action* for the true time *at*; setting *cancelled* on the result cancels it."""
         planned = Planned(action)
-        if at < self.now:  # noqa: PLR1730 - max() is slow, and this runs for every message
-            at = self.now
-        heapq.heappush(self._planned, (at, self._next_number, planned))
-        self._next_number += 1
+        now = self.now
+        heappush(self._planned, (now if at < now else at, next(self._numbers), planned))  # noqa: FURB136 - max() is slow
         return planned
 
     def call_later(self, seconds: float, action: Action) -> Planned:
@@ -61,18 +60,17 @@ class VirtualTime:
     def step(self, limit: float = math.inf) -> bool:
         """Go to the next planned action and run it; False if there is none up to *limit*."""
         planned = self._planned
-        while planned and planned[0][2].cancelled:
-            heapq.heappop(planned)
-        if not planned or planned[0][0] > limit:
-            return False
-        if self.steps_max is not None and self.steps >= self.steps_max:
-            raise TooManyStepsError(f"more than {self.steps_max:,} things happen")
-        at, _, first = heapq.heappop(planned)
-        assert at >= self.now, "TimeGoesForward: planned in the past"
-        self.now = at
-        self.steps += 1
-        first.action()
-        return True
+        while planned and planned[0][0] <= limit:
+            at, _, first = heappop(planned)
+            if not first.cancelled:
+                if self.steps >= self.steps_max:
+                    raise TooManyStepsError(f"more than {self.steps_max:,} things happen")
+                assert at >= self.now, "TimeGoesForward: planned in the past"
+                self.now = at
+                self.steps += 1
+                first.action()
+                return True
+        return False
 
     def pending(self) -> list[Planned]:
         """Return what is planned, in the order in which it will run."""
@@ -150,7 +148,8 @@ class SimulatedClock:
         self._true_origin = time.now
         self._own_origin = origin_seconds
         self._calls: dict[int, tuple[float, Planned, Action]] = {}
-        self._next_call = 0
+        self.last_call = -1
+        """The number of the newest call that was planned."""
         self._call_for: dict[Hashable, int] = {}
         self._stalls: list[tuple[int, Action]] = []
         self.in_event = False
@@ -177,7 +176,7 @@ class SimulatedClock:
         """Read the clock on behalf of the server."""
         if self._stalls and self.in_event:
             self._count_reading()
-        return self.peek()
+        return self._own_origin + (self._time.now - self._true_origin) * self.rate
 
     def stall_at_reading(self, count: int, stall: Action) -> None:
         """Run *stall* when the server reads this clock for the *count*-th time from now."""
@@ -189,10 +188,9 @@ class SimulatedClock:
 
     def call_later(self, delay_seconds: float, action: Action) -> Action:
         """Call *action* in *delay_seconds* of this clock; return a function that cancels it."""
-        call = self._next_call
-        self._next_call += 1
-        self._plan(call, self.peek() + delay_seconds, action)
-        return partial(self._cancel, call)
+        self.last_call += 1
+        self._plan(self.last_call, self.peek() + delay_seconds, action)
+        return partial(self._cancel, self.last_call)
 
     def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
         """Call ``action(key)`` at *deadline*, instead of an earlier call for *key*."""
@@ -204,11 +202,6 @@ class SimulatedClock:
         """Cancel the call for *key*, if there is one."""
         if key in self._call_for:
             self._cancel(self._call_for.pop(key))
-
-    @property
-    def last_call(self) -> int:
-        """The number of the newest call that was planned."""
-        return self._next_call - 1
 
     def hurry(self, call: int) -> None:
         """Run the scheduled *call* now, ahead of its time."""

@@ -48,6 +48,10 @@ class DelayLaw(StrEnum):
     """Mostly short, with a long tail: twice the delay is half as likely."""
 
 
+# To look a member up in its enumeration takes as long as a call.
+_BURSTS, _HEAVY_TAIL = DelayLaw.BURSTS, DelayLaw.HEAVY_TAIL
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hindrance:
     """
@@ -91,7 +95,7 @@ class NetworkModel:
     def draw_delay(self, chance: Callable[[], float]) -> float:
         """Return the seconds that a message takes; *chance* draws evenly from [0, 1)."""
         least, most = self.delay_seconds_min, self.delay_seconds_max
-        if self.law is DelayLaw.HEAVY_TAIL:
+        if self.law is _HEAVY_TAIL:
             # It exceeds x with a probability of about least / x: a bounded Pareto law.
             return least / (1.0 - chance() * (1.0 - least / most))
         return least if least == most else least + (most - least) * chance()
@@ -242,12 +246,14 @@ class SimulatedNetwork(Generic[E]):
 
     def carry(self, envelope: E, *, delay_seconds: float | None = None) -> None:
         """Deliver *envelope* after *delay_seconds*; by default the network model sets the delay."""
+        kind = type(envelope.message)
         if delay_seconds is None:
-            arrives_at = self._draw_arrival(envelope)
+            wire, own = (envelope.sender, envelope.receiver), self.weather.hindrances.get(kind)
+            self._carry_by_model(envelope, wire, self._chance_on(wire), own or self.weather)
         else:
-            arrives_at = self._time.now + delay_seconds + self._jam_seconds(type(envelope.message))
-        self.in_flight += 1
-        self._time.call_at(arrives_at, partial(self._arrive, envelope))
+            self.in_flight += 1
+            arrives_at = self._time.now + delay_seconds + self._jam_seconds(kind)
+            self._time.call_at(arrives_at, partial(self._arrive, envelope))
 
     def repeat(self, envelope: E, *, delay_seconds: float | None = None) -> None:
         """Carry one more copy of *envelope*."""
@@ -265,7 +271,7 @@ class SimulatedNetwork(Generic[E]):
         if own.loss and chance() < own.loss:
             self.observer.dropped(envelope, LostBecause.LOSS)
             return
-        self.carry(envelope)
+        self._carry_by_model(envelope, wire, chance, own)
         if own.duplication and chance() < own.duplication:
             self.repeat(envelope)
 
@@ -277,11 +283,12 @@ class SimulatedNetwork(Generic[E]):
             if isinstance(planned.action, partial) and planned.action.func == self._arrive
         ]
 
-    def _draw_arrival(self, envelope: E) -> float:
-        model, wire = self.weather, (envelope.sender, envelope.receiver)
-        chance = self._chance_on(wire)
+    def _carry_by_model(
+        self, envelope: E, wire: Wire, chance: Chance, own: Hindrance | NetworkModel
+    ) -> None:
+        """Draw the arrival of *envelope*, whose kind has its *own* probabilities."""
+        model = self.weather
         arrives_at = self._time.now + model.draw_delay(chance)
-        own = model.hindrances.get(type(envelope.message), model)
         if own.detour:
             luck = chance()
             if luck < own.detour:
@@ -289,9 +296,10 @@ class SimulatedNetwork(Generic[E]):
                 arrives_at += own.detour_seconds_max * (luck / own.detour)
         if own is not model:
             arrives_at += self._jam_seconds(type(envelope.message))
-        if model.law is DelayLaw.BURSTS:
+        if model.law is _BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)
-        return arrives_at
+        self.in_flight += 1
+        self._time.call_at(arrives_at, partial(self._arrive, envelope))
 
     def _jam_seconds(self, kind: type) -> float:
         """Return for how much longer all messages of this *kind* are held up."""

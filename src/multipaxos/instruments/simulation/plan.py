@@ -291,16 +291,15 @@ class RunPlan:
             drawn = tuple(with_scripts(drawn, self.seed))
         elif self.has_waiters:
             drawn = tuple(with_waiting(drawn, self.seed))
-        swarm = self.swarm
+        swarm, machine, asked_machine = self.swarm, self.machine, self.asked_machine
         if swarm.churns:
-            drawn = tuple(churning(each, self.machine, swarm.entries) for each in drawn)
+            drawn = tuple(churning(each, machine, swarm.entries) for each in drawn)
         if swarm.flushes:
-            drawn = tuple(flushing(each, self.asked_machine) for each in drawn)
-        drawn = (*filling_requests(self.machine, swarm.entries), *drawn)
-        return tuple(
-            replace(request, retry_seconds=swarm.patience * request.retry_seconds)
-            for request in _kept(drawn, self.kept_requests)
-        )
+            drawn = tuple(flushing(each, asked_machine) for each in drawn)
+        kept = _kept((*filling_requests(machine, swarm.entries), *drawn), self.kept_requests)
+        if swarm.patience == 1:
+            return kept
+        return tuple(replace(one, retry_seconds=swarm.patience * one.retry_seconds) for one in kept)
 
     def command_line(self) -> str:
         """Return the command that repeats this run."""

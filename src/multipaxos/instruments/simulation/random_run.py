@@ -371,8 +371,7 @@ class RandomRun:
 
         A client may tell others of its update, and none of them may then read an older value.
         """
-        is_news = not self.plan.machine.is_read(request.command)
-        if not self.swarm.has_listeners or not is_news:
+        if not self.swarm.has_listeners or self.cluster.machine.is_read(request.command):
             return
         read = self._reads.draw(request.number, is_read=True)
         for place, listener in enumerate(self.listeners):

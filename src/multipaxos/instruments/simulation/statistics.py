@@ -51,6 +51,7 @@ _COUNTED_EVENTS = {
     EventKind.LEASE_ENDED: Sometimes.LEASE_LOSS,
     EventKind.FORWARDED: Sometimes.FORWARDED,
 }
+_REFUSED = EventKind.REFUSED
 
 CRASHES = (
     FaultKind.CRASH,
@@ -111,15 +112,16 @@ class Counting:
     def __init__(self) -> None:
         """Begin at zero."""
         self.counts: Counter[str] = Counter()
+        self._sent = 0
         self.seen = Counter[Sometimes]()
         self.rounds: dict[int, dict[ProposalID, None]] = {}
         self._newest_request: Prepare | Accept | None = None
 
     def sent(self, envelope: Envelope) -> None:
         """Count a departure, and the round that it may begin."""
-        self.counts["sent"] += 1
+        self._sent += 1
         message = envelope.message
-        if isinstance(message, (Prepare, Accept)) and message is not self._newest_request:
+        if message is not self._newest_request and isinstance(message, (Prepare, Accept)):
             # A broadcast is one message to several servers: it is looked at once.
             self._newest_request = message
             self.rounds.setdefault(envelope.instance, {})[message.proposal_id] = None
@@ -137,7 +139,7 @@ class Counting:
         counted = _COUNTED_EVENTS.get(event.kind)
         if counted is not None:
             self.seen[counted] += 1
-        elif event.kind is EventKind.REFUSED and isinstance(event.details["message"], Accept):
+        elif event.kind is _REFUSED and isinstance(event.details["message"], Accept):
             self.seen[Sometimes.REFUSED_ACCEPT] += 1
 
     def result(self, chosen: Mapping[int, ChosenLink], result: RunResult) -> Statistics:
@@ -159,6 +161,7 @@ class Counting:
             runs=1,
             # A run that starts from a founded chain did not decide link 0.
             links=sum(link.proposal_id != LOWEST for link in chosen.values()),
+            sent=self._sent,
             delivered=result.delivered,
             crashes=sum(faults.get(kind, 0) for kind in CRASHES),
             partitions=sum(faults.get(kind, 0) for kind in PARTITIONS),

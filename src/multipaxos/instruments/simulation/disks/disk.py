@@ -144,6 +144,14 @@ class SimulatedDisk:
         """Keep *save* for *holder*, unless a fault is due: StorageError, or PowerCut."""
         assert holder is self._holder, "OneProcessOneFile: written without the lock"
         self.busy_seconds += self.save_seconds
+        if self.stall or self.cut or self.fails or self.full:
+            self._write_with_faults(save)
+        else:
+            self._write(save, dies=False, fails=False)
+        self.in_flight = None
+        self._keep(save)
+
+    def _write_with_faults(self, save: Save) -> None:
         stall, self.stall = self.stall, None
         if stall is not None:
             stall()
@@ -157,14 +165,12 @@ class SimulatedDisk:
             # The checkers could not account for this save, so it leaves nothing behind.
             raise StorageError("the disk reports an error: mend it and start the server again")
         self._write(save, dies=cut is Cut.IN_SAVE, fails=fails)
-        self.in_flight = None
-        self._keep(save)
         self._dying = cut is Cut.AFTER_SAVE
 
     def die_if_due(self) -> None:
         """Raise PowerCut if the process dies right after the save that was just seen."""
-        dying, self._dying = self._dying, False
-        if dying:
+        if self._dying:
+            self._dying = False
             raise PowerCut
 
     def lose_power(self, amount: float) -> str:
