@@ -125,7 +125,7 @@ def test_the_manual_tells_how_soon_each_bug_shows() -> None:
     """It names only rules that exist."""
     table = rows(read("docs/reference/bugs.md"), ("bug", "the rules", "the invariants"))
 
-    assert [bug.strip("`") for bug, _, _ in table] == list(BUGS)
+    assert [bug.strip("`") for bug, _, _ in table] == [n for n in BUGS if not BUGS[n].plant]
     assert {found.split("`")[1] for _, found, _ in table if found != "none"} <= rules.RULES.keys()
 
 

@@ -19,7 +19,7 @@ from multipaxos.machines.state_machine import Command, apply_safely
 of_waiting = partial(
     bug,
     master=True,
-    plan={"focus": "waiting", "state": "dictionary", "founded": True, "seconds": 7.0, "rate": 15.0},
+    plan={"focus": "waiting", "state": "dictionary", "founded": True, "seconds": 2.0, "rate": 30.0},
     not_explored="the explorer's servers have no client port; multipaxos simulate runs a real one.",
 )
 
