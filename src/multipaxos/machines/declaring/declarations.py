@@ -35,6 +35,7 @@ class Declaration:
 
     - *is_light*: it neither copies a value nor visits all keys, so a server need not try it first,
       nor tell it of a limit on values that is not the default. It fails only before it writes.
+      It reaches a collection only through its class, because the stored head may be out of date.
     - *returns_old*: it returns a value that it replaces. A retry cannot ask for a long one again.
     - *tells_time*: its result depends on the time.
     - *shape*: its reply is more than plain, or has another *shape_with* an optional word.
