@@ -98,6 +98,17 @@ def test_a_slow_script_is_refused_if_each_run_is_outdated(cluster: Cluster) -> N
     assert writer.ask("GET", "size") is None
 
 
+def test_a_slow_script_does_not_wait_for_a_removal_that_it_keeps_out(cluster: Cluster) -> None:
+    """Its time lies beyond an expiry, and it has the only place in the master's queue."""
+    client = cluster.connect(cluster.master)
+    client.ask_all(["SET", "brief", 1, "PX", 700], ["SET", "k", 1, "EX", 900])
+    cluster.servers[cluster.master].replica.queue_max = 1
+
+    reply = client.eval("return redis.call('ttl', 'k') -- slow")
+
+    assert reply in range(890, 900) or reply.startswith("-REFUSED other clients")
+
+
 def test_slow_scripts_follow_each_other_and_outlive_their_master(cluster: Cluster) -> None:
     """The next master runs those that the old one had begun."""
     clients = [cluster.connect(cluster.follower) for _ in range(3)]

@@ -169,7 +169,9 @@ class ScriptRunner:
             run.stop, slow.ready = Stop.TIME, now
         elif run.is_done and slow.ready is None:
             slow.took = slow.took or max(0, time - run.workspace.time + slow.ahead)
-            slow.ready = now if run.stop or not slow.ahead or time >= run.workspace.time else None
+            # The time to read at stands still before an expiry, whose removal may wait for room.
+            is_overdue = SECOND * (now - slow.began) >= 2 * slow.ahead
+            slow.ready = now if run.stop or is_overdue or time >= run.workspace.time else None
 
     def _conclude(self, slow: Slow, before: Snapshot, time: int) -> list[Evaluated]:
         """Return the effects of *slow* if they hold in this link, or else have it run again."""
