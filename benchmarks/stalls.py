@@ -279,6 +279,7 @@ def measure(rows: list[Row], keys: int) -> Iterator[tuple[float, Row]]:
         with tempfile.TemporaryDirectory() as directory, capped_server(directory) as probe:
             fill(probe.client, keys)
             probe.watch()
+            row = rows[0]
             try:
                 while rows:
                     seconds = probe.longest_stall(row := rows.pop(0))
