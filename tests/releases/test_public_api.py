@@ -1,7 +1,7 @@
 """
 What is public is listed on one page, and what a release made public keeps working.
 
-Each release has a folder. Its file ``names`` lists, by module, the public names and their
+Each release has a folder. Its file ``names`` lists, by module, at least its new public names and
 arguments. Its other files hold the Python of that release's documents, as it stood there.
 """
 
