@@ -236,6 +236,7 @@ def test_keys_that_the_target_cannot_hold_are_named_and_the_rest_copied(
     """A quotation mark counts twice against the limit on values."""
     redis.mset({"fine": "1", "quotes": '"' * (VALUE_BYTES_DEFAULT // 2), "k" * 5000: "1"})
     redis.rpush("list", *range(LONG), "x" * VALUE_BYTES_DEFAULT)
+    redis.set("lasting", "1", ex=10**13)
 
     checked = migrate(redis, ours, "--check")
     assert ours.keys() == []
@@ -246,6 +247,7 @@ def test_keys_that_the_target_cannot_hold_are_named_and_the_rest_copied(
         assert 'key "quotes": its value counts 2,097,154 bytes' in result.output
         assert 'key "list": an element counts 2,097,154 bytes' in result.output
         assert 'kkk": its name has more than 4,096 characters' in result.output
+        assert 'key "lasting": it expires in more than 73,000 years' in result.output
     assert ours.keys() == [b"fine"]
 
 

@@ -6,6 +6,7 @@ from typing import Self
 
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.keyspace.entries import SECOND, TIME_MAX
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
 from multipaxos.machines.texts import text_of, value_of
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, size_of_value
@@ -13,6 +14,7 @@ from multipaxos.migration import streams
 from multipaxos.migration.parts import Part, SortedSet
 from multipaxos.migration.reading import STRING, Entry
 from multipaxos.migration.store import Store, is_error
+from multipaxos.system.clock import boot_seconds
 
 REDIS_VALUE_BYTES = 512 * 2**20
 
@@ -54,6 +56,8 @@ class Room:
             return "the target has no streams"
         if self.is_cluster and len(text_of(entry.key)) > KEY_CHARACTERS_MAX:
             return f"its name has more than {KEY_CHARACTERS_MAX:,} characters"
+        if self.is_cluster and (entry.ends_at or 0) - boot_seconds() > TIME_MAX // SECOND:
+            return "it expires in more than 73,000 years"
         return None
 
     def obstacle_in(self, entry: Entry, part: Part) -> str | None:
