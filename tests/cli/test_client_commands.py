@@ -339,6 +339,7 @@ def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
 
     assert kind("execute", "sing") == "command"
     assert kind("set", "a", "b", "c") == "input"
+    assert kind("set") == kind("get", "--sing") == kind("watch", "--count", "x") == "input"
     for server in register.by_uid.values():
         server.plans.extend([HANG] * 200)
     assert kind("set", "v") == "unknown"

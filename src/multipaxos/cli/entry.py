@@ -2,6 +2,7 @@
 
 import atexit
 import gc
+import json
 import os
 import signal
 import sys
@@ -9,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from importlib import import_module
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +31,8 @@ EXIT_BROKEN_PIPE = 128 + 13  # SIGPIPE, which Windows lacks.
 FOR_SERVERS = frozenset({"server", "restore", "cluster", "demo", "bench", "lock"})
 """The commands that only work on a system that can run servers."""
 NOT_HERE = "Needs Linux or macOS."
+WANTS_JSON = "multipaxos.wants_json"
+"""A key in a context's ``meta``: whether the command has the option --json, and was given it."""
 
 
 class FailedError(click.ClickException):
@@ -56,6 +60,12 @@ class OutputLostError(Exception):
 
     error: OSError
     what: str = ""
+
+
+def error_as_json(error: click.ClickException, **more: int) -> str:
+    """Return *error* as a JSON object with its kind, its message, and the fields *more*."""
+    kind = getattr(error, "kind", "input")
+    return json.dumps({"error": kind, "reason": error.format_message(), **more})
 
 
 def sentence(said: object) -> str:
@@ -167,10 +177,25 @@ class Commands(click.Group):
             return super().make_context(*arguments, **extra)
 
     @override
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command, and note whether it is to print JSON even if *args* are invalid."""
+        name, command, words = super().resolve_command(ctx, args)
+        has_option = command is not None and any("--json" in one.opts for one in command.params)
+        ctx.meta[WANTS_JSON] = has_option and "--json" in takewhile(lambda w: w != "--", words)
+        return name, command, words
+
+    @override
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command; report a closed pipe before click exits."""
-        with _reporting_closed_pipe(), bad_config_refused():
-            return super().invoke(ctx)
+        """Run the command; report a closed pipe before click exits, and bad input as it asks."""
+        try:
+            with _reporting_closed_pipe(), bad_config_refused():
+                return super().invoke(ctx)
+        except (click.UsageError, BadInputError) as error:
+            if not ctx.meta.get(WANTS_JSON):
+                raise
+            raise FailedError(error_as_json(error), error.exit_code) from error
 
     def _summary(self, name: str) -> str:
         return NOT_HERE if name in FOR_SERVERS and why_no_servers() else self.homes[name][1]

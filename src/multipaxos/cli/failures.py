@@ -1,6 +1,5 @@
 """Errors of commands that talk to servers: sentences for people, JSON for programs."""
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -14,6 +13,7 @@ from multipaxos.cli.entry import (
     EXIT_USAGE,
     FailedError,
     bad_config_refused,
+    error_as_json,
     sentence,
 )
 from multipaxos.client import (
@@ -75,12 +75,6 @@ def interruption_told() -> Iterator[None]:
             "later. Read before you try again.",
             EXIT_INTERRUPTED,
         ) from error
-
-
-def error_as_json(error: click.ClickException, **more: int) -> str:
-    """Return *error* as a JSON object with its kind, its message, and the fields *more*."""
-    kind = getattr(error, "kind", "input")
-    return json.dumps({"error": kind, "reason": error.format_message(), **more})
 
 
 def failure_of(error: ClientError, *, is_read: bool = False) -> NoResultError:  # noqa: PLR0911

@@ -5,8 +5,7 @@ from collections.abc import Iterable
 
 import click
 
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError
-from multipaxos.cli.failures import error_as_json
+from multipaxos.cli.entry import EXIT_FAILED, BadInputError, error_as_json
 from multipaxos.cli.shell_session import ShellSession
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.text_file import decoded, standard_input
