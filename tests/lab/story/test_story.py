@@ -119,6 +119,7 @@ REASONS = {
     "that numbers can be used again": "numbers start afresh",
     "why they can": "numbers only rank attempts within it",
     "why the master skips Prepare": "Only A may use 1",
+    "why all agree on the master": "Slots fill in order, so later voters know",
     "what a lease rests on": "A lease rests on all clocks",
     "what does not rest on clocks": "A bad clock can spoil a read, but never the list",
     "a forgotten promise": "has forgotten its promise",
@@ -227,7 +228,7 @@ def test_a_master_that_trusts_its_lease_has_time_left_on_its_clock() -> None:
 
 TERMS = (
     "server majority quorum value number promise disk Prepare propose proposer vote accept "
-    "acceptor chosen learner duel backoff slot multi-Paxos link timeout master lease read"
+    "acceptor chosen learner duel backoff slot multi-Paxos link timeout master lease read safe"
 )
 
 
