@@ -31,8 +31,8 @@ from multipaxos.embedding.keeper import Keeper
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.building import STORAGES, build_server
-from multipaxos.runtime.node.coalescing import next_request_id
 from multipaxos.runtime.node.long_reads import LOOK
+from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 from multipaxos.runtime.operations.cautions import why_unreachable
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import NotStartedError, StorageError
@@ -139,7 +139,7 @@ class ReplicatedValue(AsyncMethods):
         self._event_loop: EventLoop | None = None
         self._stop_reason = "it was not started"
         self._waits_until: float | None = None
-        self._free_names: list[RequestID] = []
+        self._ids = RequestIDPool(partial(client_id, f"in-{self.options.uid}"))
         self._open: dict[RequestID, Callable[[Outcome], None]] = {}
         self._undelivered: deque[Change] = deque()
         self._parent_server: Server | None = None
@@ -236,7 +236,7 @@ class ReplicatedValue(AsyncMethods):
             server, event_loop = self._running()
             seconds = self.timeout_seconds
             deadline = server.clock.seconds() + seconds
-            if isinstance(await self._ask(self._take_name(), LOOK, deadline, seconds), Chosen):
+            if isinstance(await self._ask(self._ids.take(), LOOK, deadline, seconds), Chosen):
                 return
             await event_loop.sleep(PAUSE_SECONDS_MAX)
 
@@ -286,7 +286,7 @@ class ReplicatedValue(AsyncMethods):
             )
         self._dismiss_keeper()
         self._forget_children()
-        self._free_names.clear()
+        self._ids.clear()
         self._open.clear()
         self._undelivered.clear()
 
@@ -319,7 +319,7 @@ class ReplicatedValue(AsyncMethods):
             self.timeout_seconds if timeout_seconds is None else check_timeout(timeout_seconds)
         )
         deadline = server.clock.seconds() + seconds
-        request_id = self._take_name()
+        request_id = self._ids.take()
         while True:
             outcome = await self._ask(request_id, asked, deadline, seconds)
             if not (isinstance(outcome, Refused) and outcome.code is Code.BUSY):
@@ -328,8 +328,8 @@ class ReplicatedValue(AsyncMethods):
                 break
             await event_loop.sleep(SystemRandom().uniform(0, PAUSE_SECONDS_MAX))
         if not isinstance(outcome, Unknown):
-            # Reuse a name only after its request is settled: a later one would supersede it.
-            self._free_names.append(request_id)
+            # Reuse a client only after its request is settled: a later one would supersede it.
+            self._ids.release(request_id)
         if isinstance(outcome, Chosen):
             return _as_asked(outcome, command)
         return outcome
@@ -386,9 +386,6 @@ class ReplicatedValue(AsyncMethods):
 
     def _not_running(self) -> NotRunningError:
         return NotRunningError(f"server {self.options.uid} is not running: {self._stop_reason}")
-
-    def _take_name(self) -> RequestID:
-        return next_request_id(self._free_names, f"in-{self.options.uid}")
 
     async def _ask(
         self, request_id: RequestID, command: Command, deadline: float, seconds: float

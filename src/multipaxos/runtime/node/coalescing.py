@@ -5,8 +5,8 @@ They share its overhead: an id, a session, a place in the queue, a part of a mes
 gives its request an id may retry under that id, so such requests go alone.
 """
 
-import secrets
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
 from operator import itemgetter
 from typing import Generic, TypeVar
@@ -16,6 +16,7 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.keyed import TAKING
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Result, StateMachine
+from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 
 K = TypeVar("K")
 
@@ -39,7 +40,7 @@ class Coalescer(Generic[K]):
         self._machine = machine
         self._tell = tell
         self.under_way: dict[RequestID, tuple[dict[K, Command], set[K]]] = {}
-        self._free_ids: list[RequestID] = []
+        self._ids = RequestIDPool(partial(client_id, "coalesced"))
 
     def pop(self, at_most: int) -> dict[K, Command]:
         """Remove and return the oldest *at_most* commands that wait."""
@@ -60,7 +61,7 @@ class Coalescer(Generic[K]):
 
     def answer(self, request_id: RequestID, outcome: Outcome) -> None:
         """Tell the *outcome* of a request that is under way."""
-        self._free_ids.append(request_id)
+        self._ids.release(request_id)
         self._tell(self.under_way.pop(request_id)[0], outcome)
 
     def leave(self, key: K, withdraw: Callable[[RequestID], None]) -> Command | None:
@@ -81,7 +82,7 @@ class Coalescer(Generic[K]):
 
     def _begin(self, commands: dict[K, Command]) -> RequestID:
         """Return an id for the request of *commands*, which is now under way."""
-        request_id = next_request_id(self._free_ids, "coalesced")
+        request_id = self._ids.take()
         self.under_way[request_id] = commands, set()
         return request_id
 
@@ -96,12 +97,6 @@ class Coalescer(Generic[K]):
         writes = {key: commands[key] for key in commands if key not in reads} if reads else commands
         yield from ((group, False) for group in _split(writes, PIPELINE_COMMANDS_MAX))
         yield from ((group, True) for group in _split(reads, READS_MAX))
-
-
-def next_request_id(free: list[RequestID], name: str) -> RequestID:
-    """Return the id after one of the *free* ones, or the first of a new client with this *name*."""
-    client, number = free.pop() if free else (f"{name}-{secrets.token_hex(8)}", 0)
-    return RequestID(client, number + 1)
 
 
 def _packed(commands: Sequence[Command], *, reads: bool) -> Command:

@@ -1,6 +1,5 @@
 """The requests of a server's clients, on their way to the protocol and back."""
 
-import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import count
@@ -30,6 +29,7 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.long_reads import MAY_WALK, LongReads
+from multipaxos.runtime.node.request_ids import client_id
 from multipaxos.runtime.node.trials import (
     FREE_WORK,
     HUGE_ELEMENT_BYTES,
@@ -109,7 +109,7 @@ class Requests:
         self._clock = clock
         self._trace = trace
         self._traced: dict[RequestID, Command] = {}
-        self._last_read = RequestID(f"reader-{secrets.token_hex(8)}", 0)
+        self._last_read = RequestID(client_id("reader"), 0)
         self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
         self._gathered: list[_Request] = []
         self._costly: dict[RequestID, _Request] = {}
@@ -432,7 +432,7 @@ class Submitter:
 
     def __init__(self, name: str, requests: Requests, clock: Scheduler) -> None:
         """Draw an id that begins with *name*."""
-        self.client = f"{name}-{secrets.token_hex(8)}"
+        self.client = client_id(name)
         self._requests = requests
         self._clock = clock
         self._numbers = count(1)

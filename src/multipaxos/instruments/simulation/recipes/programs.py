@@ -10,11 +10,12 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.recipes.calls import Work
 from multipaxos.recipes.runners import AsyncRunner
+from multipaxos.runtime.node.request_ids import RequestIDPool
 
 LATENCY_SECONDS = 0.003
 """The longest time that a message between a program and a server takes."""
@@ -116,7 +117,7 @@ class Program(AsyncRunner):
         self._rate = rate
         self._origin = self.rng.uniform(0, 1e4)
         self._server = self.rng.choice(feed.cluster.uids)
-        self._free_ids: list[RequestID] = []
+        self._ids = RequestIDPool(self.new_id)
 
     @property
     def is_paused(self) -> bool:
@@ -209,8 +210,7 @@ class Program(AsyncRunner):
         """Return the outcome of *command*; as the real client does, retry it under the same id."""
         cluster, end = self.feed.cluster, self.now() + min(timeout_seconds, self.timeout_seconds)
         await self.travel()
-        client, sequence = self._free_ids.pop() if self._free_ids else (self.new_id(), 0)
-        call = cluster.open_call(client, sequence + 1, command, on_return=self.caller().wake)
+        call = cluster.open_call(*self._ids.take(), command, on_return=self.caller().wake)
         while not call.answered and (seconds := end - self.now()) > 0:
             server = self._server
             if cluster.servers[server].up and not self.is_cut_off:
@@ -222,7 +222,7 @@ class Program(AsyncRunner):
             if not isinstance(call.outcome, Chosen):
                 self._server = self.rng.choice([uid for uid in cluster.uids if uid != server])
         await self.travel()
-        self._free_ids.append(call.request_id)
+        self._ids.release(call.request_id)
         is_final = not isinstance(call.outcome, Refused) or len(call.tried) == 1
         if call.outcome is None or self.is_cut_off or not is_final:
             return Unknown(reason="no server answered in time")

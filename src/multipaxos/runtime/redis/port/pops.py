@@ -16,8 +16,8 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.machines.commands.blocking_pops import undoing
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.loop.reactor import Scheduler
-from multipaxos.runtime.node.coalescing import next_request_id
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 from multipaxos.runtime.redis.scripting.notes import note
 
 RETRY_SECONDS = 1.0
@@ -43,19 +43,17 @@ class Pops:
     """
     The pops of one server's waiters.
 
-    State: the ids that are free for the next ones: a new client for each would evict sessions.
+    State: the pool of their ids.
     """
 
     def __init__(self, server: Node, clock: Scheduler) -> None:
         """Submit to *server*."""
         self._server, self._clock = server, clock
-        self._free_ids: list[RequestID] = []
+        self._ids = RequestIDPool(partial(client_id, "pop"))
 
     def submit(self, command: Command, record: OnOutcome, on_outcome: OnOutcome) -> Pop:
         """Propose the pop *command*. *record* gets its outcome even if the caller has left."""
-        pop = Pop(
-            next_request_id(self._free_ids, "pop"), command, self._server.instance, on_outcome
-        )
+        pop = Pop(self._ids.take(), command, self._server.instance, on_outcome)
 
         def answered(outcome: Outcome) -> None:
             pop.is_answered = True
@@ -73,7 +71,7 @@ class Pops:
             self._server.requests.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
 
     def _end(self, pop: Pop, outcome: Outcome) -> None:
-        self._free_ids.append(pop.request_id)
+        self._ids.release(pop.request_id)
         if pop.on_outcome is not None:
             pop.on_outcome(outcome)
         elif not isinstance(outcome, Chosen):
@@ -84,10 +82,10 @@ class Pops:
             self._put_back(undo)
 
     def _put_back(self, undo: Command) -> None:
-        request_id = next_request_id(self._free_ids, "pop")
+        request_id = self._ids.take()
 
         def answered(outcome: Outcome) -> None:
-            self._free_ids.append(request_id)
+            self._ids.release(request_id)
             result = outcome.result if isinstance(outcome, Chosen) else Failure(outcome.reason)
             if not isinstance(result, Failure):
                 return

@@ -1,6 +1,5 @@
 """A connection's requests to the protocol: one at a time, which keeps the replies in order."""
 
-import secrets
 from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
@@ -13,6 +12,7 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.commands.publishing import PUBLISH, is_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
+from multipaxos.runtime.node.request_ids import client_id
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Propose
 from multipaxos.runtime.redis.commands.interpreter import Intake
@@ -62,7 +62,7 @@ class Proposals:
         self.intake = intake
         self.on_reply = on_reply
         # Requests without an id are sequential, so the connection can act as their client.
-        self._client = f"tcp-{secrets.token_hex(8)}"
+        self._client = client_id("tcp")
         self._sequence = 0
 
     def pack(self, commands: Sequence[Command]) -> Command:

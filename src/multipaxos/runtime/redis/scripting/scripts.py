@@ -9,9 +9,9 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Update
 from multipaxos.machines.pipelines import is_effects, knows_effects, knows_transactions
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of
-from multipaxos.runtime.node.coalescing import next_request_id
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 from multipaxos.runtime.redis.commands.script_sources import SourceCache, digest_of
 from multipaxos.runtime.redis.commands.script_tasks import (
     DATA_BYTES_MAX,
@@ -57,7 +57,7 @@ class Scripts:
         self._waiting: deque[Job] = deque()
         self._under_way = 0
         self._is_planned = False
-        self._free_ids: list[RequestID] = []
+        self._ids = RequestIDPool(partial(client_id, "script"))
 
     def run(self, job: Job, on_outcome: Callable[[Outcome], None]) -> None:
         """Run *job*, and call *on_outcome* with its outcome."""
@@ -112,7 +112,7 @@ class Scripts:
         requests, self._is_planned = self._server.requests, False
         while self._waiting and self._under_way < UNDER_WAY_MAX:
             if jobs := [job for job in take_together(self._waiting) if job.on_outcome is not None]:
-                request_id, task = next_request_id(self._free_ids, "script"), task_of(jobs)
+                request_id, task = self._ids.take(), task_of(jobs)
                 self._under_way += 1
                 requests.submit(
                     request_id, request_for(task), partial(self._decided, request_id, jobs)
@@ -120,7 +120,7 @@ class Scripts:
         requests.hand_over()
 
     def _decided(self, request_id: RequestID, jobs: list[Job], outcome: Outcome) -> None:
-        self._free_ids.append(request_id)
+        self._ids.release(request_id)
         self._under_way -= 1
         result = outcome.result if isinstance(outcome, Chosen) else None
         if result == _NO_SOURCE:
