@@ -11,7 +11,9 @@ from tests.commands.ways import Store
 from tests.users.server import Client
 from tests.waiting.cluster import Cluster, leave, running
 
+from multipaxos.chain.links import updates_in
 from multipaxos.cli import main
+from multipaxos.runtime.redis.port import waiters
 from multipaxos.runtime.redis.port.connection import ANSWER_SECONDS_MAX
 from multipaxos.runtime.redis.port.waiters import POPS_TOGETHER
 
@@ -188,6 +190,20 @@ def test_many_elements_go_to_many_waiters_in_order(cluster: Cluster) -> None:
     cluster.run()
 
     assert [one.read() for one in clients] == [[["q", number]] for number in numbers]
+
+
+def test_pops_with_very_many_keys_take_turns(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each server would look at all their keys in one link, and answer nobody meanwhile."""
+    monkeypatch.setattr(waiters, "KEYS_TOGETHER", 6)
+    clients = [waiting(cluster, cluster.master, "BLPOP a b q 0") for _ in range(8)]
+
+    cluster.ask("RPUSH q 0 1 2 3 4 5 6 7")
+    cluster.run()
+
+    assert [one.read() for one in clients] == [[["q", number]] for number in "01234567"]
+    assert max(len(list(updates_in(link))) for link in cluster.links[cluster.master]) <= 2
 
 
 # ---------------------------------------------------------------------------------------- timeouts

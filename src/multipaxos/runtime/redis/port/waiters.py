@@ -32,6 +32,8 @@ KEY_BYTES = 700
 """About how much memory a waiter takes for each of its keys."""
 POPS_TOGETHER = 128
 """So many waiters of a server have a pop under way. More would fill the protocol's queue."""
+KEYS_TOGETHER = 4096
+"""No further pop begins while those under way name so many keys: a link looks at them all."""
 
 
 @dataclass(slots=True, eq=False)
@@ -58,9 +60,9 @@ class Waiters:
     A server's waiters.
 
     State: all of them; the line at each key, for each type; the keys whose lines are to be served;
-    those whose turn it is, and those whose pop is under way; those who are new to the next
-    read, and those whose keys are due to be looked at; whether a read is on its way; and whether
-    rounds are running, and another is needed.
+    those whose turn it is, and those whose pop is under way, with their number of keys; those who
+    are new to the next read, and those whose keys are due to be looked at; whether a read is on its
+    way; and whether rounds are running, and another is needed.
     """
 
     def __init__(self, server: Node, clock: Scheduler) -> None:
@@ -72,7 +74,7 @@ class Waiters:
         self._lines: dict[str, dict[str, OrderedDict[Waiter, None]]] = {}
         self._stirred: dict[str, None] = {}
         self._called: OrderedDict[Waiter, None] = OrderedDict()
-        self._popping: set[Waiter] = set()
+        self._popping: dict[Waiter, int] = {}
         self._new: dict[Waiter, None] = {}
         self._due: list[tuple[Waiter, Callable[[Waiter], None]]] = []
         self._slices = Slices(clock)
@@ -97,7 +99,7 @@ class Waiters:
         del self._all[waiter]
         self._new.pop(waiter, None)
         self._called.pop(waiter, None)
-        self._popping.discard(waiter)
+        self._popping.pop(waiter, None)
         waiter.timeout.cancel()
         for key in waiter.wait.keys:
             lines = self._lines[key]
@@ -140,7 +142,7 @@ class Waiters:
             for key in stirred:
                 self._call_first(key)
                 yield
-            while self._called and len(self._popping) < POPS_TOGETHER:
+            while self._called and self._has_room():
                 self._pop(self._called.popitem(last=False)[0])
                 yield
             due, self._due = self._due, []
@@ -150,6 +152,9 @@ class Waiters:
                     yield
             self._read()
         self._is_running = False
+
+    def _has_room(self) -> bool:
+        return len(self._popping) < POPS_TOGETHER and sum(self._popping.values()) < KEYS_TOGETHER
 
     def _look_soon(self, waiter: Waiter, look: Callable[[Waiter], None]) -> None:
         self._due.append((waiter, look))
@@ -177,12 +182,12 @@ class Waiters:
     def _pop(self, waiter: Waiter) -> None:
         popped = partial(self._popped, waiter)
         waiter.pop = self._pops.submit(waiter.command, waiter.record(), popped)
-        self._popping.add(waiter)
+        self._popping[waiter] = len(waiter.wait.keys)
         self._new.pop(waiter, None)
 
     def _popped(self, waiter: Waiter, outcome: Outcome) -> None:
         waiter.pop, waiter.is_current = None, True
-        self._popping.remove(waiter)
+        del self._popping[waiter]
         if not isinstance(outcome, Chosen) or outcome.result is not None:
             self._end(waiter, outcome)
         elif waiter.is_up:
