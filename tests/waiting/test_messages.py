@@ -232,6 +232,21 @@ def test_a_slow_subscriber_is_never_skipped(
     assert (len(heard(quick)), quick.transport.is_open()) == (7, True)
     assert (port.budget.evicted, port.budget.used_bytes) == (1, 0)
     assert caplog.text.count("disconnects a subscriber of user default at 10.0.0.5:") == 1
+    assert ("MiB behind" in caplog.text) == (limit == "backlog")
+
+
+def test_the_log_counts_what_a_dropped_subscriber_left_in_its_buffer(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A long message leaves the backlog at once. The subscriber itself is within its limit."""
+    port, slow = cluster.servers["A"].port, cluster.connect("A", "SUBSCRIBE news")
+    publish_at(cluster, "A", ("news", MEGABYTE))
+    cluster.run(0)
+    port.budget.bytes_max = 2**19
+
+    slow.connection.pauseProducing()
+
+    assert "the clients are short of memory, and it holds the most: 1.0 MiB" in caplog.text
 
 
 def test_a_burst_is_delivered_in_slices(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

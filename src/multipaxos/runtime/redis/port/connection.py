@@ -254,7 +254,11 @@ class ClientConnection(Protocol):
         """Close, because all clients together hold too much memory, and this one the most."""
         if self._is_free:
             self.output.send(EVICTED)
-        why = f"it holds too much memory, with {self.subscriber.backlog_bytes} unread bytes"
+        held = f"{(self.subscriber.held_bytes + self.output.held_bytes) / 2**20:.1f} MiB"
+        if self.subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
+            why = f"it has fallen {held} behind"
+        else:
+            why = f"the clients are short of memory, and it holds the most: {held}"
         self.port.channels.log_drop([self.subscriber], why)
         self._is_closing = True
         self.subscriber.stop()
