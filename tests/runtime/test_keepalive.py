@@ -11,7 +11,13 @@ import pytest
 from twisted.internet.task import Clock
 from typing_extensions import override
 
-from multipaxos.runtime.loop.keepalive import LOOK_SECONDS, Keepalive
+from multipaxos.runtime.loop.keepalive import (
+    LOOK_SECONDS,
+    PROBES,
+    TCP_RTO_MAX_MS,
+    UNACKNOWLEDGED_SECONDS,
+    Keepalive,
+)
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads Linux' state of a socket")
 
@@ -61,6 +67,16 @@ def test_the_system_gives_up_on_a_silent_host_within_a_minute(
     assert clock.getDelayedCalls() == []
 
 
+def test_a_client_that_does_not_read_is_probed_as_often(watched: tuple[Accepted, Clock]) -> None:
+    """Otherwise the probes back off to two minutes, and its host could vanish for six."""
+    try:
+        milliseconds = watched[0].getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS)
+    except OSError:
+        pytest.skip("needs Linux 6.15")
+
+    assert PROBES * milliseconds < 1000 * UNACKNOWLEDGED_SECONDS
+
+
 @pytest.mark.parametrize(
     "trouble, is_ended",
     [
@@ -75,7 +91,7 @@ def test_the_system_gives_up_on_a_silent_host_within_a_minute(
 def test_a_host_that_acknowledges_nothing_loses_its_connection(
     watched: tuple[Accepted, Clock], trouble: tuple[int, int, int] | None, is_ended: bool
 ) -> None:
-    """A client that does not read is probed only every two minutes, and answers."""
+    """A client that does not read may be probed only every two minutes, and answers."""
     accepted, clock = watched
     clock.advance(LOOK_SECONDS)
     accepted.trouble = trouble

@@ -19,6 +19,8 @@ IDLE_SECONDS, PROBE_SECONDS, PROBES = 20, 10, 3
 UNACKNOWLEDGED_SECONDS = 45
 """A host that has acknowledged nothing for so long, although it was asked PROBES times, is gone."""
 LOOK_SECONDS = 5.0
+TCP_RTO_MAX_MS = 44
+"""Since Linux 6.15, this option bounds the time between probes of a client that does not read."""
 
 _OPTIONS = [
     (getattr(socket, name), value)
@@ -69,6 +71,8 @@ class Keepalive:
             for option, value in _OPTIONS:
                 handle.setsockopt(socket.IPPROTO_TCP, option, value)
         if sys.platform == "linux":
+            with suppress(OSError):
+                handle.setsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS, 1000 * PROBE_SECONDS)
             if not self._sockets:
                 self._look.set(self._clock, LOOK_SECONDS, self._end_vanished)
             self._sockets[handle.fileno()] = handle
