@@ -12,6 +12,7 @@ from tests.scripting.servers import UIDS
 from tests.waiting.cluster import Cluster, running
 
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.cli.alarms import alarm_lines
 from multipaxos.client.member_list import read_member_list
 from multipaxos.embedding.keeper import Keeper
 from multipaxos.patroni.health import why_fragile
@@ -187,6 +188,36 @@ def test_a_deaf_follower_does_not_announce_itself_as_master(cluster: Cluster) ->
     assert not client.transport.is_open()
 
 
+def test_a_follower_that_hears_of_its_master_through_a_peer_keeps_naming_it(
+    cluster: Cluster,
+) -> None:
+    """The lease lapses there between renewals, but Sentinel's clients must not move each time."""
+    master, (follower, _) = cluster.master, cluster.followers
+    question = f"SENTINEL GET-MASTER-ADDR-BY-NAME {cluster.servers[master].cluster}"
+    address = cluster.ask(question, follower)
+    cluster.blocked = {(master, follower)}
+    cluster.run(NOTICE_SECONDS)
+
+    for _ in range(30):
+        cluster.run(0.1)
+        assert cluster.ask(question, follower) == address
+
+
+def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster) -> None:
+    """Both are healthy, but they depend on the third."""
+
+    def warnings() -> list[str]:
+        found = {uid: json.loads(server.status()) for uid, server in cluster.servers.items()}
+        return [line.plain for line in alarm_lines(found, 200)]
+
+    cluster.blocked = {("C", "A")}
+    cluster.run(NOTICE_SECONDS)
+    assert warnings() == ["A and C do not answer each other: check the network between them."]
+    cluster.blocked.clear()
+    cluster.run(1.5)
+    assert warnings() == []
+
+
 @pytest.mark.parametrize("has_master, is_master", [(True, True), (True, False), (False, False)])
 def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_master: bool) -> None:
     """However well it is connected, no link reaches it any more."""
@@ -200,3 +231,4 @@ def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_ma
         cluster.ask(f"MULTIPAXOS MEMBERS REMOVE {charter.since} {removed}")
 
         assert_healthy(cluster, observed, {*UIDS} - {removed})
+        assert cluster.servers[removed].why_not_ready() == "it was removed from the cluster"

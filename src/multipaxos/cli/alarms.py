@@ -3,6 +3,7 @@
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import combinations
 from typing import Any
 
 from rich.text import Text
@@ -116,6 +117,8 @@ def alarm_lines(found: Found, width: int) -> Iterator[Text]:
     if turnout is not None and turnout.unknown:
         said = f"It is unknown whether these servers take part: {names(turnout.unknown)}."
         yield from wrapped(said, WAITS_STYLE, width)
+    for said in _broken_routes(found):
+        yield from wrapped(said, WAITS_STYLE, width)
     yield from wrapped(_differing_users(found), WAITS_STYLE, width)
     statuses = answered(found)
     for uid, status in statuses.items():
@@ -128,6 +131,16 @@ def alarm_lines(found: Found, width: int) -> Iterator[Text]:
 
 def _is_cut_off(status: Mapping[str, Any]) -> bool:
     return "MultipaxosServerMissing" in (status.get("alarms") or {})
+
+
+def _broken_routes(found: Found) -> Iterator[str]:
+    """Name each two servers that miss each other. One that is cut off has its own alarm."""
+    statuses = answered(found).items()
+    gone = {uid: each.get("peers_gone", ()) for uid, each in statuses if not _is_cut_off(each)}
+    for one, other in combinations(gone, 2):
+        if one in gone[other] and other in gone[one]:
+            pair = f"{printable(one)} and {printable(other)}"
+            yield f"{pair} do not answer each other: check the network between them."
 
 
 def _differing_users(found: Found) -> str:

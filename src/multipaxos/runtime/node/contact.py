@@ -56,7 +56,7 @@ class Contact:
     State: *why_cut_off*, one of the REASONS or None, and when it was last None; each peer's newest
     answer, and the latest clock reading in each of its runs; the peers that were logged as *gone*;
     whether a majority has answered since the start; and the number of looks since each answer,
-    since the last renewal, and since it fell behind.
+    since the last renewal, since the last link that named a master, and since it fell behind.
     """
 
     def __init__(
@@ -76,7 +76,8 @@ class Contact:
         self._gone: set[PeerID] = set()
         self._has_had_majority = False
         self._silent_looks: Counter[PeerID] = Counter()
-        self._unrenewed_looks = self._stalled_looks = 0
+        self._unrenewed_looks = self._unnamed_looks = self._stalled_looks = 0
+        self._named = replica.snapshot.master
         self._renewed_at, self._instance = replica.renewed_at, replica.instance
 
     # -- events ------------------------------------------------------------------------------------
@@ -106,6 +107,8 @@ class Contact:
         is_renewed = replica.renewed_at != self._renewed_at
         self._unrenewed_looks = 1 if is_renewed else self._unrenewed_looks + 1
         self._has_had_majority |= is_renewed
+        named, self._named = self._named, replica.snapshot.master
+        self._unnamed_looks = self._unnamed_looks + 1 if named == self._named else 0
         self._stalled_looks = self._stalled_looks + 1 if self._stands_behind() else 0
         self._renewed_at, self._instance = replica.renewed_at, replica.instance
         self._judge()
@@ -141,6 +144,15 @@ class Contact:
             if uid in replica.voters and (charter is None or charter.names(uid, answer.birth))
         ]
         return [*present, replica.uid] if replica.is_member else present
+
+    def peers_gone(self) -> set[PeerID]:
+        """Return the peers that have left the last questions unanswered."""
+        return {uid for uid, looks in self._silent_looks.items() if looks >= PATIENCE_LOOKS}
+
+    def has_master_beyond_a_cut(self) -> bool:
+        """Tell whether the master does not answer us, while peers pass on its renewals, late."""
+        is_gone = self._silent_looks[self._replica.master or ""] >= PATIENCE_LOOKS
+        return is_gone and self._unnamed_looks < QUIET_LOOKS
 
     def answered_at(self) -> dict[PeerID, float]:
         """Return the time of each peer's newest answer."""
@@ -190,7 +202,7 @@ class Contact:
         }
 
     def _log_peers(self) -> None:
-        gone = {uid for uid, looks in self._silent_looks.items() if looks >= PATIENCE_LOOKS}
+        gone = self.peers_gone()
         for uid in sorted(gone - self._gone):
             answer = self._answers.get(uid)
             last = f"last did {self._seconds() - answer.at:.0f} s ago" if answer else "never has"

@@ -312,6 +312,7 @@ class Node:
                 **status.of_replica(self.replica, self.driver.seconds_left),
                 "phase": self.phase,
                 "peers": self.silence_seconds(),
+                "peers_gone": sorted(self.contact.peers_gone()),
                 "refused_datagrams": refused.total(),
                 "refused_by_reason": refused,
                 "cluster_keys": names_of(self.messenger.seals.keys),
@@ -389,11 +390,12 @@ class Node:
     def role(self) -> Role:
         """Return this server's current role, as Redis clients see it."""
         master = self.replica.master
+        is_respected = self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0
         return Role(
             link=self.instance - 1,
             # The configuration may have changed since the chain named its master.
             master=None if master in (None, self.uid) else self.client_addresses().get(master),
-            is_followed=self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0,
+            is_followed=is_respected or self.contact.has_master_beyond_a_cut(),
             is_cut_off=self.contact.why_cut_off is not None,
         )
 

@@ -46,8 +46,8 @@ class Role:
     A server's role: it either proposes requests itself or forwards them to a master.
 
     *master* is the master's client address, or None if no other server is master. *is_followed*
-    holds while its lease is respected. *link* is the newest link that the server knows. A server
-    that *is_cut_off* is no master, and has none.
+    holds while its lease is respected, or peers pass on its renewals. *link* is the newest link
+    that the server knows. A server that *is_cut_off* is no master, and has none.
     """
 
     link: int
@@ -191,8 +191,10 @@ def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
         return f"it has no memory yet, and is waiting for {whom or 'the others'}"
     if not replica.chain_id:
         return "it does not know the chain yet, and is waiting for link 0"
+    if phase(replica) == "removed":
+        return "it was removed from the cluster"
     if not replica.is_member:
-        return "it is not a member of the cluster (yet)"
+        return "it is not a member of the cluster yet"
     if replica.instance < replica.votes_from:
         return (
             "it may have forgotten votes, so it does not vote on the links below "
