@@ -48,7 +48,7 @@ class CountsFromLearning(BaseReplicatedValue):
 )
 class CountsFromAsking(BaseReplicatedValue):
     """
-    Extends its lease when it asks for the renewal.
+    Extends its lease when it asks for a renewal.
 
     Mistake: the renewal counts as granted once it is sent. A partitioned master keeps asking, and
     keeps trusting a lease that nobody respects any more.

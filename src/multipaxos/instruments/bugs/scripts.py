@@ -26,7 +26,7 @@ from multipaxos.instruments.invariants.names import LINEARIZABLE
 )
 class KeepsEffectsOfScripts(BaseReplicatedValue):
     """
-    Keeps a script's effects when their link is lost.
+    Keeps a script's effects from a lost link.
 
     Mistake: the script has run, so only its writes stay in the queue. If another server's link is
     chosen instead, they go into a later one, whose state the script has never seen.
