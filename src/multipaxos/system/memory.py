@@ -104,6 +104,15 @@ class Headroom:
         return self.state_bytes_max - state_bytes
 
 
+def resident_bytes() -> int:
+    """Return this process's resident memory, or its peak if the current figure is unavailable."""
+    try:
+        pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    return pages * resource.getpagesize()
+
+
 def _used_of(limit_bytes: int) -> int:
     """Return this process's use of whatever *limit_bytes* limits; 0 unless it runs on Linux."""
     try:

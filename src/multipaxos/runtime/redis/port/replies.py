@@ -6,11 +6,9 @@ HELLO, ROLE and INFO describe the server in Redis' terms.
 
 import json
 import os
-import resource
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from operator import attrgetter
-from pathlib import Path
 from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Refused, Unknown
@@ -40,6 +38,7 @@ from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, clie
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.sentinel import sentinel_reply
 from multipaxos.strategies.expiry import Expiring
+from multipaxos.system.memory import resident_bytes
 
 HISTORY_COUNT_MAX = 100_000
 ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})
@@ -179,7 +178,7 @@ def info_of(port: PortContext) -> Info:
             "tcp_port": server.config.server(server.uid).client.port,
             "uptime_in_seconds": int(server.uptime_seconds),
         },
-        "Memory": {"used_memory": _memory_bytes(), "number_of_cached_scripts": cached_scripts},
+        "Memory": {"used_memory": resident_bytes(), "number_of_cached_scripts": cached_scripts},
         "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
         "Replication": _replication(role),
         "Cluster": {"cluster_enabled": 0},
@@ -213,15 +212,6 @@ def info_of(port: PortContext) -> Info:
             "total_commands_processed": port.requests,
         },
     }
-
-
-def _memory_bytes() -> int:
-    """Return this process's resident memory, or its peak if the current figure is unavailable."""
-    try:
-        pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
-    except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-    return pages * resource.getpagesize()
 
 
 def info_text(info: Info, sections: Collection[str]) -> str:
