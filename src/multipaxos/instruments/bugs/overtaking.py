@@ -93,7 +93,7 @@ class OvertakesTheDecidingVote(SpeedHooks):
 
 
 @bug(
-    "accept-counted-as-vote",
+    "accept-as-vote",
     breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
     master=True,
     plan={"faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},

@@ -37,7 +37,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "vote-saved-later": ("save-before-send",),
     "prepare-before-save": ("save-before-send",),
     "vote-left-behind": ("early-send", "save-before-send", "answer", "start"),
-    "accept-counted-as-vote": ("count-acceptance", "resolved-by-counting", "answer", "start"),
+    "accept-as-vote": ("count-acceptance", "resolved-by-counting", "answer", "start"),
     "number-one-for-all": ("number-one",),
     "number-one-twice": ("number-one",),
     "number-one-inherited": ("number-one",),
