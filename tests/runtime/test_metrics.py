@@ -379,6 +379,7 @@ def test_metrics_are_served_at_their_address_until_the_server_stops(
 
     monkeypatch.setattr(server.reactor, "listenTCP", listen)
     monkeypatch.setattr(server.messenger, "listen", lambda *_: None)
+    monkeypatch.setattr("multipaxos.runtime.server.Keepalive.cover", lambda *_: None)
 
     server.listen()
     assert listening == {7001, HTTP.port}
