@@ -138,8 +138,9 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "Distinct patterns of one user at a server: "
             "<runtime.redis.port.channels.PATTERNS_MAX>, each with "
-            "<runtime.redis.commands.subscriptions.NAME_CHARACTERS_MAX> characters. A channel may "
-            "be as long as a key."
+            "<runtime.redis.commands.subscriptions.NAME_CHARACTERS_MAX> characters. In all, "
+            "<runtime.redis.port.channels.SEARCHED_CHARACTERS_MAX> of these may follow a `*`. "
+            "A channel may be as long as a key."
         ),
         (
             "Messages that a subscriber has yet to read: "

@@ -9,7 +9,7 @@ from tests.users.server import Site, running, user
 from tests.users.ways import WAYS
 
 from multipaxos.runtime.redis.commands.interpreter import TABLE
-from multipaxos.runtime.redis.port.channels import PATTERNS_MAX
+from multipaxos.runtime.redis.port.channels import PATTERNS_MAX, SEARCHED_CHARACTERS_MAX
 
 USERS = {"ann": user(write=("ann/",), read=("shared/",)), "owner": user(write=("",))}
 NAMING_CHANNELS = [
@@ -120,3 +120,15 @@ def test_a_user_cannot_use_up_the_patterns_of_others(site: Site) -> None:
     assert site.log_in("owner").ask("PSUBSCRIBE", "bob/*") == ["psubscribe", "bob/*", 1]
     first.connection.connectionLost()
     assert second.ask("PSUBSCRIBE", "ann/more") == ["psubscribe", "ann/more", 1]
+
+
+def test_a_user_s_patterns_are_limited_by_what_they_cost_to_match(site: Site) -> None:
+    """What follows a star is tried at each place of a channel, while all deliveries wait."""
+    ann, tail = site.log_in("ann"), "a?" * 100
+    fitting = SEARCHED_CHARACTERS_MAX // len(tail)
+
+    replies = [ann.ask("PSUBSCRIBE", f"ann/{number}*{tail}") for number in range(fitting + 1)]
+
+    assert [reply[-1] for reply in replies[:-1]] == [*range(1, fitting + 1)]
+    assert replies[-1].startswith("-REFUSED a user's patterns have at most 16384 characters after")
+    assert ann.ask("PSUBSCRIBE", f"ann/{tail}*")[-1] == fitting + 1

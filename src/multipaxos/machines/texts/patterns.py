@@ -40,7 +40,12 @@ def work_to_compile(pattern: str) -> int:
 
 def work_to_match(pattern: str) -> tuple[int, int]:
     """Return the most nanoseconds that a match takes: for a key, and for each of its characters."""
-    return 2 * len(pattern), 2 * len(pattern.partition("*")[2].rstrip("*"))
+    return 2 * len(pattern), 2 * searched_length(pattern)
+
+
+def searched_length(pattern: str) -> int:
+    """Return the length of what follows the first star, which may be tried at each place."""
+    return len(pattern.partition("*")[2].rstrip("*"))
 
 
 def literal(text: str) -> str:

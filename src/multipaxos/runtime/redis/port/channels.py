@@ -9,7 +9,7 @@ Where a message would be missing, its connection ends.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from operator import attrgetter
 from typing import TypeAlias
@@ -27,7 +27,7 @@ from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.keyspace.work import ESCAPE_WORK
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import spelled
-from multipaxos.machines.texts.patterns import matcher, work_to_match
+from multipaxos.machines.texts.patterns import matcher, searched_length, work_to_match
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
@@ -43,6 +43,8 @@ from multipaxos.system.memory import WORD_BYTES
 
 PATTERNS_MAX = 1024
 """The limit on a user's distinct patterns at a server: each message is matched against them all."""
+SEARCHED_CHARACTERS_MAX = 16 * 1024
+"""The limit on what follows the first stars of these: it is tried at each place of a channel."""
 BACKLOG_BYTES_MAX = 32 * 2**20
 """A subscriber that falls further behind is disconnected, as by Redis' default."""
 UNDELIVERED_BYTES_MAX = 128 * 2**20
@@ -272,9 +274,8 @@ class Subscriber:
         """Return the job that subscribes or unsubscribes. It replies after all earlier messages."""
         is_pattern, session = action.is_pattern, self.intake.session
         known = self._channels.patterns_of[session.login.user]
-        if is_pattern and not action.ends and len(known.keys() | action.names) > PATTERNS_MAX:
-            limit = f"a user has at most {PATTERNS_MAX} distinct patterns at a server"
-            on_reply(resp.error(f"REFUSED {limit}"))
+        if is_pattern and not action.ends and (excess := _excess_of(known.keys() | action.names)):
+            on_reply(resp.error(f"REFUSED {excess}"))
             return
         verb = resp.bulk(f"{'p' * is_pattern}{'un' * action.ends}subscribe")
         confirmations: list[resp.Reply] = []
@@ -339,6 +340,15 @@ class Subscriber:
             user = self._names[is_pattern].pop(name)
             self._names_bytes -= SUBSCRIPTION_BYTES + len(name)
             self._channels.remove(self, name, user, is_pattern=is_pattern)
+
+
+def _excess_of(patterns: Collection[str]) -> str | None:
+    """Say which limit is exceeded if one user has all these *patterns*."""
+    if len(patterns) > PATTERNS_MAX:
+        return f"a user has at most {PATTERNS_MAX} distinct patterns at a server"
+    if sum(map(searched_length, map(spelled, patterns))) > SEARCHED_CHARACTERS_MAX:
+        return f"a user's patterns have at most {SEARCHED_CHARACTERS_MAX} characters after a *"
+    return None
 
 
 def _may_read(rights: Rights, channel: str) -> bool:
