@@ -15,13 +15,13 @@ class Host:
     def __init__(self, result: Callable[[], Result] = lambda: None, asks: float = inf) -> None:
         """Start a sandbox."""
         self.reason: Stop | None = None
-        self._result, self._asks = result, asks
-        self._sandbox = Sandbox(self)
+        self._result, self.asks = result, asks
+        self.sandbox = Sandbox(self)
 
     def run(self, script: str, version: int = 2) -> bytes:
         """Return the reply of *script* in that *version* of RESP."""
-        assert self._sandbox.compile(script, script.encode()) is None
-        return self._sandbox.run(script, [], [], version)
+        assert self.sandbox.compile(script, script.encode()) is None
+        return self.sandbox.run(script, [], [], version)
 
     def perform(self, words: list[bytes]) -> tuple[Result, Shape]:  # noqa: ARG002
         """Return the result."""
@@ -33,7 +33,7 @@ class Host:
 
     def must_stop(self) -> bool:
         """Count the question."""
-        self._asks -= 1
-        if self._asks < 0:
+        self.asks -= 1
+        if self.asks < 0:
             self.stop(Stop.TIME)
         return self.reason is not None

@@ -1,6 +1,7 @@
 """A script can be stopped wherever it is, and cannot harm the process that runs it."""
 
 from itertools import count
+from math import inf
 from random import Random
 from threading import Event
 
@@ -49,6 +50,17 @@ def test_a_runaway_script_is_stopped(script: str) -> None:
     assert host.reason is Stop.TIME
 
 
+def test_a_script_with_long_strings_is_asked_more_often() -> None:
+    """Each of its instructions may take milliseconds."""
+    loop = "for _ = 1, 1e4 do end"
+    small, large = Host(asks=100), Host(asks=100)
+
+    small.run(loop)
+    large.run(f"local s = ('x'):rep(1e7) {loop}")
+
+    assert (small.reason, large.reason) == (None, Stop.TIME)
+
+
 @pytest.mark.parametrize(
     "script, reply",
     [
@@ -93,6 +105,22 @@ def test_no_script_catches_a_lack_of_memory(
 
     reason, host.reason = host.reason, None
     assert (reason, host.run("return 1")) == (Stop.MEMORY, b":1\r\n")
+
+
+def test_a_script_may_be_stopped_at_any_instruction() -> None:
+    """Even at its last. If Lua kept its limit on memory, the next call could end the process."""
+    host, reasons = Host(), set[Stop | None]()
+    scripts = [f"for _ = 1, {count} do end" for count in range(700, 1001)]
+
+    for script in scripts:
+        host.reason, host.asks = None, inf
+        host.run(script)
+        host.asks = 1
+        host.run(script)
+        reasons.add(host.reason)
+
+        assert not host.sandbox._lua.get_max_memory(total=True)  # noqa: SLF001
+    assert reasons == {None, Stop.TIME}
 
 
 def test_a_fault_of_ours_stops_the_script(capsys: pytest.CaptureFixture[str]) -> None:

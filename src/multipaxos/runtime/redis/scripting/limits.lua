@@ -8,15 +8,26 @@
 
 local host, patterns = ...
 
-local INSTRUCTIONS_PER_HOOK = 1000
+local INSTRUCTIONS_MIN, INSTRUCTIONS_MAX = 8, 1000
+local KILOBYTES_PER_HOOK = 500000
+local PLACE_MIN = -1000
 local INDEX_LIMIT = 2 ^ 30
 local NO_MEMORY = "not enough memory"
 
 local must_stop, rep, insert, sort = host.must_stop, string.rep, table.insert, table.sort
 local create, resume, sethook = coroutine.create, coroutine.resume, debug.sethook
+local max, min, kilobytes = math.max, math.min, gcinfo
+
+local hook
+
+-- One instruction may copy all that Lua holds, so the more that is, the sooner the hook is called.
+local function instructions()
+  return max(INSTRUCTIONS_MIN, min(INSTRUCTIONS_MAX, KILOBYTES_PER_HOOK / kilobytes()))
+end
 
 -- Returns its arguments, unless the script must stop.
 local function checked(...)
+  sethook(hook, "", instructions())
   if must_stop() then
     error("the script was stopped", 0)
   end
@@ -41,7 +52,7 @@ end
 
 local limits = { checked = checked, notice = notice, survived = survived }
 
-local function hook()
+function hook()
   checked()
 end
 
@@ -51,7 +62,6 @@ end
 
 -- Calls `body` within the limits. Returns its first two results, or nothing if it fails.
 function limits.call(body, ...)
-  sethook(hook, "", INSTRUCTIONS_PER_HOOK)
   local is_ok, result, second = pcall(limited, body, ...)
   sethook()
   host.lift()
@@ -90,7 +100,7 @@ end
 -- Each coroutine counts its own instructions, so many short ones would never meet the hook.
 function coroutine.resume(thread, ...)
   if type(thread) == "thread" and coroutine.status(thread) == "suspended" then
-    sethook(thread, hook, "", INSTRUCTIONS_PER_HOOK)
+    sethook(thread, hook, "", instructions())
   end
   return survived(resume(checked(thread, ...)))
 end
@@ -117,13 +127,13 @@ function string.rep(text, count)
   if type(text) == "string" and #text * (tonumber(count) or 0) > host.memory_bytes then
     error(NO_MEMORY, 0)
   end
-  return rep(text, text == "" and tonumber(count) and 0 or count)
+  return checked(rep(text, text == "" and tonumber(count) and 0 or count))
 end
 
 -- Lua would move all entries up from that place, one by one, even those that do not exist.
 function table.insert(list, ...)
   local place = select("#", ...) == 2 and tonumber((...))
-  if place and not (place >= -INSTRUCTIONS_PER_HOOK and place < INDEX_LIMIT) then
+  if place and not (place >= PLACE_MIN and place < INDEX_LIMIT) then
     error("bad argument #2 to 'insert' (position out of bounds)", 2)
   end
   return insert(list, ...)

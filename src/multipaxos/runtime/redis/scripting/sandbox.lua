@@ -53,7 +53,7 @@ end
 local arrays = make_arrays(hosted)
 local host_double = hosted("double")
 local host_call, host_sha1, host_bits = hosted("call"), hosted("sha1"), hosted("bits")
-local host_call_with_table, host_fault_of = hosted("call_with_table"), hosted("fault_of")
+local host_gather, host_fault_of = hosted("gather"), hosted("fault_of")
 
 ------------------------------------------------------------------------------------ the library redis
 
@@ -78,7 +78,7 @@ local function as_reply(value, is_error, count, is_needed)
   return is_needed and arrays.real(value) or value, is_error
 end
 
--- Many words travel in a table: a call to Python needs some of the stack that they may fill.
+-- Many words travel in parts: a call to Python needs some of the stack that they may fill.
 local function call(...)
   local words, count = { ... }, select("#", ...)
   for place = 1, count do
@@ -88,8 +88,10 @@ local function call(...)
     end
   end
   if count > STACKED_WORDS_MAX then
-    host.lift()
-    return as_reply(host_call_with_table(running.resp, count, words))
+    for first = 1, count, STACKED_WORDS_MAX do
+      host_gather(unpack(words, first, math.min(count, first + STACKED_WORDS_MAX - 1)))
+    end
+    return as_reply(host_call(running.resp))
   end
   return as_reply(host_call(running.resp, ...))
 end

@@ -13,7 +13,7 @@ from math import isnan
 from struct import Struct
 from typing import Any, NoReturn, Protocol
 
-from lupa.lua51 import LuaRuntime
+from lupa.lua51 import LuaError, LuaRuntime
 from msgspec import msgpack
 
 from multipaxos.machines.commands.numbers import text_of_double
@@ -79,12 +79,13 @@ class Sandbox:
     Compiles and runs scripts. ``limits.lua`` tells how they are stopped.
 
     State: the *compiled* scripts by digest, and the length of their sources; and the size of the
-    long arrays that the current script has got.
+    long arrays that the current script has got, and the words *gathered* for its next command.
     """
 
     def __init__(self, host: Host) -> None:
         """Start an interpreter whose ``redis.call`` is served by *host*."""
         self._host = host
+        self._gathered: list[object] = []
         self._compiled: dict[str, Any] = {}
         self._compiled_bytes = self._array_bytes = 0
         self._lua = lua = LuaRuntime(
@@ -99,7 +100,7 @@ class Sandbox:
         self._collect = lua.eval(b"collectgarbage")
         functions: dict[bytes, Callable[..., object]] = {
             b"call": self._call,
-            b"call_with_table": self._call_with_table,
+            b"gather": lambda *words: self._gathered.extend(words),
             b"lift": lambda: None,
             b"lacks_memory": partial(host.stop, Stop.MEMORY),
             b"fault_of": lambda dump: None if bytecode.is_safe(dump) else bytecode.FAULT,
@@ -135,7 +136,8 @@ class Sandbox:
         if self._compiled_bytes > COMPILED_BYTES_MAX:
             self._compiled, self._compiled_bytes = {}, 0
         # A first line that begins with "#!" becomes a comment, which keeps the line numbers.
-        script, fault = self._compile(b"--" + source if source.startswith(b"#!") else source)
+        source = b"--" + source if source.startswith(b"#!") else source
+        script, fault = self._enter(self._compile, source) or (None, None)
         if script is None:
             text = (fault or b"").decode(errors="backslashreplace")
             return f"{NOT_COMPILED} (new function): {text}"
@@ -145,13 +147,23 @@ class Sandbox:
 
     def run(self, digest: str, keys: list[bytes], arguments: list[bytes], version: int) -> bytes:
         """Run the script that was just compiled, and return its reply in that *version* of RESP."""
-        script, table = self._compiled[digest], self._lua.table_from
+        script, table, self._gathered = self._compiled[digest], self._lua.table_from, []
         is_long, self._array_bytes = len(arguments) > ITEMS_TOGETHER, 0
         given = (_Array(arguments), len(arguments)) if is_long else (table(arguments), None)
-        reply: bytes = self._run(digest.encode(), script, table(keys), *given, version)
+        reply = self._enter(self._run, digest.encode(), script, table(keys), *given, version)
         if is_long or self._array_bytes or self._lua.get_memory_used() > GARBAGE_BYTES_MAX:
             self._collect()
-        return reply
+        return reply or b""
+
+    def _enter(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """Call a Lua *function*. It fails only if it meets a limit just as its script ends."""
+        try:
+            return function(*arguments)
+        except LuaError:
+            self._host.stop(Stop.MEMORY)  # Unless there is a reason already.
+            return None
+        finally:
+            self._lua.set_max_memory(0)
 
     # -- what scripts call -------------------------------------------------------------------------
 
@@ -175,6 +187,8 @@ class Sandbox:
 
     def _call(self, version: int, *arguments: Any) -> tuple[Any, ...]:
         """Return a command's result as the arguments of ``as_reply`` in ``sandbox.lua``."""
+        if self._gathered:
+            arguments, self._gathered = arguments or tuple(self._gathered), []
         words = [each if type(each) is bytes else _word_of(each) for each in arguments]
         result, shape = self._host.perform(words) if words else (_NO_COMMAND, PLAIN)
         if type(result) is int:
@@ -192,9 +206,6 @@ class Sandbox:
     def _get_some(self, array: _Array, begin: int) -> Any:
         some = array.items[int(begin) : int(begin) + ITEMS_TOGETHER]
         return self._lua.table_from([one if type(one) is bytes else bytes_of(one) for one in some])
-
-    def _call_with_table(self, version: int, count: int, words: Any) -> tuple[Any, ...]:
-        return self._call(version, *(words[place] for place in range(1, count + 1)))
 
     def _value_of(self, result: Result, shape: Shape, *, null: bool | None) -> Any:
         match result:
