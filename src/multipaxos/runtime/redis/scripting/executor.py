@@ -165,7 +165,9 @@ class Executor:
                 command = self._dated(machine_command(words[0], words[1:], self._rules))
             except RefusedError as error:
                 return _unless_refused(Failure(str(error))), PLAIN
-        return self._checked(command), self._rules.shape_of(command)
+        result = self._checked(command)
+        # Its arguments may be invalid, and then they tell no shape.
+        return result, PLAIN if type(result) is Failure else self._rules.shape_of(command)
 
     def _parse(self, words: list[bytes]) -> Command | None:
         """Return the command in *words*; None for a closer look. It may yet be invalid."""
