@@ -50,7 +50,7 @@ def kinds_of(traces: Iterable[Sequence[TraceEvent]]) -> set[str]:
 
 RUNS: list[Any] = [
     (seed, faults, master)
-    for seed, faults in ((1, "none"), (2, "calm"), (14, "rough"), (4, "cruel"), (5, "cruel"))
+    for seed, faults in ((1, "none"), (2, "calm"), (14, "rough"), (4, "cruel"), (6, "cruel"))
     for master in (False, True)
 ]
 
