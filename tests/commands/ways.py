@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from json import loads
 from types import SimpleNamespace
 from typing import Any
@@ -21,6 +22,7 @@ from multipaxos.machines.keyspace.entries import by_key, text_at
 from multipaxos.machines.keyspace.pages import head_in
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import bytes_of
+from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 
 CALL_ALL = b"""
 local replies, place = {}, 1
@@ -120,7 +122,8 @@ class Store:
         server.clock = clock  # type: ignore[attr-defined]
         loop = SimpleNamespace(promise=_Promise, later=clock.callLater, check_thread=lambda: None)
         value: Any = object.__new__(ReplicatedValue)
-        vars(value).update(server=server, _event_loop=loop, _open={}, _free_names=[])
+        ids = RequestIDPool(partial(client_id, "embedded"))
+        vars(value).update(server=server, _event_loop=loop, _open={}, _ids=ids)
         vars(value).update(timeout_seconds=1.0, options=SimpleNamespace(uid="A"))
         ensureDeferred(value.execute(*command)).addBoth(told.append)
         self.cluster.run_until(lambda: bool(told))
