@@ -30,6 +30,7 @@ BREACHES = [
     ("roles", "composable_paxos.paxos", "multipaxos.errors"),
     ("acyclic", "multipaxos.runtime.redis.port.context", "multipaxos.runtime.redis.port.port"),
     ("runtime-layers", "multipaxos.runtime.node.status", "multipaxos.runtime.redis.commands.resp"),
+    ("machine-layers", "multipaxos.machines.keyspace.work", "multipaxos.machines.commands.sets"),
     ("instrument-layers", "multipaxos.instruments.bench", "multipaxos.instruments.lab"),
     ("pure", "multipaxos.chain.ledger", "time"),
     ("simulated", "multipaxos.instruments.simulation", "multipaxos.runtime.codec"),
