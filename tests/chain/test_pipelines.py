@@ -35,6 +35,7 @@ from multipaxos.machines.state_machine import (
     changes_of,
 )
 from multipaxos.machines.versions.earlier import bounds_in, with_durations, without_bounds
+from multipaxos.machines.workspace import effects_of
 
 DICTIONARY = Pipelined(Dictionary())
 
@@ -288,6 +289,14 @@ def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -
     transaction = pack_conditional([expect(tuple(read.split()), None)], [("INCR", "n")])
 
     assert Pipelined(Dictionary()).of_version(version).refusal(transaction) is not None
+
+
+def test_the_effects_of_a_script_need_version_7() -> None:
+    """Servers of 0.5.0 would take its reply for a condition that they do not know."""
+    machine, effects = Pipelined(Dictionary()), effects_of(("", "", ":1"), [("INCR", "n")])
+
+    assert machine.refusal(effects) is None
+    assert machine.of_version(6).refusal(effects) == MALFORMED
 
 
 @pytest.mark.parametrize(

@@ -222,6 +222,8 @@ class Syntax:
         self.plain_words = 1 + len(self.needed) if is_plain and is_whole else 0
         has_times = any(isinstance(kind, Time) for kind in self._positional)
         self._is_by_place = is_whole and self._numkeys is None and not has_times
+        is_last = self.lead == len(self.needed) or self._numkeys is not None
+        assert is_last or self._is_by_place, "only plain arguments may follow a repetition"
         self._unused = [None] * len(self._brackets) if self.repeated else []
         self._kinds_by_words = [self._kinds_for(words) for words in range(WORDS_FEW)]
 
@@ -332,10 +334,6 @@ class Syntax:
         needed = zip(self._positional[: self.lead], command[1:], strict=False)
         if self.repeated and self.options:
             return chain(needed, self._options_before_repetition(command[1 + self.lead :]))
-        if self.lead < len(self.needed):
-            between = self._further * (len(command) - 1 - len(self.needed))
-            kinds = [*between, *self._positional[self.lead :]]
-            return chain(needed, zip(kinds, command[1 + self.lead :], strict=True))
         rest = command[1 + len(self.needed) :]
         if len(rest) % len(self.repeated) if self.repeated else len(rest) > self._optional_max:
             raise self._wrong_number()

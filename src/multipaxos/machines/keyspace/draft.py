@@ -62,7 +62,8 @@ class Draft(Meter):
             self.growth += growth
             self.peak = max(self.peak, self.growth)
             if growth > self.coding.long_bytes:
-                self.spend(work_to_keep(text_at(0, entry)))
+                # A page has no text by this measure: its tree pays for it.
+                self.spend(work_to_keep(text_at(0, entry) or ""))
 
     def _all(self) -> Entries:
         if self._entries is self._changed:

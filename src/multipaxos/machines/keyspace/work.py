@@ -77,8 +77,6 @@ def work_to_copy(text: str) -> int:
     return len(text) // 4 if text.isascii() else WIDE_WORK * len(text)
 
 
-def work_to_keep(text: object) -> int:
+def work_to_keep(text: str) -> int:
     """Return the work of adding *text* to the state: it is measured, and later saved and loaded."""
-    if not isinstance(text, str):
-        return 0
     return len(text) // BYTES_PER_WORK if text.isascii() else WIDE_WORK * len(text)
