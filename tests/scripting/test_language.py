@@ -179,3 +179,14 @@ def test_the_cache_drops_the_script_that_was_unused_for_longest() -> None:
     cache.add("third", third)
 
     assert [cache.get(name) is not None for name in ("first", "second", "third")] == [1, 0, 1]
+
+
+def test_a_stack_overflow_is_the_script_s_even_if_it_comes_in_the_hook(client: Client) -> None:
+    """Where the hook is called depends on how many instructions came before."""
+    recursion = "local function f() return 1 + f() end f()"
+
+    errors = {
+        client.eval(f"for i = 1, {count} do end {recursion}")[:35] for count in range(0, 1000, 3)
+    }
+
+    assert errors == {"-ERR user_script:1: stack overflow "}
