@@ -164,7 +164,9 @@ class DistinguishedLearner(SpeedHooks):
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
-        self.decided_by, self._resolved_by = self._resolved_by, None
+        # A chain that begins with a backup skips links, which no proposal has decided.
+        self.decided_by = self._resolved_by if instance == self.instance + 1 else None
+        self._resolved_by = None
         self._masters_vote = None
         self.cancel_announcement()
         self._dismiss_learners(instance)
