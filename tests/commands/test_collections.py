@@ -348,9 +348,9 @@ def test_a_users_command_of_the_same_name_is_left_alone() -> None:
     class Own(Dictionary):
         forms: ClassVar = {name: replace(COMMANDS[name].form) for name in ("SPOP", "HGETALL")}
 
-    rules, session = Rules(machine=Own(), value_bytes_max=1000), ConnectionState()
+    rules, caller = Rules(machine=Own(), value_bytes_max=1000), ConnectionState()
 
     for name in Own.forms:
-        action = interpret([name.encode(), b"key"], session=session, rules=rules)
+        action = interpret([name.encode(), b"key"], caller=caller, rules=rules)
 
-        assert action == Propose(None, (name, "key"), session.encoding)
+        assert action == Propose(None, (name, "key"), caller.encoding)

@@ -119,8 +119,8 @@ def test_a_larger_value_is_refused_before_it_is_proposed(text: str) -> None:
     too_large = value_of(LARGEST + value_bytes(text) - value_bytes(""), text).encode()
 
     rules = Rules(machine=Register(), value_bytes_max=LARGEST)
-    taken = interpret([b"SET", fits], session=ConnectionState(), rules=rules)
-    refused = interpret([b"SET", too_large], session=ConnectionState(), rules=rules)
+    taken = interpret([b"SET", fits], caller=ConnectionState(), rules=rules)
+    refused = interpret([b"SET", too_large], caller=ConnectionState(), rules=rules)
 
     assert isinstance(taken, Propose)
     assert isinstance(refused, bytes)

@@ -105,7 +105,7 @@ def test_documented_differences_from_redis_still_hold() -> None:
 
     for request, reply, _ in differences[:-1]:
         words = [word.encode() for word in shlex.split(request.strip("`"))]
-        said = interpret(words, session=ConnectionState(), rules=rules)
+        said = interpret(words, caller=ConnectionState(), rules=rules)
         assert isinstance(said, bytes), request
         assert said.decode().startswith(f"-{reply.strip('`')}"), request
 

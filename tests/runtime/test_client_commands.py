@@ -51,29 +51,29 @@ IN_RESP3 = ConnectionState(encoding=resp.Encoding(3))
 
 
 def ask(
-    *arguments: str | bytes, session: ConnectionState | None = None, rules: Rules = RULES
+    *arguments: str | bytes, caller: ConnectionState | None = None, rules: Rules = RULES
 ) -> Action:
     """Return what a request of these *arguments* asks for."""
     texts = [each.encode() if isinstance(each, str) else each for each in arguments]
-    return interpret(texts, session=session or ConnectionState(number=7), rules=rules)
+    return interpret(texts, caller=caller or ConnectionState(number=7), rules=rules)
 
 
 def say(
-    *arguments: str | bytes, session: ConnectionState | None = None, rules: Rules = RULES
+    *arguments: str | bytes, caller: ConnectionState | None = None, rules: Rules = RULES
 ) -> bytes:
     """Return the reply to a request that is answered at once."""
-    action = ask(*arguments, session=session, rules=rules)
+    action = ask(*arguments, caller=caller, rules=rules)
     assert isinstance(action, bytes), action
     return action
 
 
 def become(
-    *arguments: str, session: ConnectionState | None = None, rules: Rules = RULES
+    *arguments: str, caller: ConnectionState | None = None, rules: Rules = RULES
 ) -> ConnectionState:
-    """Return the session that a request leads to."""
-    action = ask(*arguments, session=session, rules=rules)
+    """Return the caller that a request leads to."""
+    action = ask(*arguments, caller=caller, rules=rules)
     assert isinstance(action, Become), action
-    return action.session
+    return action.caller
 
 
 @pytest.mark.parametrize("name", ["APPEND", "append", "aPPend"])
@@ -194,7 +194,7 @@ def test_a_stale_read_of_all_keys_in_a_transaction_takes_steps() -> None:
 def test_no_request_raises(request: list[bytes], is_trusted: bool, is_dictionary: bool) -> None:
     """Each becomes an action or is refused."""
     rules = DICTIONARY if is_dictionary else RULES
-    interpret(request, session=ConnectionState() if is_trusted else STRANGER, rules=rules)
+    interpret(request, caller=ConnectionState() if is_trusted else STRANGER, rules=rules)
 
 
 def test_the_size_limit_applies_to_each_argument() -> None:
@@ -219,14 +219,14 @@ def test_a_command_that_cannot_be_queued_aborts_the_transaction(request_words: l
     begun = ask("MULTI")
     assert isinstance(begun, Become)
 
-    spoilt = ask(*request_words, session=begun.session)
+    spoilt = ask(*request_words, caller=begun.caller)
     assert isinstance(spoilt, Become)
-    ended = ask("EXEC", session=spoilt.session)
+    ended = ask("EXEC", caller=spoilt.caller)
 
     assert spoilt.reply[:1] == b"-"
     assert isinstance(ended, Become)
     assert ended.reply[:11] == b"-EXECABORT "
-    assert isinstance(ask("SET", "v", session=ended.session), Propose)
+    assert isinstance(ask("SET", "v", caller=ended.caller), Propose)
 
 
 @pytest.mark.parametrize("name", ["EXEC", "DISCARD"])
@@ -262,7 +262,7 @@ def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None
     rules = Rules(machine=Stopwatch(), value_bytes_max=100)
     machine = Pipelined(GuardedMachine(Stopwatch()))
 
-    action = interpret([name.encode()], session=ConnectionState(), rules=rules)
+    action = interpret([name.encode()], caller=ConnectionState(), rules=rules)
 
     assert isinstance(action, Propose)
     assert apply_safely(machine, None, action.command) == (None, name)
@@ -299,7 +299,7 @@ def test_connection_commands_are_answered_at_once(
 def test_commands_of_the_state_machine_are_proposed() -> None:
     """In any spelling; the result has its form in the protocol that the client speaks."""
     plain = ask("set", "v")
-    newer = ask("GET", session=IN_RESP3)
+    newer = ask("GET", caller=IN_RESP3)
     named = ask("MULTIPAXOS", "propose", "c", "3", "8", "get")
 
     assert isinstance(plain, Propose)
@@ -334,26 +334,26 @@ def test_command_lists_the_commands() -> None:
     assert ping[3:6] == [0, 0, 0]
     assert client[:2] == [b"client", -2]
     assert len(reader.gets()) == reader.gets()
-    reader.feed(say("COMMAND", "DOCS", "set", rules=DICTIONARY, session=IN_RESP3))
+    reader.feed(say("COMMAND", "DOCS", "set", rules=DICTIONARY, caller=IN_RESP3))
     assert reader.gets()[b"set"][b"summary"].startswith(b"SET key value [NX | XX] [GET]")
 
 
-# -- the session -----------------------------------------------------------------------------------
+# -- the caller -----------------------------------------------------------------------------------
 
 
 def test_client_names_are_kept_until_reset() -> None:
     """SETNAME and SETINFO are kept for GETNAME and INFO; RESET forgets them."""
-    session = become("CLIENT", "SETNAME", "ann")
-    session = become("CLIENT", "SETINFO", "LIB-NAME", "redis-py", session=session)
-    session = become("CLIENT", "SETINFO", "lib-ver", "8.1", session=session)
-    session = become("HELLO", "3", session=session)
+    caller = become("CLIENT", "SETNAME", "ann")
+    caller = become("CLIENT", "SETINFO", "LIB-NAME", "redis-py", caller=caller)
+    caller = become("CLIENT", "SETINFO", "lib-ver", "8.1", caller=caller)
+    caller = become("HELLO", "3", caller=caller)
 
-    assert say("CLIENT", "GETNAME", session=session) == b"$3\r\nann\r\n"
-    info = say("CLIENT", "INFO", session=session)
+    assert say("CLIENT", "GETNAME", caller=caller) == b"$3\r\nann\r\n"
+    info = say("CLIENT", "INFO", caller=caller)
     assert info.startswith(b"=")
     for field in (b"id=7 ", b"name=ann ", b"resp=3 ", b"lib-name=redis-py ", b"lib-ver=8.1\n"):
         assert field in info
-    assert become("RESET", session=session) == ConnectionState(number=7)
+    assert become("RESET", caller=caller) == ConnectionState(number=7)
 
 
 @pytest.mark.parametrize(
@@ -386,13 +386,13 @@ def test_invalid_connection_settings_are_refused(arguments: list[str], reply: by
 @pytest.mark.parametrize("version", [2, 3])
 def test_hello_describes_the_server(version: int) -> None:
     """It is a map in RESP3 and a flat list in RESP2."""
-    session = become("HELLO", str(version), "SETNAME", "ann")
+    caller = become("HELLO", str(version), "SETNAME", "ann")
     reader = hiredis.Reader(encoding="utf-8")
-    reader.feed(welcome(session, Role(link=3)))
+    reader.feed(welcome(caller, Role(link=3)))
     told = reader.gets()
     found = told if version == 3 else dict(zip(told[::2], told[1::2], strict=True))
 
-    assert (session.name, session.encoding.version) == ("ann", version)
+    assert (caller.name, caller.encoding.version) == ("ann", version)
     assert found == {
         "server": "redis",
         "version": "7.2.0",
@@ -406,7 +406,7 @@ def test_hello_describes_the_server(version: int) -> None:
 
 def test_hello_without_a_version_keeps_the_protocol() -> None:
     """The connection is unchanged."""
-    assert become("HELLO", session=IN_RESP3) == IN_RESP3
+    assert become("HELLO", caller=IN_RESP3) == IN_RESP3
 
 
 # -- the password ----------------------------------------------------------------------------------
@@ -426,13 +426,13 @@ def test_hello_without_a_version_keeps_the_protocol() -> None:
 )
 def test_commands_are_refused_before_authentication(arguments: list[str], reply: bytes) -> None:
     """A client can only authenticate or quit."""
-    assert say(*arguments, session=STRANGER).startswith(reply)
-    assert ask("QUIT", session=STRANGER) == Quit(reply=b"+OK\r\n")
+    assert say(*arguments, caller=STRANGER).startswith(reply)
+    assert ask("QUIT", caller=STRANGER) == Quit(reply=b"+OK\r\n")
 
 
 def test_a_password_is_not_shown() -> None:
     """Not even where its action is printed."""
-    assert "sésame" not in repr(ask("AUTH", "sésame", session=STRANGER))
+    assert "sésame" not in repr(ask("AUTH", "sésame", caller=STRANGER))
 
 
 # -- replies ---------------------------------------------------------------------------------------

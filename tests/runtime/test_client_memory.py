@@ -52,7 +52,7 @@ def test_a_transaction_is_dropped_as_soon_as_it_is_too_large(
 
     connection.dataReceived(MULTI + request(*words) * 50)
     assert transport.take().count(transactions.TOO_MUCH_QUEUED) == 1
-    assert connection.intake.session.queued == ()
+    assert connection.intake.caller.queued == ()
     connection.dataReceived(EXEC + GET)
 
     assert transport.take().startswith(b"-EXECABORT")
@@ -176,7 +176,7 @@ def test_a_closed_connection_releases_its_buffers() -> None:
 
     connection.connectionLost()
 
-    assert (len(connection.intake), connection.intake.session.queued) == (0, None)
+    assert (len(connection.intake), connection.intake.caller.queued) == (0, None)
 
 
 def test_unread_replies_count_until_they_are_read() -> None:

@@ -597,7 +597,7 @@ def test_the_password_is_not_recorded() -> None:
     service.answer(CHOSEN)
 
     assert service.served == [([("GET",)], Chosen, 0)]
-    assert "sesame" not in repr(connection.intake.session)
+    assert "sesame" not in repr(connection.intake.caller)
     assert "sesame" not in repr(service.port.rules)
 
 

@@ -38,12 +38,12 @@ class Source:
         return {"A": A, "B": B, "C": C}
 
 
-def told(*words: str, source: Any, session: ConnectionState = CLIENT) -> Any:
+def told(*words: str, source: Any, caller: ConnectionState = CLIENT) -> Any:
     """Return what a client reads that asks *words*."""
     asked = ask("SENTINEL", *words)
     assert isinstance(asked, Ask)
     reader = hiredis.Reader(encoding="utf-8")
-    reader.feed(sentinel_reply(asked, source, session))
+    reader.feed(sentinel_reply(asked, source, caller))
     return reader.gets()
 
 
@@ -67,7 +67,7 @@ def test_a_server_that_is_cut_off_names_no_master() -> None:
     source = Source()
     source.is_cut_off = True
 
-    (master,) = told("MASTERS", source=source, session=CLIENT._replace(encoding=Encoding(3)))
+    (master,) = told("MASTERS", source=source, caller=CLIENT._replace(encoding=Encoding(3)))
 
     assert (master["name"], master["flags"]) == ("main", "s_down,master")
     assert told("get-master-addr-by-name", "main", source=source) is None
@@ -82,11 +82,11 @@ def test_another_name_has_no_master() -> None:
 def test_all_servers_are_listed() -> None:
     """As masters, replicas and sentinels, in both versions of the protocol."""
     newer = CLIENT._replace(encoding=Encoding(3))
-    (master,) = told("MASTERS", source=Source(B), session=newer)
+    (master,) = told("MASTERS", source=Source(B), caller=newer)
 
     assert (master["name"], master["ip"], master["flags"]) == ("main", "10.0.0.2", "master")
     assert master["num-other-sentinels"] == "2"
-    assert told("MASTER", "main", source=Source(B), session=newer) == master
+    assert told("MASTER", "main", source=Source(B), caller=newer) == master
     for question, others in (("REPLICAS", [A, C]), ("SENTINELS", [B, C])):
-        found = told(question, "main", source=Source(B), session=newer)
+        found = told(question, "main", source=Source(B), caller=newer)
         assert [each["ip"] for each in found] == [other.host for other in others]

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 import click
 
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError, error_as_json
-from multipaxos.cli.shell_session import ShellSession
+from multipaxos.cli.shell_lines import Interpreter
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.text_file import decoded, standard_input
 
@@ -31,13 +31,13 @@ def shell(targets: Targets) -> None:
     outcome is unknown.
     """
     with targets.value() as value:
-        session = ShellSession(targets, value)
+        interpreter = Interpreter(targets, value)
         if sys.stdin is not None and sys.stdin.isatty() and sys.stdout.isatty():
             from multipaxos.cli.shell_prompt import converse
 
-            converse(session)
+            converse(interpreter)
             return
-        code = _run(session, _input_lines())
+        code = _run(interpreter, _input_lines())
     if code:
         raise click.exceptions.Exit(code)
 
@@ -49,17 +49,17 @@ def _input_lines() -> Iterable[str]:
     return decoded(standard_input())
 
 
-def _run(session: ShellSession, lines: Iterable[str]) -> int:
+def _run(interpreter: Interpreter, lines: Iterable[str]) -> int:
     """Execute *lines*; return the exit code of the first that fails."""
     first = 0
     for number, line in enumerate(lines, start=1):
         try:
-            code = session.do(line)
+            code = interpreter.do(line)
         except EOFError:
             break
         except click.ClickException as error:
             code = error.exit_code
-            _tell(error, number, as_json=session.targets.as_json)
+            _tell(error, number, as_json=interpreter.targets.as_json)
         first = first or code
         if code == EXIT_FAILED:
             # Later lines may depend on this one, and would time out, too.

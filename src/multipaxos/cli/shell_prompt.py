@@ -18,7 +18,7 @@ from rich.text import Text
 from typing_extensions import override
 
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.shell_session import ShellSession
+from multipaxos.cli.shell_lines import Interpreter
 from multipaxos.cli.shell_words import words_of
 from multipaxos.client import ClientError
 from multipaxos.configuration.state_directory import user_directory
@@ -31,14 +31,14 @@ HISTORY_MODE = 0o600
 _STYLE = Style.from_dict({"rest": "#808080"})
 
 
-def converse(session: ShellSession) -> None:
+def converse(interpreter: Interpreter) -> None:
     """Execute what the user types, until Ctrl+D or ``quit``."""
     prompt: PromptSession[str] = PromptSession(
-        f"{_introduce(session)}> ",
+        f"{_introduce(interpreter)}> ",
         history=_open_history(),
-        completer=NameCompleter(session.usages),
+        completer=NameCompleter(interpreter.usages),
         input_processors=[
-            ConditionalProcessor(AfterInput(lambda: _rest(session.usages)), ~is_done)
+            ConditionalProcessor(AfterInput(lambda: _rest(interpreter.usages)), ~is_done)
         ],
         style=_STYLE,
     )
@@ -47,40 +47,40 @@ def converse(session: ShellSession) -> None:
             try:
                 # Pasted lines arrive as one text.
                 for line in prompt.prompt().split("\n"):
-                    _do(session, line)
+                    _do(interpreter, line)
             except KeyboardInterrupt:
                 continue
 
 
-def _introduce(session: ShellSession) -> str:
+def _introduce(interpreter: Interpreter) -> str:
     """Print which cluster the shell talks to; return the name for the prompt."""
     try:
-        status = session.value.status()
+        status = interpreter.value.status()
     except ClientError:
         return "multipaxos"
     cluster, kind = printable(str(status["cluster"])), printable(str(status.get("state", "value")))
-    session.console.print(
+    interpreter.console.print(
         Text(f'cluster {cluster}: {kind}; type "help" for the commands, Ctrl+D to quit', "dim")
     )
     return cluster
 
 
-def _do(session: ShellSession, line: str) -> None:
+def _do(interpreter: Interpreter, line: str) -> None:
     try:
-        session.do(line)
+        interpreter.do(line)
     except click.ClickException as error:
-        session.console.print(Text(f"(error) {error.message}", ERROR_STYLE))
+        interpreter.console.print(Text(f"(error) {error.message}", ERROR_STYLE))
     except KeyboardInterrupt:
-        _tell_interrupted(session, line)
+        _tell_interrupted(interpreter, line)
 
 
-def _tell_interrupted(session: ShellSession, line: str) -> None:
-    session.console.print()
+def _tell_interrupted(interpreter: Interpreter, line: str) -> None:
+    interpreter.console.print()
     if line.lower().split()[:1] != ["watch"]:
         said = (
             "interrupted: the change may still take effect, now or later; read before you continue"
         )
-        session.console.print(Text(said, ERROR_STYLE))
+        interpreter.console.print(Text(said, ERROR_STYLE))
 
 
 # ------------------------------------------------------------------------------------------- typing

@@ -84,8 +84,8 @@ class IoWorker:
 
     def take_over(self, connection: ClientConnection) -> bool:
         """Serve *connection*, which has nothing under way; False if the system has no room."""
-        session = connection.intake.session
-        client = _Client(connection, connection.tcp.getHandle(), session.encoding, session.login)
+        caller = connection.intake.caller
+        client = _Client(connection, connection.tcp.getHandle(), caller.encoding, caller.login)
         try:
             self._poll.register(client.socket, select.EPOLLIN)
         except OSError:
@@ -189,8 +189,8 @@ class IoWorker:
 
     def _answer(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
         if self._port.recorder.is_auditing:
-            sessions = (client.connection.intake.session for client in commands)
-            self._port.recorder.ended(zip(sessions, commands.values(), strict=True), outcome)
+            callers = (client.connection.intake.caller for client in commands)
+            self._port.recorder.ended(zip(callers, commands.values(), strict=True), outcome)
         if isinstance(outcome, Chosen):
             self._reply(commands, results_of(outcome, len(commands)), Chosen)
         else:

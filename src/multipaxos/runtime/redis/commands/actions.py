@@ -24,12 +24,12 @@ from multipaxos.runtime.redis.commands.script_tasks import Call, Compile
 
 class ConnectionState(NamedTuple):
     """
-    The per-connection state that commands can read or change.
+    What a connection knows of its caller; commands can read or change it.
 
     *number* counts connections from 1 since the server started; *peer* and *own* are the remote and
     local addresses. *login* says who the client is; it was *first_login* before any password.
     Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
-    *is_spoilt*. If some of them change the session, as HELLO does, *at_exec* is what it will be.
+    *is_spoilt*. If some of them change this state, as HELLO does, *at_exec* is what it will be.
     *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
     *transaction_bytes* is the size of the conditions and the queue. The client is subscribed to so
     many *channels* and *patterns*. If *is_packed* is true, it takes packed values in JSON; if it
@@ -76,7 +76,7 @@ class ConnectionState(NamedTuple):
         return bool(self.channels or self.patterns) and self.encoding.version < resp.NEWER_VERSION
 
     def without_transaction(self) -> "ConnectionState":
-        """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
+        """Return the state after EXEC or DISCARD: nothing is queued, and nothing watched."""
         return self._replace(
             queued=None, is_spoilt=False, at_exec=None, watched=Map(), transaction_bytes=0
         )
@@ -133,9 +133,9 @@ class Rules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Become:
-    """Switch to *session*, and send *reply*, or the answer to it, in that session's encoding."""
+    """Switch to *caller*, and send *reply*, or the answer to it, in that caller's encoding."""
 
-    session: ConnectionState
+    caller: ConnectionState
     reply: "resp.Reply | Ask"
 
 

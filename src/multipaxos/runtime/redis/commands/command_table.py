@@ -92,7 +92,7 @@ class Request(NamedTuple):
 
     name: str
     arguments: Sequence[bytes]
-    session: ConnectionState
+    caller: ConnectionState
     rules: Rules
 
 
@@ -154,7 +154,7 @@ class Table(dict[str, dict[str, Entry]]):
             )
         _, needs, interpret = rows[subcommand]
         if needs is not LOGIN:
-            require(request.session.login.rights.refusal_of_any(needs))
+            require(request.caller.login.rights.refusal_of_any(needs))
         return interpret(request)
 
 

@@ -60,23 +60,23 @@ class Intake(RequestReader):
     """
     Reads actions, and finds those that may go through the chain together.
 
-    State, in addition to the reader's: the client's *session*, and the actions read *ahead*.
+    State, in addition to the reader's: the *caller*, and the actions read *ahead*.
     *bytes_max* is the size limit of a request.
     """
 
-    def __init__(self, rules: Rules, session: ConnectionState) -> None:
-        """Start with an empty buffer, for a client with this *session*."""
+    def __init__(self, rules: Rules, caller: ConnectionState) -> None:
+        """Start with an empty buffer, for this *caller*."""
         self.rules = rules
         self.ahead: deque[Action] = deque()
         self._limits_of_trusted = limits_for(rules.value_bytes_max)
         self.bytes_max = self._limits_of_trusted.request_bytes_max
         super().__init__()
-        self.become(session)
+        self.become(caller)
 
-    def become(self, session: ConnectionState) -> None:
-        """Switch to *session*. Nothing may have been read ahead."""
-        self.session = session
-        self.limits = self._limits_of_trusted if session.is_trusted else LIMITS_OF_STRANGERS
+    def become(self, caller: ConnectionState) -> None:
+        """Switch to *caller*. Nothing may have been read ahead."""
+        self.caller = caller
+        self.limits = self._limits_of_trusted if caller.is_trusted else LIMITS_OF_STRANGERS
 
     def next_action(self) -> Action | None:
         """Return the next action, or None if it is incomplete; a protocol error yields Quit."""
@@ -86,12 +86,12 @@ class Intake(RequestReader):
             request = self.next_request()
         except TooLargeError as error:
             refusal = resp.error(f"REFUSED {error}")
-            return refusal if self.session.queued is None else queue(refusal, self.session)
+            return refusal if self.caller.queued is None else queue(refusal, self.caller)
         except RequestError as error:
             return Quit(reply=resp.error(f"ERR {error}"))
         if request is None:
             return None
-        return interpret(request, session=self.session, rules=self.rules)
+        return interpret(request, caller=self.caller, rules=self.rules)
 
     def gather(
         self, first: Propose, affordable: Callable[[Sequence[Command]], int]
@@ -124,7 +124,7 @@ class Intake(RequestReader):
     def gather_scripts(self, first: Evaluate) -> list[Evaluate]:
         """Return *first* and the calls of scripts that follow it. Those put back go one by one."""
         gathered, room = [first], PIPELINE_CHARACTERS_MAX - first.size
-        if self.ahead or self.session.watched or not isinstance(first.step, Call):
+        if self.ahead or self.caller.watched or not isinstance(first.step, Call):
             return gathered
         while len(self) and len(gathered) < PIPELINE_COMMANDS_MAX and room > 0:
             action = self.next_action()
@@ -144,25 +144,25 @@ def _characters(propose: Propose) -> int:
     return sum(map(len, propose.command))
 
 
-def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rules) -> Action:
+def interpret(request: Sequence[bytes], *, caller: ConnectionState, rules: Rules) -> Action:
     """
     Return the action for *request*; an invalid request gets an error reply.
 
-    *session* describes the client, and *rules* the available commands.
+    *caller* describes the client, and *rules* the available commands.
     """
-    rights = session.login.rights
-    command = None if session.is_only_listening else plain_command(request, rules, rights)
-    if command is not None and session.at_exec is None:
-        propose = Propose(None, command, rules.encoding_of(command, session.encoding))
-        return propose if session.queued is None else queue(propose, session)
+    rights = caller.login.rights
+    command = None if caller.is_only_listening else plain_command(request, rules, rights)
+    if command is not None and caller.at_exec is None:
+        propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
+        return propose if caller.queued is None else queue(propose, caller)
     known = shown(request[0]).upper()
-    is_queued = session.queued is not None and known not in AT_ONCE
-    as_of = session.at_exec if is_queued and session.at_exec else session
+    is_queued = caller.queued is not None and known not in AT_ONCE
+    as_of = caller.at_exec if is_queued and caller.at_exec else caller
     try:
         action = permitted(_interpret(known, request, as_of, rules), rights, rules.machine)
     except RefusedError as refused:
         action = resp.error(str(refused))
-    return queue(action, session) if is_queued else action
+    return queue(action, caller) if is_queued else action
 
 
 def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Command | None:
@@ -192,24 +192,24 @@ def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Com
 
 
 def _interpret(
-    known: str, request: Sequence[bytes], session: ConnectionState, rules: Rules
+    known: str, request: Sequence[bytes], caller: ConnectionState, rules: Rules
 ) -> Action:
     """Return the action for *request*, whose name in capitals is *known*."""
     name, *arguments = request
     if known in _OF_BROWSERS:
         # A cross-protocol attack: a web page can make a browser send commands in an HTTP body.
         return Quit(reply=b"")
-    if not session.is_trusted and known not in redis_commands.OPEN_TO_STRANGERS:
+    if not caller.is_trusted and known not in redis_commands.OPEN_TO_STRANGERS:
         raise RefusedError("NOAUTH Authentication required.")
     machine = rules.machine
-    if session.is_only_listening and (known in TABLE or known in machine.forms):
+    if caller.is_only_listening and (known in TABLE or known in machine.forms):
         subscriptions.check_for_listener(known)
     is_of_state = known in YIELDING and known in machine.forms and not machine.is_built_in
     if known in TABLE and not is_of_state:
-        return TABLE.interpret(Request(known, arguments, session, rules))
+        return TABLE.interpret(Request(known, arguments, caller, rules))
     command = own_commands.machine_command(name, arguments, rules)
-    propose = Propose(None, command, rules.encoding_of(command, session.encoding))
-    return Block(propose) if known in rules.blocking and session.queued is None else propose
+    propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
+    return Block(propose) if known in rules.blocking and caller.queued is None else propose
 
 
 # ----------------------------------------------------------------------------------------- COMMAND
@@ -227,7 +227,7 @@ def _forms(rules: Rules) -> Mapping[str, CommandForm]:
 
 @TABLE.serves("COMMAND", "COMMAND INFO [command ...]", needs=LOGIN)
 def _command_info(request: Request) -> Action:
-    forms, encoding = _forms(request.rules), request.session.encoding
+    forms, encoding = _forms(request.rules), request.caller.encoding
     names = [shown(name).upper() for name in request.arguments] or list(forms)
     rows = [_row(name, forms[name], encoding) if name in forms else encoding.null for name in names]
     return resp.array(rows)
@@ -235,7 +235,7 @@ def _command_info(request: Request) -> Action:
 
 @TABLE.serves("COMMAND DOCS [command ...]", needs=LOGIN)
 def _command_docs(request: Request) -> Action:
-    forms, encoding = _forms(request.rules), request.session.encoding
+    forms, encoding = _forms(request.rules), request.caller.encoding
     names = [shown(name).upper() for name in request.arguments] or list(forms)
     docs = {
         name.lower(): documentation(forms[name], encoding, is_of_state=name not in TABLE)

@@ -132,18 +132,18 @@ def _propose(request: Request) -> Action:
         since=integer(since, "since", INTEGER_MAX, minimum=0),
         command=machine_command(name, arguments, request.rules),
         encoding=None,
-        is_packed=request.session.is_packed,
+        is_packed=request.caller.is_packed,
     )
 
 
 @COMMANDS.serves("MULTIPAXOS PACKED", needs=LOGIN)
 def _pack(request: Request) -> Action:
-    return Become(session=request.session._replace(is_packed=True), reply=resp.OK)
+    return Become(caller=request.caller._replace(is_packed=True), reply=resp.OK)
 
 
 @COMMANDS.serves("MULTIPAXOS CODES", needs=LOGIN)
 def _give_codes(request: Request) -> Action:
-    return Become(session=request.session._replace(wants_codes=True), reply=resp.OK)
+    return Become(caller=request.caller._replace(wants_codes=True), reply=resp.OK)
 
 
 @COMMANDS.serves("MULTIPAXOS STALE command [argument ...]", needs=LOGIN)
@@ -163,7 +163,7 @@ def _watch(request: Request) -> Action:
         integer(place, "index", INTEGER_MAX, minimum=0),
     )
     texts = values(words, request.rules.value_bytes_max)
-    watch = partial(Watch, position=position, is_packed=request.session.is_packed)
+    watch = partial(Watch, position=position, is_packed=request.caller.is_packed)
     match texts:
         case (word, prefix) if word.upper() == "PREFIX":
             return watch(key=None, prefix=prefix)

@@ -49,7 +49,7 @@ COMMANDS.serves(
 
 @COMMANDS.serves("PING [message]", needs=LOGIN)
 def _ping(request: Request) -> Action:
-    if request.session.is_only_listening:
+    if request.caller.is_only_listening:
         return resp.array([resp.bulk("pong"), resp.bulk(b"".join(request.arguments))])
     if request.arguments:
         return resp.bulk(request.arguments[0])
@@ -79,8 +79,8 @@ def _select(request: Request) -> Action:
 
 @COMMANDS.serves("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", needs=LOGIN, is_open=True)
 def _hello(request: Request) -> Action:
-    session, name, offered = request.session, request.session.name, None
-    asked, *options = request.arguments or (b"%d" % session.encoding.version,)
+    caller, name, offered = request.caller, request.caller.name, None
+    asked, *options = request.arguments or (b"%d" % caller.encoding.version,)
     if (version := integer(shown(asked))) is None:
         raise RefusedError("ERR Protocol version is not an integer or out of range")
     if version not in resp.VERSIONS:
@@ -95,11 +95,11 @@ def _hello(request: Request) -> Action:
                 del options[:2]
             case _:
                 raise RefusedError(f"ERR Syntax error in HELLO option '{shown(options[0])}'")
-    changed = session._replace(name=name, encoding=resp.Encoding(version))
-    welcome = Become(session=changed, reply=Ask("HELLO", ()))
+    changed = caller._replace(name=name, encoding=resp.Encoding(version))
+    welcome = Become(caller=changed, reply=Ask("HELLO", ()))
     if offered is not None:
         return LogIn(user=offered[0], password=offered[1], then=welcome)
-    if not session.is_trusted:
+    if not caller.is_trusted:
         raise RefusedError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
             "HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and "
@@ -110,9 +110,9 @@ def _hello(request: Request) -> Action:
 
 @COMMANDS.serves("AUTH [username] password", needs=LOGIN, is_open=True)
 def _auth(request: Request) -> Action:
-    then = Become(session=request.session, reply=resp.OK)
+    then = Become(caller=request.caller, reply=resp.OK)
     match request.arguments:
-        case [_] if request.session.first_login.proof == NO_PROOF:
+        case [_] if request.caller.first_login.proof == NO_PROOF:
             raise RefusedError(
                 "ERR AUTH <password> called without any password configured for the default user. "
                 "Are you sure your configuration is correct?"
@@ -127,11 +127,11 @@ def _auth(request: Request) -> Action:
 
 @COMMANDS.serves("RESET", needs=LOGIN)
 def _reset(request: Request) -> Action:
-    old, login = request.session, request.session.first_login
+    old, login = request.caller, request.caller.first_login
     anew = ConnectionState(
         number=old.number, peer=old.peer, own=old.own, login=login, first_login=login
     )
-    return Become(session=anew, reply=resp.simple("RESET"))
+    return Become(caller=anew, reply=resp.simple("RESET"))
 
 
 # ------------------------------------------------------------------------------------------ CLIENT
@@ -148,27 +148,27 @@ def _client_name(argument: bytes, what: str) -> str:
 @COMMANDS.serves("CLIENT SETNAME name", needs=LOGIN)
 def _client_setname(request: Request) -> Action:
     name = _client_name(request.arguments[0], "Client names")
-    return Become(session=request.session._replace(name=name), reply=resp.OK)
+    return Become(caller=request.caller._replace(name=name), reply=resp.OK)
 
 
 @COMMANDS.serves("CLIENT GETNAME", needs=LOGIN)
 def _client_getname(request: Request) -> Action:
-    return request.session.encoding.bulk(request.session.name or None)
+    return request.caller.encoding.bulk(request.caller.name or None)
 
 
 @COMMANDS.serves("CLIENT ID", needs=LOGIN)
 def _client_id(request: Request) -> Action:
-    return resp.integer(request.session.number)
+    return resp.integer(request.caller.number)
 
 
 @COMMANDS.serves("CLIENT INFO", needs=LOGIN)
 def _client_info(request: Request) -> Action:
-    encoding = request.session.encoding
-    return encoding.verbatim(f"{client_line(request.session)}\n")
+    encoding = request.caller.encoding
+    return encoding.verbatim(f"{client_line(request.caller)}\n")
 
 
 def client_line(own: ConnectionState) -> str:
-    """Return a session's line for CLIENT LIST and CLIENT INFO."""
+    """Return a caller's line for CLIENT LIST and CLIENT INFO."""
     fields = {
         "id": own.number,
         "addr": own.peer,
@@ -191,15 +191,15 @@ def client_line(own: ConnectionState) -> str:
 @COMMANDS.serves("CLIENT SETINFO LIB-NAME | LIB-VER value", needs=LOGIN)
 def _client_setinfo(request: Request) -> Action:
     option, value = request.arguments
-    session = request.session
+    caller = request.caller
     match option.lower():
         case b"lib-name":
-            session = session._replace(library_name=_client_name(value, "lib-name"))
+            caller = caller._replace(library_name=_client_name(value, "lib-name"))
         case b"lib-ver":
-            session = session._replace(library_version=_client_name(value, "lib-ver"))
+            caller = caller._replace(library_version=_client_name(value, "lib-ver"))
         case _:
             raise RefusedError(f"ERR Unrecognized option '{shown(option)}'")
-    return Become(session=session, reply=resp.OK)
+    return Become(caller=caller, reply=resp.OK)
 
 
 # -------------------------------------------------------------------------------------- the server
@@ -221,7 +221,7 @@ def _config_get(request: Request) -> Action:
         for name, value in parameters.items()
         if name in asked or "*" in asked
     }
-    return request.session.encoding.mapping(told)
+    return request.caller.encoding.mapping(told)
 
 
 @COMMANDS.serves("TIME", needs=LOGIN)

@@ -56,22 +56,22 @@ _ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", 
 COMMANDS = Table()
 
 
-def queue(action: Action, session: ConnectionState) -> Action:
-    """Return the action that queues *action* in the transaction of *session*, or rejects it."""
+def queue(action: Action, caller: ConnectionState) -> Action:
+    """Return the action that queues *action* in the transaction of *caller*, or rejects it."""
     if isinstance(action, Become):
-        at_exec = action.session.without_transaction()._replace(queued=())
-        action, session = replace(action, session=at_exec), session._replace(at_exec=at_exec)
+        at_exec = action.caller.without_transaction()._replace(queued=())
+        action, caller = replace(action, caller=at_exec), caller._replace(at_exec=at_exec)
     fault = _fault_of(action)
-    size = session.transaction_bytes + _size_of(action)
+    size = caller.transaction_bytes + _size_of(action)
     if size > COMMAND_BYTES_MAX:
         fault = TOO_MUCH_QUEUED
-    if fault is not None or session.is_spoilt:
+    if fault is not None or caller.is_spoilt:
         # EXEC will do nothing, so nothing is kept.
-        spoilt = session.without_transaction()._replace(queued=(), is_spoilt=True)
-        return Become(session=spoilt, reply=fault or QUEUED)
-    assert session.queued is not None, "a transaction has begun"
-    queued: Queued = (session.queued, action)
-    return Become(session=session._replace(queued=queued, transaction_bytes=size), reply=QUEUED)
+        spoilt = caller.without_transaction()._replace(queued=(), is_spoilt=True)
+        return Become(caller=spoilt, reply=fault or QUEUED)
+    assert caller.queued is not None, "a transaction has begun"
+    queued: Queued = (caller.queued, action)
+    return Become(caller=caller._replace(queued=queued, transaction_bytes=size), reply=QUEUED)
 
 
 def _fault_of(action: Action) -> resp.Reply | None:
@@ -118,49 +118,49 @@ def in_order(queued: Queued | None) -> tuple[Action, ...]:
 
 @COMMANDS.serves("MULTI", needs=LOGIN)
 def _multi(request: Request) -> Action:
-    if request.session.queued is not None:
+    if request.caller.queued is not None:
         raise RefusedError("ERR MULTI calls can not be nested")
-    return Become(session=request.session._replace(queued=()), reply=resp.OK)
+    return Become(caller=request.caller._replace(queued=()), reply=resp.OK)
 
 
 @COMMANDS.serves("EXEC", needs=LOGIN)
 def _exec(request: Request) -> Action:
-    session = request.session
-    if session.queued is None:
+    caller = request.caller
+    if caller.queued is None:
         raise RefusedError("ERR EXEC without MULTI")
-    if session.is_spoilt:
+    if caller.is_spoilt:
         why = "previous errors."
-    elif session.at_exec and _mixes_protocols_with_scripts(session):
+    elif caller.at_exec and _mixes_protocols_with_scripts(caller):
         why = "a script beside a HELLO that switches the protocol."
     else:
         return ask(request)
     reply = resp.error(f"EXECABORT Transaction discarded because of {why}")
-    return Become(session=session.without_transaction(), reply=reply)
+    return Become(caller=caller.without_transaction(), reply=reply)
 
 
-def _mixes_protocols_with_scripts(session: ConnectionState) -> bool:
+def _mixes_protocols_with_scripts(caller: ConnectionState) -> bool:
     # Beside a script, all replies are encoded at once, in one version.
-    actions = in_order(session.queued)
+    actions = in_order(caller.queued)
     return any(isinstance(one, Evaluate) for one in actions) and any(
-        isinstance(one, Become) and one.session.encoding != session.encoding for one in actions
+        isinstance(one, Become) and one.caller.encoding != caller.encoding for one in actions
     )
 
 
 @COMMANDS.serves("DISCARD", needs=LOGIN)
 def _discard(request: Request) -> Action:
-    if request.session.queued is None:
+    if request.caller.queued is None:
         raise RefusedError("ERR DISCARD without MULTI")
-    return Become(session=request.session.without_transaction(), reply=resp.OK)
+    return Become(caller=request.caller.without_transaction(), reply=resp.OK)
 
 
 @COMMANDS.serves("WATCH key [key ...]", needs=LOGIN)
 def _watch(request: Request) -> Action:
-    if request.session.queued is not None:
+    if request.caller.queued is not None:
         raise RefusedError("ERR WATCH inside MULTI is not allowed")
     if not pipelines.knows_transactions(request.rules.machine):
         raise RefusedError("ERR this state machine has no keys to watch")
     keys = values(request.arguments, request.rules.value_bytes_max)
-    watched = request.session.watched or ()
+    watched = request.caller.watched or ()
     if len(watched) + len({key for key in keys if key not in watched}) > WATCHED_KEYS_MAX:
         raise RefusedError(f"REFUSED a connection watches at most {WATCHED_KEYS_MAX} keys")
     return WatchKeys(keys=keys)
@@ -168,6 +168,6 @@ def _watch(request: Request) -> Action:
 
 @COMMANDS.serves("UNWATCH", needs=LOGIN)
 def _unwatch(request: Request) -> Action:
-    if request.session.queued is not None:
+    if request.caller.queued is not None:
         return resp.OK
-    return Become(session=request.session.without_transaction(), reply=resp.OK)
+    return Become(caller=request.caller.without_transaction(), reply=resp.OK)

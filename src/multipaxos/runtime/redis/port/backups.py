@@ -61,7 +61,7 @@ class BackupSender:
         if option == "NEXT":
             self._output.send(self._next_part())
             return
-        self._port.recorder.act(self._intake.session, ("MULTIPAXOS BACKUP", *words))
+        self._port.recorder.act(self._intake.caller, ("MULTIPAXOS BACKUP", *words))
         if option not in (None, "STALE"):
             self._output.send(resp.error(SYNTAX))
         elif len(self._port.backups) >= BACKUPS_MAX:
@@ -104,7 +104,7 @@ class BackupSender:
         self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
         if part == b"":
             self.drop()
-        return self._intake.session.encoding.null if part is None else resp.bulk(part)
+        return self._intake.caller.encoding.null if part is None else resp.bulk(part)
 
 
 def _parts_after(

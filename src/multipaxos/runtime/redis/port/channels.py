@@ -151,9 +151,9 @@ class Channels:
 
     def log_drop(self, subscribers: Iterable["Subscriber"], why: str) -> None:
         """Log that *subscribers* are disconnected, and *why*."""
-        sessions = [one.intake.session for one in subscribers if one.is_listening]
-        if sessions:
-            count, user, address = len(sessions), sessions[0].login.user, sessions[0].peer
+        callers = [one.intake.caller for one in subscribers if one.is_listening]
+        if callers:
+            count, user, address = len(callers), callers[0].login.user, callers[0].peer
             who = f"{count} subscribers, the first" if count > 1 else "a subscriber"
             text = f"disconnects {who} of user {user} at {address}: {why}"
             fields = {"count": count, "user": user, "address": address}
@@ -196,7 +196,7 @@ class Channels:
     def _announce(self, before: Address | None, now: Address | None) -> Steps[None]:
         for channel in OF_SENTINEL:
             for subscriber, patterns in (yield from self._patterns_by_subscriber(channel)).items():
-                own = own_address(subscriber.intake.session)
+                own = own_address(subscriber.intake.caller)
                 text = _announcements(self._server.cluster, before or own, now or own)[channel]
                 subscriber.hear(Run(channel, [text]), patterns)
                 yield
@@ -268,12 +268,12 @@ class Subscriber:
 
     def may_read(self, channel: str) -> bool:
         """Tell whether it may get the messages on *channel*."""
-        return _may_read(self.intake.session.login.rights, channel)
+        return _may_read(self.intake.caller.login.rights, channel)
 
     def change(self, action: Subscribe, on_reply: Callable[[resp.Reply], None]) -> Steps[None]:
         """Return the job that subscribes or unsubscribes. It replies after all earlier messages."""
-        is_pattern, session = action.is_pattern, self.intake.session
-        known = self._channels.patterns_of[session.login.user]
+        is_pattern, caller = action.is_pattern, self.intake.caller
+        known = self._channels.patterns_of[caller.login.user]
         if is_pattern and not action.ends and (excess := _excess_of(known.keys() | action.names)):
             on_reply(resp.error(f"REFUSED {excess}"))
             return
@@ -284,11 +284,11 @@ class Subscriber:
             if name is not None:
                 (self._remove if action.ends else self._add)(name, is_pattern=is_pattern)
             count = resp.integer(sum(map(len, self._names)))
-            confirmations.append(push([verb, session.encoding.bulk(name), count], session.encoding))
+            confirmations.append(push([verb, caller.encoding.bulk(name), count], caller.encoding))
             if not len(confirmations) % NAMES_TOGETHER:
                 yield
         channels, patterns = map(len, self._names)
-        self.intake.become(session._replace(channels=channels, patterns=patterns))
+        self.intake.become(caller._replace(channels=channels, patterns=patterns))
         on_reply(b"".join([*self._take_backlog(), *confirmations]))
 
     def hear(self, run: Run, patterns: Sequence[str | None]) -> None:
@@ -299,7 +299,7 @@ class Subscriber:
             self._channels.log_drop([self], "too many of its patterns match")
             self.close()
             return
-        self._backlog.append(run.pushes(patterns, self.intake.session.encoding))
+        self._backlog.append(run.pushes(patterns, self.intake.caller.encoding))
         self.backlog_bytes += len(self._backlog[-1])
         if self.backlog_bytes > FREE_BYTES:
             self._on_turn()  # The budget must hear of this before the next subscriber gets as much.
@@ -331,7 +331,7 @@ class Subscriber:
 
     def _add(self, name: str, *, is_pattern: bool) -> None:
         if name not in self._names[is_pattern]:
-            user = self._names[is_pattern][name] = self.intake.session.login.user
+            user = self._names[is_pattern][name] = self.intake.caller.login.user
             self._names_bytes += SUBSCRIPTION_BYTES + len(name)
             self._channels.add(self, name, user, is_pattern=is_pattern)
 

@@ -64,7 +64,7 @@ class ClientConnection(Protocol):
     It controls the flow: when to read, when to serve the next request, and when to close. The
     :class:`Dispatcher` does the serving.
 
-    State: the *intake*, with the unserved bytes and the session; the *proposals*, with the pending
+    State: the *intake*, with the unserved bytes and the caller; the *proposals*, with the pending
     request; the *output*, with the unsent replies; the *subscriber*; whether the input has ended;
     since when the client has been silent; and while the I/O worker has the socket, the timer that
     recalls it.
@@ -117,18 +117,18 @@ class ClientConnection(Protocol):
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
         self.port.connections.add(self)
         self.port.opened += 1
-        session = self.intake.session._replace(
+        caller = self.intake.caller._replace(
             number=self.port.opened,
             peer=_address_text(self.tcp.getPeer()),
             own=_address_text(self.tcp.getHost()),
         )
-        self.intake.become(session)
+        self.intake.become(caller)
         self._silence.set(self.port.clock, IDLE_SECONDS_MAX, self._check_silence)
 
     def handshakeCompleted(self) -> None:  # noqa: N802 - Twisted's name
         """Log in as the user that has the client's certificate, if any."""
         login = self.port.service.logins.without_password(cast("Any", self.tcp).common_name())
-        self.intake.become(self.intake.session._replace(login=login, first_login=login))
+        self.intake.become(self.intake.caller._replace(login=login, first_login=login))
 
     @override
     def dataReceived(self, data: bytes) -> None:
@@ -215,7 +215,7 @@ class ClientConnection(Protocol):
     @property
     def awaits_pushes(self) -> bool:
         """Whether the client is a subscriber or a watcher, and is not on its way out."""
-        is_listening = bool(self.intake.session.subscriptions) or self._dispatcher.feed is not None
+        is_listening = bool(self.intake.caller.subscriptions) or self._dispatcher.feed is not None
         return is_listening and not self._is_closing
 
     def finish(self) -> None:
@@ -270,7 +270,7 @@ class ClientConnection(Protocol):
     def _release(self) -> None:
         """Free what it holds now: it is in reference cycles, which are rarely collected."""
         self.intake.clear()
-        self.intake.become(self.intake.session.without_transaction())
+        self.intake.become(self.intake.caller.without_transaction())
         self.output.stop()
         discard_unsent(self.tcp)
 
@@ -290,7 +290,7 @@ class ClientConnection(Protocol):
         self._is_serving, has_served, until = True, False, 0.0
         try:
             while self._is_free:
-                unserved_bytes = len(self.intake) + self.intake.session.transaction_bytes
+                unserved_bytes = len(self.intake) + self.intake.caller.transaction_bytes
                 action = self.intake.next_action()
                 if action is None or (self._input_has_ended and type(action) is Block):
                     if self._input_has_ended:
@@ -337,7 +337,7 @@ class ClientConnection(Protocol):
         """Tell the port's budget what this client holds, its pending request included."""
         if self.proposals.pending is None and self._dispatcher.waiter is None:
             self._served_bytes = 0
-        held = len(self.intake) + self.intake.session.transaction_bytes + self.output.held_bytes
+        held = len(self.intake) + self.intake.caller.transaction_bytes + self.output.held_bytes
         held += self._served_bytes + self.subscriber.held_bytes
         if self._dispatcher.waiter is not None:
             held += KEY_BYTES * len(self._dispatcher.waiter.wait.keys)
@@ -367,7 +367,7 @@ class ClientConnection(Protocol):
 
     def _check_silence(self) -> None:
         is_idle = self.proposals.pending is None and self._recall is None
-        if is_idle and (self.intake.session.subscriptions or self._dispatcher.waiter is not None):
+        if is_idle and (self.intake.caller.subscriptions or self._dispatcher.waiter is not None):
             self._begin_silence()  # A subscriber or a waiter has no reason to send anything.
         allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
         left_seconds = self._silent_since + allowed_seconds - self.port.clock.seconds()
@@ -398,8 +398,8 @@ class ClientConnection(Protocol):
             isinstance(action, Propose)
             and action.encoding is not None
             and not len(self.intake)
-            and not self.intake.session.watched
-            and not self.intake.session.subscriptions
+            and not self.intake.caller.watched
+            and not self.intake.caller.subscriptions
         )
         self._simple_in_a_row = self._simple_in_a_row + 1 if is_simple else 0
 

@@ -73,16 +73,16 @@ class PortContext:
         """The IoWorker, if there is one. Like the connections, it imports this module."""
         self.requests = self.opened = self.turned_away = 0
 
-    def sessions(self) -> Iterable[ConnectionState]:
-        """Return the session of each connection."""
-        return (connection.intake.session for connection in self.connections)
+    def callers(self) -> Iterable[ConnectionState]:
+        """Return the caller of each connection."""
+        return (connection.intake.caller for connection in self.connections)
 
     def subscribers(self) -> int:
         """Return how many clients have a subscription."""
-        return sum(bool(session.subscriptions) for session in self.sessions())
+        return sum(bool(caller.subscriptions) for caller in self.callers())
 
     def record(
-        self, session: ConnectionState, command: Command, *, is_job: bool = False
+        self, caller: ConnectionState, command: Command, *, is_job: bool = False
     ) -> Callable[[Outcome], None]:
         """Time a request; return what shows its outcome to the metrics and the audit log."""
         began = self.clock.seconds()
@@ -92,7 +92,7 @@ class PortContext:
                 self.on_served(commands_of(command), type(outcome), self.clock.seconds() - began)
             # A job reports its own writes, even if its client has left.
             if self.recorder.is_auditing and not is_job:
-                self.recorder.ended([(session, command)], outcome)
+                self.recorder.ended([(caller, command)], outcome)
 
         return ended
 

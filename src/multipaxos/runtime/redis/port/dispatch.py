@@ -124,17 +124,17 @@ class Dispatcher:
         self._proposals.give_up()
 
     def _become(self, action: Become) -> None:
-        session, reply = action.session, action.reply
+        caller, reply = action.caller, action.reply
         if isinstance(reply, Ask):
-            reply = answer(reply, self._port, session)
-        if session.queued is not None and len(self._intake):
+            reply = answer(reply, self._port, caller)
+        if caller.queued is not None and len(self._intake):
             # Most clients send a transaction at once. Each write would wake them for nothing.
             self._output.kept += reply
         else:
-            if self._intake.session.subscriptions and not session.subscriptions:
+            if self._intake.caller.subscriptions and not caller.subscriptions:
                 self._subscriber.stop()
             self._output.send(reply)
-        self._intake.become(session)
+        self._intake.become(caller)
 
     def _subscribe(self, action: Subscribe) -> None:
         def changed(reply: resp.Reply) -> None:
@@ -150,18 +150,18 @@ class Dispatcher:
         def judged(login: Login | None) -> None:
             self.end_waiting = None
             if login is not None:
-                self.perform(replace(asked.then, session=asked.then.session._replace(login=login)))
+                self.perform(replace(asked.then, caller=asked.then.caller._replace(login=login)))
             self._proposals.on_reply(WRONG_PASSWORD if login is None else b"", None)
 
         logins = self._port.service.logins
-        attempt = Attempt(asked.user, asked.password, self._intake.session.peer, judged)
+        attempt = Attempt(asked.user, asked.password, self._intake.caller.peer, judged)
         self.end_waiting = partial(logins.withdraw, attempt)
         logins.check(attempt)
 
     def _reply_to(self, question: Question) -> None:
         service = self._port.service
         if not isinstance(question, ReadStale):
-            self._output.send(reply_at_once(question, self._port, self._intake.session))
+            self._output.send(reply_at_once(question, self._port, self._intake.caller))
         elif question.command[0] in MAY_WALK and (steps := service.stale_steps(question.command)):
             self.end_waiting = service.slices.begin(steps, self._read_ended)
         else:
@@ -169,7 +169,7 @@ class Dispatcher:
 
     def _read_ended(self, read: Chosen | None) -> None:
         self.end_waiting = None
-        reply = stale_reply(read, is_packed=self._intake.session.is_packed)
+        reply = stale_reply(read, is_packed=self._intake.caller.is_packed)
         self._proposals.on_reply(reply, None if read is None else read.result)
 
     def _greet(self, words: tuple[str, ...]) -> None:
@@ -187,7 +187,7 @@ class Dispatcher:
             self._close()
 
     def _propose(self, first: Propose) -> None:
-        if self._intake.session.watched and first.encoding is not None:
+        if self._intake.caller.watched and first.encoding is not None:
             # The next request depends on this result, so do not read ahead.
             propose_beside_watch(self._proposals, first)
         elif len(self._intake):
@@ -198,19 +198,19 @@ class Dispatcher:
             self._proposals.submit_together([first])
 
     def _block(self, propose: Propose) -> None:
-        port, session, command = self._port, self._intake.session, propose.command
+        port, caller, command = self._port, self._intake.caller, propose.command
         wait = wait_of(command)
 
         def ended(outcome: Outcome | None) -> None:
             self.end_waiting = self.waiter = None
             note_pop(self._proposals, wait.keys, were_empty=outcome is None)
-            reply = no_array(session) if outcome is None else replies_to([propose], outcome)
+            reply = no_array(caller) if outcome is None else replies_to([propose], outcome)
             self._proposals.on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
         if port.service.contact.why_cut_off:
             ended(Refused(reason=port.service.contact.why_cut_off))
             return
-        self.waiter = Waiter(command, wait, ended, partial(port.record, session, command))
+        self.waiter = Waiter(command, wait, ended, partial(port.record, caller, command))
         self.end_waiting = partial(port.waiters.remove, self.waiter)
         port.waiters.add(self.waiter)
         port.follow_links()
@@ -223,7 +223,7 @@ class Dispatcher:
                 watch,
                 clock=self._port.clock,
                 instance=lambda: service.instance,
-                encoding=self._intake.session.encoding,
+                encoding=self._intake.caller.encoding,
                 write=self._write_push,
                 on_gap=self._end_watch,
                 soon=self._port.tell_soon,

@@ -24,11 +24,11 @@ SUBSCRIPTIONS_MAX = 100
 
 
 def job_of(
-    actions: Sequence[Evaluate | Propose], session: ConnectionState, channels: Channels
+    actions: Sequence[Evaluate | Propose], caller: ConnectionState, channels: Channels
 ) -> Job:
     """Return the job that performs *actions* atomically, unless a watched key has changed."""
-    task = Task([], list((session.watched or {}).values()), session.encoding.version)
-    task.rights = None if session.login.rights is ALL_RIGHTS else session.login.rights
+    task = Task([], list((caller.watched or {}).values()), caller.encoding.version)
+    task.rights = None if caller.login.rights is ALL_RIGHTS else caller.login.rights
     job = Job(task, size=sum(map(size_in_transaction, task.conditions)))
     for action in actions:
         if isinstance(action, Propose):
@@ -68,7 +68,7 @@ def error_of(outcome: Outcome) -> resp.Reply | None:
 def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
     """Run the pipelined *scripts* as one job, which shares a link, and reply to each."""
     intake = proposals.intake
-    job = job_of(scripts, intake.session, proposals.port.channels)
+    job = job_of(scripts, intake.caller, proposals.port.channels)
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         error = error_of(outcome)
@@ -79,7 +79,7 @@ def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
             return error * len(scripts)
         elif job.replies is None:
             # The script would have seen a watched key changed, so EXEC must fail.
-            intake.become(intake.session._replace(watched=None, transaction_bytes=0))
+            intake.become(intake.caller._replace(watched=None, transaction_bytes=0))
             intake.put_back(scripts)
         elif isinstance(scripts[0].step, Compile) and not job.replies[0].startswith(b"-"):
             # Whatever becomes of the announcement, this server has the script.

@@ -36,14 +36,14 @@ _SEEING_MORE = frozenset({*locks.COMMANDS, *pipelines.NAMES})
 
 def watch_keys(proposals: Proposals, keys: Sequence[str]) -> None:
     """Look at *keys*, and record the conditions that they are unchanged."""
-    session, look = proposals.intake.session, _look_at(proposals, keys)
+    caller, look = proposals.intake.caller, _look_at(proposals, keys)
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         if not isinstance(outcome, Chosen):
             return not_done(outcome)
         if isinstance(outcome.result, Failure):
-            return session.encoding.result(outcome.result)
-        proposals.intake.become(_noted(session, look, outcome.result))
+            return caller.encoding.result(outcome.result)
+        proposals.intake.become(_noted(caller, look, outcome.result))
         return resp.OK
 
     proposals.submit(look, reply_to)
@@ -51,8 +51,8 @@ def watch_keys(proposals: Proposals, keys: Sequence[str]) -> None:
 
 def propose_beside_watch(proposals: Proposals, propose: Propose) -> None:
     """Propose one request, and check in the same step whether a watched key that it sees is new."""
-    session, machine = proposals.intake.session, proposals.port.rules.machine
-    watched, named = session.watched or Map(), machine.keys(propose.command)
+    caller, machine = proposals.intake.caller, proposals.port.rules.machine
+    watched, named = caller.watched or Map(), machine.keys(propose.command)
     sees_all = not named or propose.command[0] in _SEEING_MORE
     keys = [key for key in (watched if sees_all else named) if key in watched]
     if not keys:
@@ -68,7 +68,7 @@ def propose_beside_watch(proposals: Proposals, propose: Propose) -> None:
             *earlier, result, later = outcome.result
             seen = later if earlier in ([], [later]) else None
             outcome = Chosen(link=outcome.link, result=result)
-        proposals.intake.become(_noted(session, look, seen))
+        proposals.intake.become(_noted(caller, look, seen))
         return replies_to([propose], outcome)
 
     proposals.submit(proposals.pack([*before, propose.command, look]), reply_to)
@@ -76,10 +76,10 @@ def propose_beside_watch(proposals: Proposals, propose: Propose) -> None:
 
 def note_pop(proposals: Proposals, keys: Sequence[str], *, were_empty: bool) -> None:
     """Record what a blocking pop has shown of those of its *keys* that are watched."""
-    session = proposals.intake.session
-    if watched := {key for key in keys if key in (session.watched or ())}:
+    caller = proposals.intake.caller
+    if watched := {key for key in keys if key in (caller.watched or ())}:
         seen = (None,) * len(watched) if were_empty else None
-        proposals.intake.become(_noted(session, _look_at(proposals, [*watched]), seen))
+        proposals.intake.become(_noted(caller, _look_at(proposals, [*watched]), seen))
 
 
 def _look_at(proposals: Proposals, keys: Sequence[str]) -> Command:
@@ -90,16 +90,16 @@ def _look_at(proposals: Proposals, keys: Sequence[str]) -> Command:
     return (name, *dict.fromkeys(keys))
 
 
-def _noted(session: ConnectionState, look: Command, seen: Result) -> ConnectionState:
-    """Return *session* updated with what a *look* has *seen*; an error spoils the watch."""
-    if session.watched is not None and isinstance(seen, tuple):
+def _noted(caller: ConnectionState, look: Command, seen: Result) -> ConnectionState:
+    """Return *caller* updated with what a *look* has *seen*; an error spoils the watch."""
+    if caller.watched is not None and isinstance(seen, tuple):
         found = zip(look[1:], seen, strict=True)
-        now, before = {key: _condition(look[0], key, one) for key, one in found}, session.watched
+        now, before = {key: _condition(look[0], key, one) for key, one in found}, caller.watched
         if all(before.get(key, condition) == condition for key, condition in now.items()):
             added = sum(size_in_transaction(one) for key, one in now.items() if key not in before)
-            size = session.transaction_bytes + added
-            return session._replace(watched=before.update(now), transaction_bytes=size)
-    return session._replace(watched=None, transaction_bytes=0)
+            size = caller.transaction_bytes + added
+            return caller._replace(watched=before.update(now), transaction_bytes=size)
+    return caller._replace(watched=None, transaction_bytes=0)
 
 
 def _condition(name: str, key: str, result: Result) -> Command:
@@ -113,9 +113,9 @@ def _condition(name: str, key: str, result: Result) -> Command:
 
 def execute(proposals: Proposals) -> None:
     """Propose the queued commands as one, if there are any, and reply to EXEC."""
-    session, port = proposals.intake.session, proposals.port
-    actions = in_order(session.queued)
-    proposals.intake.become(session.without_transaction())
+    caller, port = proposals.intake.caller, proposals.port
+    actions = in_order(caller.queued)
+    proposals.intake.become(caller.without_transaction())
     port.requests += len(actions)
     # Time stands still in a transaction, and that time is now.
     dated, now = port.rules.machine.dated, wall_milliseconds()
@@ -124,68 +124,68 @@ def execute(proposals: Proposals) -> None:
     def reply_with(result: Result) -> resp.Reply | resp.Pieces:
         if isinstance(result, tuple):
             results = iter(result)
-            return _executed(proposals, session, lambda one: _pieces_of(one, next(results)))
-        return no_array(session) if result is None else session.encoding.result(result)
+            return _executed(proposals, caller, lambda one: _pieces_of(one, next(results)))
+        return no_array(caller) if result is None else caller.encoding.result(result)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
 
-    if session.watched is not None and any(isinstance(action, Evaluate) for action in actions):
-        _execute_scripts(proposals, actions, session)
+    if caller.watched is not None and any(isinstance(action, Evaluate) for action in actions):
+        _execute_scripts(proposals, actions, caller)
         return
-    if session.watched is None or not (session.watched or commands):
-        proposals.on_reply(reply_with(None if session.watched is None else ()), None)
+    if caller.watched is None or not (caller.watched or commands):
+        proposals.on_reply(reply_with(None if caller.watched is None else ()), None)
         return
     machine = port.service.replica.machine
     # At the quota, a pipeline may be applied in part, but a transaction never is.
     may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
-    if session.watched or may_exceed:
-        command = pipelines.pack_conditional(session.watched.values(), commands)
+    if caller.watched or may_exceed:
+        command = pipelines.pack_conditional(caller.watched.values(), commands)
     else:
         command = proposals.pack(commands)
     proposals.submit(command, reply_to)
 
 
 def _execute_scripts(
-    proposals: Proposals, actions: Sequence[Action], session: ConnectionState
+    proposals: Proposals, actions: Sequence[Action], caller: ConnectionState
 ) -> None:
     """Have a transaction that holds scripts run as one task, with its other commands."""
     steps = [each for each in actions if isinstance(each, Propose | Evaluate)]
-    job = job_of(steps, session, proposals.port.channels)
+    job = job_of(steps, caller, proposals.port.channels)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         error = error_of(outcome)
         if error is not None or job.replies is None:
-            return error or no_array(session)
+            return error or no_array(caller)
         replies = iter(job.replies)
-        return _executed(proposals, session, lambda _: [next(replies)])
+        return _executed(proposals, caller, lambda _: [next(replies)])
 
     proposals.run(job, reply_to)
 
 
-def no_array(session: ConnectionState) -> resp.Reply:
+def no_array(caller: ConnectionState) -> resp.Reply:
     """Return the reply of a transaction that was aborted, or of a wait that has timed out."""
-    return resp.NO_ARRAY if session.encoding.version < resp.NEWER_VERSION else resp.NOTHING
+    return resp.NO_ARRAY if caller.encoding.version < resp.NEWER_VERSION else resp.NOTHING
 
 
-def _executed(proposals: Proposals, session: ConnectionState, next_reply: NextReply) -> resp.Pieces:
-    """Let the transaction of *session* take effect on the connection, and return its replies."""
-    if session.at_exec is not None:
-        proposals.intake.become(session.at_exec.without_transaction())
-    return _replies(proposals.port, session, next_reply)
+def _executed(proposals: Proposals, caller: ConnectionState, next_reply: NextReply) -> resp.Pieces:
+    """Let the transaction of *caller* take effect on the connection, and return its replies."""
+    if caller.at_exec is not None:
+        proposals.intake.become(caller.at_exec.without_transaction())
+    return _replies(proposals.port, caller, next_reply)
 
 
-def _replies(port: PortContext, session: ConnectionState, next_reply: NextReply) -> resp.Pieces:
-    actions = in_order(session.queued)
+def _replies(port: PortContext, caller: ConnectionState, next_reply: NextReply) -> resp.Pieces:
+    actions = in_order(caller.queued)
     yield resp.array_header(len(actions))
     for action in actions:
         if isinstance(action, Propose | Evaluate):
             yield from next_reply(action)
         elif isinstance(action, Become):
-            session = action.session
-            yield cast("resp.Reply", reply_at_once(action.reply, port, session))
+            caller = action.caller
+            yield cast("resp.Reply", reply_at_once(action.reply, port, caller))
         else:
-            reply = reply_at_once(cast("Question", action), port, session)
+            reply = reply_at_once(cast("Question", action), port, caller)
             yield from [reply] if isinstance(reply, bytes) else reply
             if not isinstance(action, bytes):
                 yield b""  # It may have taken a while.

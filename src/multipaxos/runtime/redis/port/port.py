@@ -65,7 +65,7 @@ class ClientPort(PortContext, Factory):
             self.io_worker.close()
 
     def _end_revoked(self) -> None:
-        revoked = {each for each in self.connections if each.intake.session.is_revoked}
+        revoked = {each for each in self.connections if each.intake.caller.is_revoked}
 
         def abort_the_rest() -> None:
             for connection in revoked & self.connections:

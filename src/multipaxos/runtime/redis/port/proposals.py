@@ -84,9 +84,9 @@ class Proposals:
 
     def run(self, job: Job, reply_to: ReplyTo) -> None:
         """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
-        session, recorder = self.intake.session, self.port.recorder
+        caller, recorder = self.intake.caller, self.port.recorder
         job.task.is_audited = recorder.is_auditing
-        job.on_writes = partial(recorder.script_wrote, session)
+        job.on_writes = partial(recorder.script_wrote, caller)
         self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
 
     def fail(self, reason: str) -> None:
@@ -126,10 +126,10 @@ class Proposals:
             request_id = RequestID(self._client, self._sequence)
         port, record = self.port, None
         if port.on_served is not None or port.recorder.is_auditing:
-            record = port.record(self.intake.session, command, is_job=job is not None)
+            record = port.record(self.intake.caller, command, is_job=job is not None)
         self.pending = Asked(request_id, command, proposes, reply_to, job, record)
         if command[0] in MAY_ACT and not ACTS.isdisjoint(command):
-            port.recorder.acts_in(self.intake.session, pipelines.commands_of(command))
+            port.recorder.acts_in(self.intake.caller, pipelines.commands_of(command))
         if not is_named and port.service.contact.why_cut_off:
             self._answer(Refused(reason=port.service.contact.why_cut_off))
         elif job is not None:
@@ -156,7 +156,7 @@ class Proposals:
             return asked.reply_to(outcome)
         if isinstance(outcome, Chosen) or asked.proposes[0].request_id is None:
             return replies_to(asked.proposes, outcome)
-        return not_done(outcome, with_code=self.intake.session.wants_codes)
+        return not_done(outcome, with_code=self.intake.caller.wants_codes)
 
     def _reply_with_receivers(self, asked: Asked, outcome: Chosen) -> resp.Pieces:
         """Reply with this server's subscribers as the result of each PUBLISH."""

@@ -48,39 +48,39 @@ class Recorder:
         except OSError as error:
             raise ConfigError(f"audit_file: cannot write {path}: {error.strerror}") from error
 
-    def act(self, session: ConnectionState, words: Iterable[str]) -> None:
-        """Log that the client of *session* asks for the administrative act in *words*."""
-        user, act = session.login.user, " ".join(words)[:ACT_CHARACTERS]
-        text = f"{user} at {session.peer} asks for {act}"
-        self._log.note("admin", text, user=user, address=session.peer, command=act)
+    def act(self, caller: ConnectionState, words: Iterable[str]) -> None:
+        """Log that *caller* asks for the administrative act in *words*."""
+        user, act = caller.login.user, " ".join(words)[:ACT_CHARACTERS]
+        text = f"{user} at {caller.peer} asks for {act}"
+        self._log.note("admin", text, user=user, address=caller.peer, command=act)
 
-    def acts_in(self, session: ConnectionState, commands: Sequence[Command]) -> None:
+    def acts_in(self, caller: ConnectionState, commands: Sequence[Command]) -> None:
         """Log those *commands* that are administrative acts."""
         if not ACTS.isdisjoint(map(itemgetter(0), commands)):
             # A user's machine may have a command of the same name, with values as its arguments.
             acts = (one if one[0] == MULTIPAXOS else one[:1] for one in commands if one[0] in ACTS)
             for words in dict.fromkeys(acts):
-                self.act(session, words)
+                self.act(caller, words)
 
     def ended(self, requests: Iterable[tuple[ConnectionState, Command]], outcome: Outcome) -> None:
         """Audit the writes in *requests*, which have one *outcome*."""
         machine, writes = self._machine, list[tuple[ConnectionState, Command]]()
-        for session, request in requests:
+        for caller, request in requests:
             is_void = isinstance(outcome, Chosen) and _is_void(request, outcome)
             for command in () if is_void else commands_of(request):
                 if command[0] == MULTIPAXOS:
-                    writes.append((session, (" ".join(command[:3]),)))
+                    writes.append((caller, (" ".join(command[:3]),)))
                 elif command[0] in machine.forms and not machine.is_read(command):
-                    writes.append((session, (command[0], *touched_by(machine, command))))
+                    writes.append((caller, (command[0], *touched_by(machine, command))))
         self._audit(writes, outcome)
 
     def script_wrote(
-        self, session: ConnectionState, writes: Sequence[Command], outcome: Outcome
+        self, caller: ConnectionState, writes: Sequence[Command], outcome: Outcome
     ) -> None:
         """Record the *writes* of a script, each a command's name followed by its keys."""
-        self.acts_in(session, writes)
+        self.acts_in(caller, writes)
         if self.is_auditing:
-            self._audit([(session, write) for write in writes], outcome)
+            self._audit([(caller, write) for write in writes], outcome)
 
     def _audit(self, writes: Sequence[tuple[ConnectionState, Command]], outcome: Outcome) -> None:
         if not writes or isinstance(outcome, Refused):
@@ -90,13 +90,13 @@ class Recorder:
             {
                 "time": time,
                 "server": self._uid,
-                "user": session.login.user,
-                "address": session.peer,
+                "user": caller.login.user,
+                "address": caller.peer,
                 "command": name,
                 "keys": [readable(bytes_of(key)) for key in keys],
                 "link": outcome.link if isinstance(outcome, Chosen) else None,
             }
-            for session, (name, *keys) in writes
+            for caller, (name, *keys) in writes
         ]
         try:
             self._append("".join(f"{json.dumps(one)}\n" for one in lines))

@@ -51,17 +51,17 @@ Info: TypeAlias = Mapping[str, Mapping[str, object]]
 
 
 def reply_at_once(
-    question: Question, port: PortContext, session: ConnectionState
+    question: Question, port: PortContext, caller: ConnectionState
 ) -> resp.Reply | resp.Pieces:
-    """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
+    """Return the reply to *question*, asked at *port*, in the encoding of *caller*."""
     if isinstance(question, bytes):
         return question
     if isinstance(question, ReadStale):
-        return _stale_pieces(question.command, port.service, is_packed=session.is_packed)
+        return _stale_pieces(question.command, port.service, is_packed=caller.is_packed)
     if question.name in ACTS:
-        port.recorder.act(session, (*question.name.split("|"), *question.words))
+        port.recorder.act(caller, (*question.name.split("|"), *question.words))
     try:
-        return answer(question, port, session)
+        return answer(question, port, caller)
     except RefusedError as error:
         return resp.error(str(error))
     except CannotGoOnError as error:
@@ -71,13 +71,13 @@ def reply_at_once(
 
 
 def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
-    asked: Ask, port: PortContext, session: ConnectionState
+    asked: Ask, port: PortContext, caller: ConnectionState
 ) -> resp.Reply:
     """Return the reply to the question that was *asked* about the server."""
     service, words = port.service, [word.lower() for word in asked.words]
     match asked.name:
         case "MULTIPAXOS|STATUS":
-            return resp.bulk(_status_for(session.login.rights, service.status()))
+            return resp.bulk(_status_for(caller.login.rights, service.status()))
         case "MULTIPAXOS|MEMBERS":
             return resp.bulk(service.members(asks_around=bool(words)))
         case "MULTIPAXOS|RECOVER":
@@ -88,16 +88,16 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
         case "MULTIPAXOS|HISTORY":
             return resp.bulk(service.history(integer(words[0], "count", HISTORY_COUNT_MAX)))
         case "INFO":
-            return session.encoding.verbatim(info_text(info_of(port), words))
+            return caller.encoding.verbatim(info_text(info_of(port), words))
         case "HELLO":
-            return welcome(session, service.role())
+            return welcome(caller, service.role())
         case "ROLE":
             return role_reply(service.role())
         case "CLIENT|LIST":
             lines = map(client_line, _clients(port, words))
-            return session.encoding.verbatim("".join(f"{line}\n" for line in lines))
+            return caller.encoding.verbatim("".join(f"{line}\n" for line in lines))
         case "PUBSUB|CHANNELS" | "PUBSUB|NUMSUB" | "PUBSUB|NUMPAT":
-            return port.channels.describe(asked, session.login.rights)
+            return port.channels.describe(asked, caller.login.rights)
         case "SCRIPT|EXISTS":
             known = map(port.scripts.cache.get, words)
             return resp.array([resp.integer(source is not None) for source in known])
@@ -107,7 +107,7 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
             port.scripts.cache.clear()
             return resp.OK
         case _:
-            return sentinel_reply(asked, service, session)
+            return sentinel_reply(asked, service, caller)
 
 
 def _status_for(rights: Rights, whole: str) -> str:
@@ -118,13 +118,13 @@ def _status_for(rights: Rights, whole: str) -> str:
 
 
 def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:
-    """Return the sessions that CLIENT LIST with these *words* shows."""
-    sessions = sorted(port.sessions(), key=attrgetter("number"))
+    """Return the callers that CLIENT LIST with these *words* shows."""
+    callers = sorted(port.callers(), key=attrgetter("number"))
     match words:
         case []:
-            return sessions
+            return callers
         case ["type", "normal" | "pubsub" as kind]:
-            return [each for each in sessions if bool(each.subscriptions) == (kind == "pubsub")]
+            return [each for each in callers if bool(each.subscriptions) == (kind == "pubsub")]
         case ["type", "master" | "replica" | "slave"]:
             return []
         case ["type", kind]:
@@ -133,7 +133,7 @@ def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:
             numbers = {*map(syntax.integer, words[1:])}
             if None in numbers:
                 raise RefusedError("ERR Invalid client ID")
-            return [each for each in sessions if each.number in numbers]
+            return [each for each in callers if each.number in numbers]
         case _:
             raise RefusedError("ERR syntax error")
 
@@ -224,14 +224,14 @@ def info_text(info: Info, sections: Collection[str]) -> str:
     return "\r\n".join(parts)
 
 
-def welcome(session: ConnectionState, role: Role) -> resp.Reply:
+def welcome(caller: ConnectionState, role: Role) -> resp.Reply:
     """Return the reply to HELLO: this is Redis, as far as clients need to know."""
-    return session.encoding.mapping(
+    return caller.encoding.mapping(
         {
             "server": resp.bulk("redis"),
             "version": resp.bulk(REDIS_VERSION),
-            "proto": resp.integer(session.encoding.version),
-            "id": resp.integer(session.number),
+            "proto": resp.integer(caller.encoding.version),
+            "id": resp.integer(caller.number),
             "mode": resp.bulk("standalone"),
             "role": resp.bulk("master" if role.is_master else "replica"),
             "modules": resp.array([]),

@@ -13,11 +13,11 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
 
 
-def sentinel_reply(asked: Ask, server: Node, session: ConnectionState) -> resp.Reply:
+def sentinel_reply(asked: Ask, server: Node, caller: ConnectionState) -> resp.Reply:
     """Return the reply to a SENTINEL subcommand."""
-    own = own_address(session)
+    own = own_address(caller)
     master = followed_by(server) or own
-    encoding, question = session.encoding, asked.name.removeprefix("SENTINEL|")
+    encoding, question = caller.encoding, asked.name.removeprefix("SENTINEL|")
     if asked.words not in ((), (server.cluster,)):
         is_address = question == "GET-MASTER-ADDR-BY-NAME"
         return encoding.null if is_address else resp.error("ERR No such master with that name")
@@ -74,7 +74,7 @@ def _state(
     return encoding.mapping({name: resp.bulk(str(value)) for name, value in told.items()})
 
 
-def own_address(session: ConnectionState) -> Address:
-    """Return the address that the client of *session* connected to."""
-    host, _, port = session.own.rpartition(":")
+def own_address(caller: ConnectionState) -> Address:
+    """Return the address that *caller* connected to."""
+    host, _, port = caller.own.rpartition(":")
     return Address(host=host.strip("[]"), port=int(port))

@@ -30,7 +30,7 @@ OWN_USAGES: Mapping[str, str] = {
 """The shell's own commands. They hide commands of the state machine with the same names."""
 
 
-class ShellSession:
+class Interpreter:
     """
     Executes lines on the *value* of the servers in *targets*.
 
