@@ -160,7 +160,7 @@ def test_an_earlier_request_of_the_same_client_is_skipped() -> None:
 
     assert snapshot == before
     assert outcomes == (
-        (request(1), Unknown(reason="a later request of this client, 2, is in the chain")),
+        (request(1), Unknown(reason="a later request of this client, 2, was applied")),
     )
 
 

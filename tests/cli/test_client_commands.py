@@ -78,7 +78,7 @@ def test_any_command_is_executed(dictionary: LoopbackCluster) -> None:
     check(
         dictionary,
         ["execute", "CAS", "n", "x", "y"],
-        "not done: its condition did not hold, as of link 4\n",
+        "not done: its condition did not hold\n",
         3,
     )
     check(dictionary, ["execute", "SET", "n", "many"], "OK\n")
@@ -423,7 +423,7 @@ def test_missed_changes_are_reported(register: LoopbackCluster) -> None:
 
     result = watch(register, "--count", "1", does=does)
 
-    assert "changes were missed: no server still has all of them up to link " in result.stderr
+    assert "changes were missed: no server still has all of them; " in result.stderr
     assert result.stdout.startswith("link ")
 
 

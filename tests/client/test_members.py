@@ -125,7 +125,7 @@ def test_another_chain_is_refused_unless_it_was_announced() -> None:
 
     scene.cluster.chain, scene.cluster.succeeds = "third", ""
     scene.clock.time += LEARN_SECONDS
-    with pytest.raises(OtherServerError, match="has chain third, but this client has used chain"):
+    with pytest.raises(OtherServerError, match=r"another cluster \(third\) than this client"):
         scene.set("z")
 
 

@@ -341,7 +341,7 @@ def test_a_watch_ends_after_the_servers_were_wiped(
     scene.clock.plan(age_seconds + founding_seconds, lambda: vars(scene.cluster).update(chain="2"))
     scene.clock.plan(age_seconds + founding_seconds, partial(scene.set, "new"))
 
-    with pytest.raises(OtherServerError, match="c:3 has chain 2, but this client has used chain"):
+    with pytest.raises(OtherServerError, match=r"c:3 has the data of another cluster \(2\)"):
         finish(scene.watching.next_change(scene.clock.time + 60))
 
 

@@ -75,7 +75,7 @@ def test_json_has_packed_values_only_for_a_client_that_asks(count: int, *, is_pa
             NOT_PROPOSED,
             "NOT_PROPOSED",
             (
-                "UNKNOWN{} it waited so long that the chain may have forgotten it; this time it "
+                "UNKNOWN{} it waited so long that servers may have forgotten it; this time it "
                 "was not proposed"
             ),
         ),

@@ -23,7 +23,7 @@ from multipaxos.runtime.codec import encode_link
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 
 TINY = 2000
-TOO_LARGE = Refused(reason=f"the request is too large: a link holds at most {TINY} bytes")
+TOO_LARGE = Refused(reason=f"the request is too large: the limit is {TINY} bytes")
 
 
 @pytest.fixture(autouse=True)

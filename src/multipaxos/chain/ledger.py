@@ -104,7 +104,7 @@ def outcome_so_far(
         return None
     if session.sequence == sequence:
         return Chosen(link=session.link, result=session.result)
-    reason = f"a later request of this client, {session.sequence}, is in the chain"
+    reason = f"a later request of this client, {session.sequence}, was applied"
     return Unknown(reason=reason, code=Code.SUPERSEDED)
 
 

@@ -108,7 +108,7 @@ class Unknown:
 Outcome: TypeAlias = Chosen | Refused | Unknown
 
 FORGOTTEN = Unknown(
-    reason="it waited so long that the chain may have forgotten it", code=Code.FORGOTTEN
+    reason="it waited so long that servers may have forgotten it", code=Code.FORGOTTEN
 )
 NOT_PROPOSED = Unknown(
     reason=f"{FORGOTTEN.reason}; this time it was not proposed", code=Code.NOT_PROPOSED

@@ -99,7 +99,7 @@ class RequestQueue(ChainPosition):
         elif self.settle(update, self.snapshot):
             return
         elif not self.fits_link(update):
-            reason = f"the request is too large: a link holds at most {self.link_bytes_max} bytes"
+            reason = f"the request is too large: the limit is {self.link_bytes_max} bytes"
             self.answer(request_id, Refused(reason=reason))
         elif request_id not in self.queue and len(self.queue) >= self.queue_max:
             self.answer(request_id, busy(f"{len(self.queue)} updates wait already"))

@@ -21,7 +21,7 @@ SECTIONS = {
         "lock": (CLI, "Run a command while holding a lock."),
         "locks": (CLI, "Show who holds which lock, and who waits."),
         "shell": (CLI, "Type commands at a prompt, or pipe them in."),
-        "history": (CLI, "Show the newest decided links."),
+        "history": (CLI, "Show the newest entries of the shared log."),
         "client": (CLI, "Propose a value, and wait until it is chosen."),
         "cluster": (INSTRUMENTS, "Run a whole cluster on this machine."),
     },

@@ -29,7 +29,7 @@ LINKS_MAX = 100_000
 @client_options
 def history(targets: Targets, uid: str | None, count: int) -> None:
     """
-    Show the newest decided links that SERVER keeps, or the first server that answers.
+    Show the newest entries of the log that SERVER keeps, or the first server that answers.
 
     A server that missed links and caught up from a snapshot does not have them one by one. A
     master's lease and its consecutive renewals share a line.

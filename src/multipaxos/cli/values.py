@@ -63,7 +63,7 @@ def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
 
     With --stale, one server answers from its own state, without asking the others. That works
     without a majority, but the value may be out of date. Standard error says which server answered,
-    and as of which link.
+    and how far it has got.
 
     Exit code 0: the value was read, or there is none, which a message on standard error says. Exit
     code 1: no server answered in time.
@@ -176,4 +176,4 @@ def execute(targets: Targets, command: str, arguments: tuple[str, ...]) -> None:
             result=result_to_plain(chosen.result),
         )
     if chosen.result is False:
-        refuse_as_not_done(targets, f"its condition did not hold, as of link {chosen.link}")
+        refuse_as_not_done(targets, "its condition did not hold")

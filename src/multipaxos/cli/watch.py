@@ -31,7 +31,7 @@ def watch(targets: Targets, key: str | None, prefix: str | None, count_max: int 
     """
     Print each new value of KEY, or all new values.
 
-    Each change from now on has one line, in the order of the chain; so has a deleted key. If a
+    Each change from now on has one line, in the order of the writes; so has a deleted key. If a
     server fails, the watch continues at another one, and waits if there is none; --timeout limits
     only the start. If no server has all the missed changes any more, a message on standard error
     says so, and the watch continues from the current state.
@@ -72,11 +72,7 @@ def _print(change: Change, targets: Targets) -> None:
         goes_on = (
             "the current value follows" if _has_value(change) else ("read again what you rely on")
         )
-        click.echo(
-            "changes were missed: no server still has all of them up to link "
-            f"{change.link}; {goes_on}",
-            err=True,
-        )
+        click.echo(f"changes were missed: no server still has all of them; {goes_on}", err=True)
         if not _has_value(change):
             return
     tell(targets, _line_of(change), done=f"Link {change.link} has a change", **asdict(change))

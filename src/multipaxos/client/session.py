@@ -302,8 +302,8 @@ class ClientSession:
             member_list.chain, succeeds=member_list.succeeds, link=member_list.link
         ):
             raise OtherServerError(
-                f"{shown(server)} has chain {member_list.chain}, but this client has used chain "
-                f"{known}: open a new connection to use the other chain"
+                f"{shown(server)} has the data of another cluster ({member_list.chain}) than this "
+                f"client has used ({known}): open a new connection to use that one"
             )
         if known not in ("", member_list.chain):
             self.progress.change_chain(member_list.link + 1, server)
