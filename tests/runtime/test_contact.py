@@ -42,7 +42,9 @@ class Watched:
 
     def hear(self, uid: str, message: Any = None, **envelope: Any) -> None:
         """Let *uid* send *message*, by default an answer."""
-        own = self.replica.envelope_to(uid, message or replace(ANSWER, birth=uid.lower()))
+        self.now += 1e-6
+        answer = replace(ANSWER, birth=uid.lower(), asked_at=self.now)
+        own = self.replica.envelope_to(uid, message or answer)
         self.contact.hear(replace(own, sender=uid, receiver="A", **envelope))
 
     def look(self, times: int = PATIENCE_LOOKS, answering: str = "", **how: Any) -> list[Any]:
@@ -83,20 +85,16 @@ def test_only_answers_from_the_same_chain_count(how: dict[str, Any]) -> None:
     assert Watched().look(answering="BC", **how)[-1] == NO_MAJORITY
 
 
-def test_a_replayed_answer_does_not_count() -> None:
-    """It would keep waiters at a server that is cut off. A reboot turns a peer's clock back."""
+def test_an_answer_is_as_old_as_its_question() -> None:
+    """A replayed one would keep waiters at a server that is cut off, even if it was never seen."""
     watched = Watched()
-    answers: list[dict[str, Any]] = [
-        {"message": replace(ANSWER, clock=clock), "save_count": ("b", run, 1)}
-        for clock, run in ((50.0, "run 1"), (51.0, "run 1"), (2.0, "run 2"))
-    ]
-    first, second, rebooted = answers
-    watched.hear("B", **first)
-    watched.hear("B", **second)
+    watched.look(2 * PATIENCE_LOOKS)
 
-    assert watched.look(answering="B", **first)[-1] == NO_MAJORITY
-    assert watched.look(answering="B", **second)[-1] == NO_MAJORITY
-    assert watched.look(1, answering="B", **rebooted) == [None]
+    for age in (60, 9, 8, 8, PATIENCE_LOOKS):
+        watched.hear("B", replace(ANSWER, asked_at=20.0 - age))
+        assert watched.contact.why_cut_off == NO_MAJORITY
+    slow = replace(ANSWER, asked_at=17.0)
+    assert watched.look(3, "B", message=slow) == [None, NO_MAJORITY, NO_MAJORITY]
 
 
 def test_a_peer_that_has_lost_its_vote_does_not_count() -> None:

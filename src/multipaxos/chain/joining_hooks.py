@@ -45,7 +45,7 @@ class JoiningHooks(RequestQueue):
 
     def ask_where(self, uid: PeerID) -> None:
         """Ask *uid* where it is."""
-        self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE))
+        self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE, asked_at=self.now))
 
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
         """Handle the question of a server that may know no chain."""

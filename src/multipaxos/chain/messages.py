@@ -106,17 +106,18 @@ class WhereAreYou:
     Any server to all others: tell me your link.
 
     The sender has no memory or no chain, or has lately heard from too few peers. *birth* names its
-    present life, *release* its protocol.
+    present life, *release* its protocol. It is *asked_at* this time of the sender's clock.
     """
 
     birth: str
     release: int = 0
+    asked_at: float | None = field(default=None, compare=False, metadata={"derived": True})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IAmAt:
     """
-    The reply to a :class:`WhereAreYou` whose birth was *asked_in*.
+    The reply to a :class:`WhereAreYou` whose birth was *asked_in*, and whose time *asked_at*.
 
     The other fields describe the sender:
 
@@ -142,6 +143,7 @@ class IAmAt:
     clock: float | None = None
     voters: tuple[PeerID, ...] = ()
     stamps: tuple[tuple[str, str, int], ...] = ()
+    asked_at: float | None = field(default=None, compare=False, metadata={"derived": True})
 
 
 SHARED: tuple[type, ...] = (

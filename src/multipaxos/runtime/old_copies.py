@@ -119,7 +119,7 @@ class OldCopyAlarm:
     def question(self, uid: PeerID, now: float) -> Envelope:
         """Return the question for *uid*, and note that it is asked *now*."""
         self._asked_at[uid] = now
-        question = WhereAreYou(birth=self._replica.birth, release=RELEASE)
+        question = WhereAreYou(birth=self._replica.birth, release=RELEASE, asked_at=now)
         return self._replica.envelope_to(uid, question)
 
     def _exposes(self, count: SaveCount) -> bool:

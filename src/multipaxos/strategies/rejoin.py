@@ -153,6 +153,7 @@ class Rejoining(BaseReplicatedValue):
             envelope.sender,
             IAmAt(
                 asked_in=message.birth,
+                asked_at=message.asked_at,
                 birth=self.birth,
                 newborn=self.founding is None,
                 # A server that may have forgotten votes counts as having cast them.

@@ -127,6 +127,7 @@ class TakesHearingForHealth:
             if member := charter and charter.member(envelope.sender):
                 answer = IAmAt(
                     asked_in=node.replica.birth,
+                    asked_at=node.server.clock.peek(),
                     birth=member.birth,
                     newborn=False,
                     may_have_voted_on=0,

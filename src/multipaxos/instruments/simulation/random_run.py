@@ -403,7 +403,7 @@ class RandomRun:
         if not self.plan.demands_progress:
             return
         if self.redis is not None:
-            self.redis.finish(self.nemesis.gone, has_replays=self.replays is not None)
+            self.redis.finish(self.nemesis.gone)
         self._wait_until(self._all_answered, self._tell_unanswered)
         newest = max(cluster.invariants.chosen, default=-1)
         self._wait_until(lambda: not self._behind(newest), lambda: self._tell_behind(newest))

@@ -5,13 +5,13 @@ Otherwise it is *cut off*. Whatever reports health or acts on it asks :class:`Co
 
 Hearing a peer proves nothing, because a route may be cut in one direction only. Nor does silence,
 because an idle cluster is silent too. So a server keeps asking its peers where they are, which
-every release understands, and counts only their answers.
+every release understands, and counts only their answers. An answer is as old as its question, so
+a replayed one proves nothing new.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from math import inf
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope, IAmAt
@@ -20,7 +20,7 @@ from multipaxos.runtime.node.operator_log import OperatorLog
 
 QUIET_LOOKS = 2
 """
-A peer is asked again at this look after its answer, and at each further one.
+A peer is asked again at this look after the question that it answered, and at each further one.
 
 Looks are *retransmit_seconds* apart. We count them rather than seconds, because a paused server
 asks nobody.
@@ -38,8 +38,9 @@ REASONS = frozenset({NO_MAJORITY, STALLED, OUTSIDER})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer:
-    """A peer's answer: when it came, the peer's life and chain, and its link in progress."""
+    """A peer's answer: when it was asked for and came; the peer's life, chain and link."""
 
+    asked_at: float
     at: float
     birth: str
     chain_id: str
@@ -54,7 +55,7 @@ class Contact:
     asks only those servers to renew that it has just heard from.
 
     State: *why_cut_off*, one of the REASONS or None, and when it was last None; each peer's newest
-    answer, and the latest clock reading in each of its runs; the peers that were logged as *gone*;
+    answer; the times of the start and of the last looks; the peers that were logged as *gone*;
     whether a majority has answered since the start; and the number of looks since each answer,
     since the last renewal, since the last link that named a master, and since it fell behind.
     """
@@ -72,7 +73,8 @@ class Contact:
         self._replica, self._seconds, self._ask, self._log = replica, seconds, ask, log
         self._in_touch_at = seconds()
         self._answers: dict[PeerID, Answer] = {}
-        self._clocks: dict[tuple[str, str], float] = {}
+        self._started_at = seconds()
+        self._looked_at: deque[float] = deque(maxlen=PATIENCE_LOOKS)
         self._gone: set[PeerID] = set()
         self._has_had_majority = False
         self._silent_looks: Counter[PeerID] = Counter()
@@ -83,15 +85,19 @@ class Contact:
     # -- events ------------------------------------------------------------------------------------
 
     def hear(self, envelope: Envelope) -> None:
-        """Take note of an incoming *envelope*, if it is a new answer."""
-        if isinstance(envelope.message, IAmAt) and self._is_new(envelope, envelope.message.clock):
+        """Take note of an incoming *envelope*, if it answers a newer question than the last."""
+        message, last = envelope.message, self._answers.get(envelope.sender)
+        if not isinstance(message, IAmAt) or (asked_at := message.asked_at) is None:
+            return
+        if asked_at > last.asked_at if last else asked_at >= self._started_at:
             self._answers[envelope.sender] = Answer(
+                asked_at=asked_at,
                 at=self._seconds(),
-                birth=envelope.message.birth,
+                birth=message.birth,
                 chain_id=envelope.chain_id,
                 instance=envelope.instance,
             )
-            self._silent_looks[envelope.sender] = 0
+            self._silent_looks[envelope.sender] = sum(at > asked_at for at in self._looked_at)
             self._judge()
 
     def charter_changed(self) -> None:
@@ -103,6 +109,7 @@ class Contact:
     def look(self) -> None:
         """Judge, and ask the peers that are due. To be called every *retransmit_seconds*."""
         replica = self._replica
+        self._looked_at.append(self._seconds())
         self._silent_looks = Counter({uid: self._silent_looks[uid] + 1 for uid in replica.peers})
         is_renewed = replica.renewed_at != self._renewed_at
         self._unrenewed_looks = 1 if is_renewed else self._unrenewed_looks + 1
@@ -159,16 +166,6 @@ class Contact:
         return {uid: answer.at for uid, answer in self._answers.items()}
 
     # -- internals ---------------------------------------------------------------------------------
-
-    def _is_new(self, answer: Envelope, clock: float | None) -> bool:
-        """Tell whether its sender's *clock* has moved on: a replayed *answer* proves nothing."""
-        if clock is None or answer.save_count is None:
-            return True  # An older release, or a server without state.
-        run = answer.save_count[:2]
-        if clock <= self._clocks.get(run, -inf):
-            return False
-        self._clocks[run] = clock
-        return True
 
     def _judge(self) -> None:
         if self.why_cut_off is None:

@@ -1,9 +1,9 @@
 """
-Tags WhereAreYou with a random mark, so that replies from before a restart are ignored.
+Tags each WhereAreYou with a random mark, so that a reply shows which question it answers.
 
-A server names itself by its birth, which outlives a restart, but a reply may be out of date by
-then. The messenger therefore appends a fresh mark to the birth, and strips it from the replies.
-Servers of older versions echo the birth unchanged.
+A reply may be from before a restart, or replayed. The messenger therefore appends a fresh mark to
+the birth, which every release echoes. The mark stands for the question's time, which does not
+travel: in a reply, the messenger turns it back into that time.
 
 The mark ends with the asking server's port, which a TCP connection does not reveal. So even a
 server that does not know the asker can reply.
@@ -16,18 +16,22 @@ from dataclasses import replace
 from composable_paxos import PeerID
 from multipaxos.chain.messages import SAVE_COUNT_RELEASE, Envelope, IAmAt, WhereAreYou
 
+QUESTIONS_KEPT = 4096
+"""An answer to an older question is ignored. That is many minutes' worth."""
+
 
 class Questions:
     """
     Marks questions and answers, and learns from them who understands save counts.
 
-    State: our own mark, each peer's latest, and the peers that are *counting*: the release that
-    they have announced last knows save counts.
+    State: the times of our newest questions, by their marks; each peer's latest mark; and the peers
+    that are *counting*: the release that they have announced last knows save counts.
     """
 
     def __init__(self, port: int) -> None:
-        """Draw a mark for this start of the server, which listens on *port*."""
-        self._own = f"{secrets.token_urlsafe(4)}.{port:04x}"
+        """Begin without questions, for a server that listens on *port*."""
+        self._port = port
+        self._asked_at: dict[str, float | None] = {}
         self._marks: dict[PeerID, str] = {}
         self.counting: set[PeerID] = set()
 
@@ -36,7 +40,8 @@ class Questions:
         message, receiver = envelope.message, envelope.receiver
         is_counting = receiver in self.counting
         if isinstance(message, WhereAreYou):
-            message = replace(message, birth=f"{message.birth}.{self._own}")
+            birth = f"{message.birth}.{self._draw_mark(message.asked_at)}"
+            message = replace(message, birth=birth, asked_at=None)
             # A question must also reach a peer that was downgraded, so that its answer tells of it.
             is_counting = False
         elif isinstance(message, IAmAt):
@@ -56,12 +61,20 @@ class Questions:
                 return replace(envelope, message=replace(question, birth=birth))
             case IAmAt(asked_in=marked) as answer:
                 asked_in, _, mark = marked.partition(".")
-                if mark != self._own:
+                if mark not in self._asked_at:
                     return None
                 self._note(envelope.sender, answer.release)
-                return replace(envelope, message=replace(answer, asked_in=asked_in))
+                answer = replace(answer, asked_in=asked_in, asked_at=self._asked_at[mark])
+                return replace(envelope, message=answer)
             case _:
                 return envelope
+
+    def _draw_mark(self, asked_at: float | None) -> str:
+        mark = f"{secrets.token_urlsafe(4)}.{self._port:04x}"
+        self._asked_at[mark] = asked_at
+        if len(self._asked_at) > QUESTIONS_KEPT:
+            del self._asked_at[next(iter(self._asked_at))]
+        return mark
 
     def _note(self, peer: PeerID, release: int) -> None:
         if release >= SAVE_COUNT_RELEASE:

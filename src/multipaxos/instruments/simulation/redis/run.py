@@ -27,8 +27,6 @@ DISTANCES = (0.0001, 0.001, 0.003)
 
 SILENCE_SECONDS_MAX = 8.0
 """A server that is cut off sends its clients away after 5 s, once it has noticed."""
-REPLAYED_SECONDS_MAX = 60.0
-"""An old answer that a process has never seen looks like a slow one, so each counts once."""
 RETRY_SECONDS, LOOK_SECONDS = 0.5, 0.05
 SERVED_SECONDS_MAX = 60.0
 
@@ -123,7 +121,7 @@ class RedisRun:
 
     # -- the end -----------------------------------------------------------------------------------
 
-    def finish(self, gone: Collection[PeerID], *, has_replays: bool) -> None:
+    def finish(self, gone: Collection[PeerID]) -> None:
         """
         I15, I17: all clients get what is there for them, or are sent away; and nothing is lost.
 
@@ -131,15 +129,14 @@ class RedisRun:
         clients, before it can have noticed that. A push would wake a waiter that was overlooked, so
         the check is made both before and after the last one.
         """
-        seconds = REPLAYED_SECONDS_MAX if has_replays else SILENCE_SECONDS_MAX
         for endpoint in self.endpoints:
             for command in LAST_WAITS:
                 self._call(endpoint, command)
-        self._await(NO_SILENT_WAIT, self.check.silent_wait, seconds)
+        self._await(NO_SILENT_WAIT, self.check.silent_wait)
         self._serve_all([port for uid, port in self._ports.items() if uid not in gone])
-        self._await(NO_SILENT_WAIT, self.check.silent_wait, seconds)
+        self._await(NO_SILENT_WAIT, self.check.silent_wait)
         may_lose = partial(self._may_lose, gone)
-        self._await(ONE_TAKER, partial(self.check.lost_element, may_lose), SILENCE_SECONDS_MAX)
+        self._await(ONE_TAKER, partial(self.check.lost_element, may_lose))
 
     def _serve_all(self, ports: list[ServersPort]) -> None:
         """I12: push an element for each waiter, and publish on each channel."""
@@ -162,8 +159,9 @@ class RedisRun:
         can_put_back = any(node and pop.client in node.requests.names.values() for node in nodes)
         return pop in self._unknown or not can_put_back
 
-    def _await(self, name: str, find_wrong: Callable[[], str | None], seconds: float) -> None:
-        """Run until *find_wrong* finds nothing; after *seconds*, that breaks the invariant."""
+    def _await(self, name: str, find_wrong: Callable[[], str | None]) -> None:
+        """Run until *find_wrong* finds nothing; if that takes too long, it breaks the invariant."""
+        seconds = SILENCE_SECONDS_MAX
         end = self._cluster.time.now + seconds
         while wrong := find_wrong():
             if self._cluster.time.now >= end:
