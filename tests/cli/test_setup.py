@@ -208,6 +208,29 @@ def test_a_server_needs_only_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
+    "key, field, configured, given",
+    [
+        ("state_machine", "state", "dictionary", "register"),
+        ("log_format", "log_format", "json", "text"),
+        ("listen", "listen", "127.0.0.2", "127.0.0.3"),
+    ],
+)
+def test_the_command_line_overrides_a_configured_option(
+    key: str, field: str, configured: str, given: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Even if it gives the default."""
+    monkeypatch.setattr("multipaxos.runtime.operations.json_log.speak_json", lambda _: None)
+    servers = "[servers.A]\npeer = '127.0.0.1:1'\nclient = '127.0.0.1:2'"
+    Path("c.toml").write_text(f"cluster = 'main'\n{servers}\n[options]\n{key} = '{configured}'")
+    line = "server A --config c.toml --state-dir here"
+
+    plain = started(line, monkeypatch)
+    told = started(f"{line} --{key.replace('_', '-')} {given}", monkeypatch)
+
+    assert (getattr(plain, field), getattr(told, field)) == (configured, given)
+
+
+@pytest.mark.parametrize(
     "line, said",
     [
         ("transport = 'udp'", "options.transport must be auto or tcp"),

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from http import HTTPStatus
 from pathlib import Path
@@ -158,6 +158,27 @@ def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
 
     assert results[0] == results[1]
     assert store.keys() == ["s1/other"]
+
+
+def test_an_atomic_call_of_a_replicated_dict_is_one_request(
+    cluster: SocketCluster, store: Value
+) -> None:
+    """So no other client can come between, and nothing is served from a cache."""
+    shared = ReplicatedDict(store)
+    calls: list[Callable[[], object]] = [
+        lambda: shared.update(a=1, b=2),
+        lambda: shared.setdefault("c", 3),
+        lambda: shared.pop("a"),
+        lambda: shared["b"],
+        lambda: list(shared.items()),
+        lambda: list(shared.values()),
+        shared.copy,
+    ]
+
+    for count, call in enumerate(calls, 1):
+        call()
+
+        assert sum(len(server.proposals()) for server in cluster.servers.values()) == count
 
 
 def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:

@@ -8,17 +8,22 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from itertools import islice
+from functools import partial
+from itertools import islice, product
 from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+from tests.chain.test_versions import Counter, CounterByTen, OnlyTheNewest
 from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
 from tests.live.test_embedding import config
 from typing_extensions import override
 
 from multipaxos import (
     BlockingReplicatedValue,
+    Change,
+    Chosen,
+    CommandError,
     CommandForm,
     ConfigError,
     NotRunningError,
@@ -225,6 +230,61 @@ def test_the_traceback_of_a_state_machine_is_logged(
         assert "ValueError" in str(bank.execute("PAY"))
 
     assert 'raise ValueError("no such account")' in caplog.text
+
+
+class Picky(Broke):
+    """Refuses to pay."""
+
+    forms: ClassVar = {**Broke.forms, "ASK": CommandForm(usage="ASK")}
+
+    @override
+    def refusal(self, command: Any) -> str | None:
+        return "ERR not today" if command == ("PAY",) else None
+
+
+def test_a_command_that_the_machine_refuses_takes_no_link(tmp_path: Path) -> None:
+    """Neither from the program itself nor from a client."""
+    common = config("A")
+    refusals = {"PAY": "not today", "PAY 1": "wrong number", "SING": "unknown command"}
+    with (
+        server(tmp_path, "A", common, state=Picky, master=False) as own,
+        connect(common, timeout_seconds=WAIT_SECONDS_MAX) as client,
+    ):
+        first: Any = own.execute("ASK")
+
+        for store, (line, reason) in product((own, client), refusals.items()):
+            with pytest.raises(CommandError, match=reason):
+                store.call(*line.split())
+
+        assert own.execute("ASK") == Chosen(link=first.link + 1, result=first.result)
+
+
+def test_the_earlier_version_of_a_machine_is_not_needed_after_the_switch(tmp_path: Path) -> None:
+    """A restart applies no link from before it."""
+    start = partial(server, tmp_path, "A", config("A"))
+    with start(state=Counter) as counter:
+        counter.call("ADD")
+    with start(state=CounterByTen) as counter:
+        counter.call("ADD")
+        counter.set_rule("machine_version", 2)
+
+    with start(state=OnlyTheNewest) as counter:
+        assert counter.call("ADD") == 12
+
+
+def test_a_listener_is_told_that_its_server_has_skipped_changes(tmp_path: Path) -> None:
+    """The others have restarted, so they can only send their state."""
+    start, seen = partial(server, tmp_path, common=config(), state="dictionary"), list[Change]()
+    with start("A") as a, start("B"):
+        with start("C") as c:
+            c.set("k", "old")
+        for number in range(5):
+            a.set("k", number)
+
+    with start("A"), start("B"), start("C", on_change=seen.append):
+        assert wait_until(lambda: any(one.missed for one in seen), seconds=WAIT_SECONDS_MAX)
+
+    assert {(one.key, one.value) for one in seen if one.missed} == {(None, None)}
 
 
 def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:

@@ -336,12 +336,13 @@ def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path
             def fail(_: object) -> None:
                 raise StorageError("the disk is full")
 
-            storage.save = fail
+            storage.save, watch = fail, value.watch("k")
             with pytest.raises(UnknownOutcomeError, match="the disk is full"):
                 await value.set("y")
             await until(lambda: reasons == ["the disk is full"])
             with pytest.raises(NotRunningError, match="the disk is full"):
                 await value.set("z")
+            assert [change async for change in watch] == []
 
     run(main())
 

@@ -158,6 +158,16 @@ def test_a_period_that_is_skipped_says_so_even_without_a_terminal(
     assert (code, out, "is skipped here: an earlier run" in said) == (3, "", True)
 
 
+def test_a_job_may_take_a_second_lock(start: Start, config_path: Path) -> None:
+    """It then keeps out the jobs that take either."""
+    inner = f"{sys.executable} -m multipaxos lock disk --config {config_path}"
+    full = start("full", f"exec {inner} -- sh -c 'echo ran; read _'", "--period", "99999d")
+    assert line_of(full) == "ran"
+
+    assert [end_of(start(key, "echo no", "--no-wait"))[0] for key in ("full", "disk")] == [3, 3]
+    assert (full.communicate("\n"), full.returncode) == (("", ""), 0)
+
+
 def test_a_daemon_may_be_left_running(start: Start, store: BlockingReplicatedValue) -> None:
     """The lock is released all the same."""
     script = "setsid sleep 600 > /dev/null 2>&1 & echo $!"

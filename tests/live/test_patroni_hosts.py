@@ -6,6 +6,7 @@ import shlex
 import shutil
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from click.testing import CliRunner
 from patroni.postgresql.mpp import get_mpp
 from tests.docs.documents import ROOT
 
+from multipaxos import connect
 from multipaxos.cli import main
 from multipaxos.embedding import keeper
 from multipaxos.instruments.cli import processes
@@ -131,6 +133,22 @@ def test_hosts_are_added_replaced_and_removed_as_the_page_says(
 
     hosts.stop("pg2")
     assert primary.update_leader(primary.get_cluster(), None)
+
+
+def test_a_patroni_without_a_server_warns_too(
+    hosts: Hosts, logged: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Even if it starts when the majority is missing."""
+    hosts.list("pg1", "pg2")
+    hosts.start("pg1", "pg2")
+    assert hosts.stores["pg1"].attempt_to_acquire_leader()
+    hosts.stores["pg1"].hurry_to_stop()  # Its server goes on, and its warnings end.
+    hosts.stop("pg2")
+    monkeypatch.setattr(section, "connect", partial(connect, timeout_seconds=1))
+
+    hosts.start("standby")
+
+    logged("the multipaxos store has stopped: it needs 2 of pg1, pg2")
 
 
 def test_a_server_starts_again_once_its_disk_has_room(

@@ -237,6 +237,17 @@ def test_a_job_takes_its_period_in_its_zone(stage: Stage) -> None:
     assert stage.call("KEYS", "*") == ("job#period/-32400",)
 
 
+def test_hosts_in_different_zones_both_run_the_job_but_in_turn(stage: Stage) -> None:
+    """They have different days, and one lock."""
+    daily = partial(host, stage, 2, period_seconds=86_400, timeout_seconds=None)
+    began = stage.now
+
+    calls = [daily(period_zone=zone) for zone in ("Asia/Tokyo", "Europe/Berlin")]
+
+    assert list(map(stage.finish, calls)) == [True, True]
+    assert stage.now - began > 4
+
+
 def test_a_job_that_lost_its_lock_raises(stage: Stage) -> None:
     """Here its host is cut off."""
     call = host(stage, 6)

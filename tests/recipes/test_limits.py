@@ -248,6 +248,16 @@ def test_a_hold_passes_to_those_in_line_in_a_store_that_is_beyond_its_quota(
         stage.finish(visit(stage, kind, 0))
 
 
+def test_at_the_quota_items_are_refused_before_holds(stage: Stage) -> None:
+    """Only a hold may use the reserve."""
+    queue = AsyncQueue(stage.program(), key="q")
+    fill(stage, beyond=-2000)
+
+    assert stage.finish(visit(stage, AsyncLock, 0))
+    with pytest.raises(CommandError, match="exceed its quota"):
+        stage.run(queue.value, partial(queue.put, "a"))
+
+
 def test_a_waiter_for_whose_place_there_is_no_room_waits_all_the_same(stage: Stage) -> None:
     """The holder's release makes room for it."""
     visit(stage, AsyncLock, 2, name="ann")

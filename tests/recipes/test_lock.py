@@ -12,6 +12,7 @@ from multipaxos.recipes.calls import GRACE_SECONDS
 from multipaxos.recipes.leases import TICK_SECONDS_MAX
 from multipaxos.recipes.lock_record import LockRecord, holder_in
 from multipaxos.recipes.older_locks import OLDER_LEASE_SECONDS
+from multipaxos.recipes.succession import Succession
 
 
 def hold(stage: Stage, seconds: float, kind: type[AsyncLock] = AsyncLock, **options: Any) -> Call:
@@ -439,6 +440,16 @@ def test_a_waiter_does_not_rely_on_a_hand_over_for_long(stage: Stage) -> None:
 
 
 # -- readers ---------------------------------------------------------------------------------------
+
+
+def test_a_waiter_relies_on_a_hand_over_for_an_eighth_of_its_lease_at_most(stage: Stage) -> None:
+    """However slow the writes are, and however long the line."""
+    leases = AsyncLock(stage.program(), key="job", lease_seconds=16).leases
+    succession = Succession(leases, "job", on_lost=None)
+
+    succession.time_write(1.0)
+
+    assert succession.bell_seconds(ahead=100) == 2
 
 
 def test_readers_share_the_lock_and_a_waiting_writer_goes_before_later_readers(

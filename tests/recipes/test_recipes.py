@@ -244,6 +244,21 @@ def test_a_semaphore_admits_two_at_a_time_in_order(stage: Stage) -> None:
     assert not stage.run(program, semaphore.release)
 
 
+def test_a_caller_takes_several_permits_and_gives_back_the_newest(stage: Stage) -> None:
+    """It learns which of them it has lost."""
+    semaphore = AsyncSemaphore(stage.program(), key="room", permits=2)
+    run = partial(stage.run, semaphore.value)
+    assert [run(partial(semaphore.acquire, timeout_seconds=0)) for _ in "abc"] == [
+        True,
+        True,
+        False,
+    ]
+
+    stage.call("DEL", "room/1")
+
+    assert [run(semaphore.release) for _ in "ab"] == [False, True]
+
+
 def test_a_party_lists_its_members_until_they_leave_or_die(stage: Stage) -> None:
     """Members without names differ; a name can be used only once."""
     names = ("ann", "ann", "", "")
@@ -273,6 +288,10 @@ def test_a_barrier_opens_for_three_that_wait_at_once(stage: Stage) -> None:
 
     assert [call.result for call in early] == [True, True]
     assert stage.call("KEYS", "*") == ("start",)
+    stage.wait(3)
+    assert stage.run(program, partial(barrier.wait, timeout_seconds=0))
+    stage.call("DEL", "start")
+    assert stage.run(program, partial(barrier.wait, timeout_seconds=0)) is False
 
 
 # -- queues ----------------------------------------------------------------------------------------

@@ -284,6 +284,15 @@ def test_open_client_connections_are_counted() -> None:
 # ------------------------------------------------------------------------------------------- health
 
 
+def test_wrong_passwords_are_shown() -> None:
+    """As the logins have counted them."""
+    server = Watched()
+
+    server.logins.wrong = 3
+
+    assert server.samples()["wrong_passwords_total"] == 3
+
+
 def test_a_server_is_healthy_until_its_driver_halts() -> None:
     """Then it says why, and is not ready either."""
     server = Watched()
