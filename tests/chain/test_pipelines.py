@@ -358,4 +358,4 @@ def test_only_a_publish_is_a_message() -> None:
     """A value that happens to be that word is none."""
     requests = [("SET", "a", "1"), ("SET", "a", "PUBLISH"), pipeline(("PUBLISH", "news", "hi"))]
 
-    assert [*messages_in(DICTIONARY, requests)] == [("news", "hi")]
+    assert [*messages_in(DICTIONARY, requests)] == [("PUBLISH", "news", "hi")]

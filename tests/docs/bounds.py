@@ -147,6 +147,11 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.redis.port.channels.BACKLOG_BYTES_MAX> bytes; that a server has yet to "
             "deliver: <runtime.redis.port.channels.UNDELIVERED_BYTES_MAX> bytes."
         ),
+        (
+            "Channels of a server whose subscribers the others count: its oldest "
+            "<runtime.redis.port.census.NAMES_MAX>, with "
+            "<runtime.redis.port.census.CHARACTERS_MAX> characters in all."
+        ),
         "A sequence or link number: <chain.fields.INTEGER_MAX>.",
         (
             "A reply to `multipaxos history`: "

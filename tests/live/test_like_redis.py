@@ -331,7 +331,7 @@ ARGUMENTS = {
     **{name: ["return(nil) 0", "return({map={a=1.5}}) 0"] for name in ("EVAL", "EVAL_RO")},
     **{name: [f"{DIGEST} 0"] for name in ("EVALSHA", "EVALSHA_RO")},
     **{name: ["a"] for name in ("ECHO", "PUBSUB NUMSUB", "SCRIPT EXISTS", "WATCH")},
-    **{name: ["a"] for name in ("SUBSCRIBE", "PSUBSCRIBE")},
+    **{name: ["a"] for name in ("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "PUBSUB SHARDNUMSUB")},
 }
 """What each is tried with; any other is tried without arguments."""
 NOT_COMPARED = ("MULTIPAXOS", "SENTINEL", "QUIT", "CLIENT SETINFO")

@@ -16,7 +16,7 @@ NAMING_CHANNELS = [
     usage.partition(" [")[0].removesuffix(" channel").removesuffix(" pattern")
     for name, rows in TABLE.items()
     for usage in (entry.form.usage for entry in rows.values())
-    if ("channel" in usage or name == "PSUBSCRIBE") and not name.startswith("UN")
+    if ("channel" in usage or name == "PSUBSCRIBE") and "UNSUBSCRIBE" not in name
 ]
 """The commands outside the state machine that name a channel to learn something of it."""
 

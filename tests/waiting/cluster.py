@@ -22,6 +22,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.config import built_in_config
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.runtime.building import build_server
+from multipaxos.runtime.codec.notices import Subscribers
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import ServerOptions
@@ -122,8 +123,9 @@ class Cluster:
         """Do what the receiver's messenger would."""
         server = self.servers[envelope.receiver]
         server._greeted(envelope)  # noqa: SLF001
-        server.last_heard[envelope.sender] = self.reactor.seconds()
-        server.driver.receive(envelope)
+        if not isinstance(envelope.message, Subscribers):
+            server.last_heard[envelope.sender] = self.reactor.seconds()
+            server.driver.receive(envelope)
 
     def run(self, seconds: float = SETTLE_SECONDS) -> None:
         """Let *seconds* pass."""

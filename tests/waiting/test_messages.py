@@ -40,19 +40,6 @@ def test_all_servers_deliver_in_one_order(cluster: Cluster) -> None:
     assert sorted(first, key=lambda text: text[0]) == [f"{u}{n}" for u in "ABC" for n in range(200)]
 
 
-def test_publish_counts_the_subscriptions_at_its_own_server(cluster: Cluster) -> None:
-    """By every way in."""
-    for uid in "AAB":
-        cluster.connect(uid, "SUBSCRIBE news", "PSUBSCRIBE n* other")
-    client, publish = cluster.connect("A"), ("PUBLISH", "news", "x")
-
-    assert [cluster.ask("PUBLISH news x", uid) for uid in "ABC"] == [4, 2, 0]
-    assert client.ask_all(publish, ("EXISTS", "k"), ("PUBLISH", "no", "x")) == [4, 0, 2]
-    assert client.ask_all(("WATCH", "k"), publish, ("MULTI",), publish, ("EXEC",))[1::3] == [4, [4]]
-    assert client.ask("EVAL", PUBLISHING, "0", "x") == 4
-    assert client.ask("MULTIPAXOS", "PROPOSE", "c", "1", "0", *publish)[1] == "4"
-
-
 def test_a_message_shares_the_fate_of_its_transaction_or_script(cluster: Cluster) -> None:
     """It is not delivered if a watched key has changed, or if the quota refuses the writes."""
     subscriber, client = cluster.connect("B", "SUBSCRIBE news"), cluster.connect("A")
@@ -67,8 +54,8 @@ def test_a_message_shares_the_fate_of_its_transaction_or_script(cluster: Cluster
     assert transact("watched", "v") is None
     assert transact("too large", MEGABYTE).startswith("-OOM")
     assert client.ask("EVAL", PUBLISHING, "0", MEGABYTE).startswith("-OOM")
-    assert transact("kept", "v") == [0, "OK"]
-    assert client.ask_all(("SET", "k", MEGABYTE), ("PUBLISH", "news", "pipelined"))[1] == 0
+    assert transact("kept", "v") == [1, "OK"]
+    assert client.ask_all(("SET", "k", MEGABYTE), ("PUBLISH", "news", "pipelined"))[1] == 1
     cluster.run()
 
     assert heard(subscriber) == ["kept", "pipelined"]

@@ -10,7 +10,10 @@ from twisted.internet.error import CannotListenError
 from typing_extensions import override
 
 from multipaxos.chain.links import Update
+from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.config import Address
+from multipaxos.machines.charter import version_of_machine
+from multipaxos.runtime.codec.notices import SUBSCRIBERS_RELEASE, Subscribers
 from multipaxos.runtime.loop.keepalive import Keepalive
 from multipaxos.runtime.monitoring.observers import Observers, together
 from multipaxos.runtime.node.node import Node
@@ -67,6 +70,7 @@ class Server(Node):
             on_served=metrics.served if metrics else None,
             connections_max=make_room_for(CONNECTIONS_MAX),
         )
+        self.port.channels.census.tell = self._tell_peers
         self._keepalive = Keepalive(self.reactor)
         self._tcp: Any = None
         self._http = ExitStack()
@@ -142,11 +146,35 @@ class Server(Node):
         if self._tcp is not None:
             self._tcp.stopListening()
         self.port.close()
+        self.port.channels.census.close()
         self.port.scripts.close()
         self._http.close()
         self._keepalive.close()
 
     # -- internals ---------------------------------------------------------------------------------
+
+    @override
+    def _greeted(self, envelope: Envelope) -> None:
+        if not isinstance(envelope.message, Subscribers):
+            super()._greeted(envelope)
+        elif envelope.chain_id == self.replica.chain_id and envelope.sender in self.replica.peers:
+            self.port.channels.census.hear(envelope.sender, envelope.message)
+
+    def _tell_peers(self, subscribers: Subscribers) -> None:
+        """Report our *subscribers*, once no member can have a release that would refuse that."""
+        replica, gone = self.replica, self.contact.peers_gone()
+        if version_of_machine(replica.snapshot.charter) < SUBSCRIBERS_RELEASE:
+            return
+        for peer in sorted({*replica.peers} - gone):
+            envelope = Envelope(
+                cluster=self.cluster,
+                chain_id=replica.chain_id,
+                instance=replica.instance,
+                sender=self.uid,
+                receiver=peer,
+                message=subscribers,
+            )
+            self.driver.messenger.send(envelope)
 
     def _serve_metrics(self, metrics: "Metrics") -> None:
         from multipaxos.runtime.monitoring import http_port, readings  # noqa: PLC0415 - slow import

@@ -14,7 +14,8 @@ from multipaxos.machines.state_machine import Command, FailedError, Failure, Res
 from multipaxos.machines.texts import as_escaped
 from multipaxos.machines.texts.sizes import TOO_LARGE
 
-PUBLISH = "PUBLISH"
+PUBLISH, SPUBLISH = PUBLISHING = "PUBLISH", "SPUBLISH"
+"""Shard channels are a second set of names, which no pattern matches."""
 SWITCH, REPLICA = OF_SENTINEL = "+switch-master", "+slave"
 """The channels on which servers announce a new master. node-redis hears only the second."""
 
@@ -30,36 +31,43 @@ def _channel(name: str) -> str:
 
 
 @COMMANDS.writes(
-    f"{PUBLISH} channel message", kinds={"channel": _channel}, is_light=True, publishes=True
+    *(f"{name} channel message" for name in PUBLISHING),
+    kinds={"channel": _channel},
+    is_light=True,
+    publishes=True,
 )
 def _publish(_keys: Keyspace, _name: str, _message: str) -> Result:
-    """Return 0. The server that was asked counts its own subscribers instead."""
+    """Return 0. The server that was asked counts the subscribers instead."""
     return 0
 
 
-def can_publish(machine: StateMachine) -> bool:
-    """Tell whether *machine* has this PUBLISH, and not one of its own."""
-    return machine.forms.get(PUBLISH) == COMMANDS[PUBLISH].form
+def can_publish(machine: StateMachine, name: str = PUBLISH) -> bool:
+    """Tell whether *machine* has our command of this *name*, and not one of its own."""
+    return name in COMMANDS and machine.forms.get(name) == COMMANDS[name].form
 
 
 def is_message(machine: StateMachine, command: Command) -> bool:
-    """Tell whether *command* is a valid PUBLISH."""
-    return command[0] == PUBLISH and can_publish(machine) and machine.refusal(command) is None
+    """Tell whether *command* is a valid PUBLISH or SPUBLISH."""
+    return can_publish(machine, command[0]) and machine.refusal(command) is None
+
+
+def may_publish(request: Command) -> bool:
+    """Tell, without unpacking *request*, whether it may hold a message."""
+    return PUBLISH in request or SPUBLISH in request
 
 
 def has_published(machine: StateMachine, request: Command, result: Result) -> bool:
     """Tell whether *request*, which had this *result*, ran and held a message."""
-    if PUBLISH not in request or result is None:
+    if result is None or not may_publish(request):
         return False
     has_run = result == TOO_LARGE or not isinstance(result, Failure)
     return has_run and any(messages_in(machine, [request]))
 
 
 def messages_in(machine: StateMachine, requests: Iterable[Command]) -> Iterator[Command]:
-    """Yield the channel and the text of each message that the applied *requests* publish."""
-    for request in requests:
-        if PUBLISH in request:
-            yield from (one[1:] for one in commands_of(request) if is_message(machine, one))
+    """Yield the command of each message that the applied *requests* publish."""
+    for request in filter(may_publish, requests):
+        yield from (one for one in commands_of(request) if is_message(machine, one))
 
 
 def touched_by(machine: StateMachine, command: Command) -> tuple[str, ...]:

@@ -111,6 +111,14 @@ def _rename(keys: Keyspace, key: str, new_key: str) -> Result:
     return True
 
 
+@writes("RENAMENX key newkey")
+def _rename_unless_taken(keys: Keyspace, key: str, new_key: str) -> Result:
+    if keys.exists(key) and keys.exists(new_key):
+        return 0
+    _rename(keys, key, new_key)
+    return 1
+
+
 def _database(word: str) -> None:
     if whole(word):
         raise FailedError("ERR DB index is out of range")

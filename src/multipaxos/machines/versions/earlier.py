@@ -145,7 +145,8 @@ def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *number
 
 # ---------------------------------------------------------------------------------------- version 6
 
-SIXTH = _before(" ".join(_TODAY), FREE_COPIES)
+_NEW = ("RENAMENX", "SPUBLISH")
+SIXTH = _before(" ".join(name for name in _TODAY if name not in _NEW), FREE_COPIES)
 
 # ---------------------------------------------------------------------------------------- version 5
 

@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.commands.publishing import PUBLISH
+from multipaxos.machines.commands.publishing import PUBLISHING
 from multipaxos.machines.execution import inner, run
 from multipaxos.machines.keyed import COMMANDS, HEAVY, KeyedMachine
 from multipaxos.machines.keyspace.entries import by_key, text_at
@@ -31,7 +31,7 @@ LONG_ELEMENT_BYTES = 8192
 HUGE_ELEMENT_BYTES = 256 * 1024
 """... and beyond this, each goes alone: even trials would add up, if many clients ask at once."""
 
-ON_COLLECTIONS = frozenset(COMMANDS.keys() - FIFTH.keys() - {PUBLISH})
+ON_COLLECTIONS = frozenset(COMMANDS.keys() - FIFTH.keys() - {*PUBLISHING})
 _MAY_SPEND = HEAVY | {EXPECT}
 
 

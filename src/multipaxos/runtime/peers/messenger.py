@@ -21,6 +21,7 @@ from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.codec.envelopes import Encoder, UnknownMessageError, decode_envelope
+from multipaxos.runtime.codec.notices import Subscribers
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook, Position
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
@@ -42,6 +43,7 @@ AT_ONCE_MAX = 64
 
 _READS = (PACKET_BYTES_MAX,) * AT_ONCE_MAX
 _MARKED = frozenset({WhereAreYou, IAmAt})
+_GREETINGS = _MARKED | {Subscribers}
 _SPEAKER_OF: dict[type, Callable[[Any], str]] = {
     **dict.fromkeys((Prepare, Accept), attrgetter("proposal_id.uid")),
     **dict.fromkeys((Promise, Accepted, Nack), attrgetter("acceptor")),
@@ -54,9 +56,10 @@ class PeerMessenger:
     Sends and receives envelopes as the server *uid* of the cluster in *config*.
 
     *on_envelopes* receives incoming messages in batches. Before that, *on_greeting* sees a peer's
-    first message, and each WhereAreYou or IAmAt. With *tcp_only* the messenger sends no datagrams
-    but still accepts them, so servers need not agree on this setting. *long_messages* gets the size
-    of a message that is sent by TCP, and of one from a peer whenever more of it arrives.
+    first message, and each WhereAreYou or IAmAt; it alone sees Subscribers. With *tcp_only* the
+    messenger sends no datagrams but still accepts them, so servers need not agree on this setting.
+    *long_messages* gets the size of a message that is sent by TCP, and of one from a peer whenever
+    more of it arrives.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
     and come in its sender's own name, from an address that *address_book* accepts; *position*
@@ -182,10 +185,10 @@ class PeerMessenger:
 
         If *by_stream* is true, they may be longer than a datagram, and come from any port.
         """
-        opened = []
+        opened: list[Envelope] = []
         for message, source in arrived:
             try:
-                opened.append(self._open(message, source, by_stream=by_stream))
+                opened += self._open(message, source, by_stream=by_stream)
             except RefusedError as error:
                 self.refuse(error.refusal, str(error), source)
             except UnknownMessageError as error:
@@ -204,8 +207,8 @@ class PeerMessenger:
         self.last_refused[refusal] = text
         self._on_refused(reason, text)
 
-    def _open(self, text: bytes, source: SocketAddress, *, by_stream: bool) -> Envelope:
-        """Return the envelope in *text*; raise RefusedError or MalformedDatagramError."""
+    def _open(self, text: bytes, source: SocketAddress, *, by_stream: bool) -> list[Envelope]:
+        """Return what *text* has for the protocol; raise RefusedError or MalformedDatagramError."""
         if len(text) > DATAGRAM_BYTES_MAX and not by_stream:
             raise MalformedDatagramError(f"{len(text)} bytes, more than {DATAGRAM_BYTES_MAX}")
         key = None
@@ -227,10 +230,10 @@ class PeerMessenger:
             self.long_messages.note(work_in(text))
         if needs_seal:
             self.seals.note(sender, key)
-        if kind in _MARKED or sender not in self.last_heard:
+        if kind in _GREETINGS or sender not in self.last_heard:
             self._on_greeting(envelope := self._unmarked(envelope))
         self.last_heard[sender] = self._seconds()
-        return envelope
+        return [] if kind is Subscribers else [envelope]
 
     def _unmarked(self, envelope: Envelope) -> Envelope:
         unmarked = self._questions.unmarked(envelope)

@@ -17,7 +17,7 @@ from typing import Any
 import hiredis
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
-from multipaxos.machines.commands.publishing import PUBLISH
+from multipaxos.machines.commands.publishing import PUBLISHING
 from multipaxos.machines.keyed import COMMANDS, HEAVY
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
@@ -33,7 +33,9 @@ SOCKETS_TOGETHER = 128
 """So many sockets are read in one turn, so that votes and timers do not wait for long."""
 READ_BYTES = 16 * 1024
 """A longer request is left to its connection ..."""
-LEFT_TO_CONNECTION = frozenset(name for name in HEAVY if COMMANDS[name].reads) | ACTS | {PUBLISH}
+LEFT_TO_CONNECTION = (
+    frozenset(name for name in HEAVY if COMMANDS[name].reads) | ACTS | {*PUBLISHING}
+)
 """... and so are acts to be logged, messages, and costly reads, whose replies would add up."""
 
 _SPLITS = {b"%d\r" % count: 2 * count for count in range(1, 10)}

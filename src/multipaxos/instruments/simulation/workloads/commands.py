@@ -15,8 +15,9 @@ from multipaxos.machines.execution import inner
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import Command, StateMachine
 
-STRINGS = [name for name in strings.COMMANDS | all_keys.COMMANDS if not name.endswith("SETEX")]
-"""The commands that need no time."""
+_NOT_DRAWN = ("SETEX", "PSETEX", "RENAMENX")
+STRINGS = [name for name in strings.COMMANDS | all_keys.COMMANDS if name not in _NOT_DRAWN]
+"""The commands of version 6 that need no time."""
 RECENT = 3
 """The number of recent writes to draw from when guessing the current value."""
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import NamedTuple, TypeAlias
 
 from immutables import Map
@@ -32,8 +33,8 @@ class ConnectionState(NamedTuple):
     *is_spoilt*. If some of them change this state, as HELLO does, *at_exec* is what it will be.
     *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
     *transaction_bytes* is the size of the conditions and the queue. The client is subscribed to so
-    many *channels* and *patterns*. If *is_packed* is true, it takes packed values in JSON; if it
-    *wants codes*, errors with codes.
+    many *channels*, *patterns* and *shard_channels*. If *is_packed* is true, it takes packed values
+    in JSON; if it *wants codes*, errors with codes.
     """
 
     number: int = 0
@@ -49,6 +50,7 @@ class ConnectionState(NamedTuple):
     transaction_bytes: int = 0
     channels: int = 0
     patterns: int = 0
+    shard_channels: int = 0
     name: str = ""
     library_name: str = ""
     library_version: str = ""
@@ -68,12 +70,13 @@ class ConnectionState(NamedTuple):
     @property
     def subscriptions(self) -> int:
         """The number of channels and patterns."""
-        return self.channels + self.patterns
+        return self.channels + self.patterns + self.shard_channels
 
     @property
     def is_only_listening(self) -> bool:
         """Whether the client could not tell a command's reply from a message, as in RESP2."""
-        return bool(self.channels or self.patterns) and self.encoding.version < resp.NEWER_VERSION
+        is_listening = bool(self.channels or self.patterns or self.shard_channels)
+        return is_listening and self.encoding.version < resp.NEWER_VERSION
 
     def without_transaction(self) -> "ConnectionState":
         """Return the state after EXEC or DISCARD: nothing is queued, and nothing watched."""
@@ -208,12 +211,20 @@ class Watch:
     is_packed: bool = False
 
 
+class NameKind(StrEnum):
+    """What a client subscribes to. The value begins the names of its commands and its pushes."""
+
+    CHANNEL = ""
+    PATTERN = "p"
+    SHARD = "s"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subscribe:
-    """Subscribe to the channels or patterns in *names*. If it *ends* that, no name means all."""
+    """Subscribe to *names* of this *kind*. If it *ends* that, no name means all."""
 
     names: tuple[str, ...]
-    is_pattern: bool
+    kind: NameKind
     ends: bool
 
 

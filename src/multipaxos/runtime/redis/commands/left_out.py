@@ -15,7 +15,7 @@ _COMMANDS = {
     "there are no bitmaps here": "BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS GETBIT SETBIT",
     "there are no HyperLogLogs here": "PFADD PFCOUNT PFMERGE",
     "there are no functions here: use EVAL": "FCALL FCALL_RO FUNCTION",
-    "there are no shards here": "CLUSTER SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
+    "there are no shards here": "CLUSTER",
     "only whole keys expire here": (
         "HEXPIRE HEXPIREAT HEXPIRETIME HGETEX HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL "
         "HSETEX HTTL"

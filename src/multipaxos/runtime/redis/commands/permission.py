@@ -25,6 +25,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Block,
     Evaluate,
     LogIn,
+    NameKind,
     Propose,
     Quit,
     ReadStale,
@@ -65,9 +66,9 @@ def permitted(  # noqa: C901 - a case for each action
             # The executor checks each command that the script calls.
             declared = step.arguments[: step.key_count] if isinstance(step, Call) else ()
             require(rights.refusal_of_keys(map(text_of, declared), reads=True))
-        case Subscribe(names=names, is_pattern=is_pattern, ends=False):
-            _listening(names, rights, "pattern" if is_pattern else "channel")
-        case Ask("PUBSUB|NUMSUB", names):
+        case Subscribe(names=names, kind=kind, ends=False):
+            _listening(names, rights, "pattern" if kind is NameKind.PATTERN else "channel")
+        case Ask("PUBSUB|NUMSUB" | "PUBSUB|SHARDNUMSUB", names):
             require(rights.refusal_of_keys(names, reads=True))
         case Subscribe() | bytes() | Ask() | Become() | LogIn() | Quit():
             pass  # These name no keys. The actions of a transaction were checked one by one.

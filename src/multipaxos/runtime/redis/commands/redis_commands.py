@@ -178,6 +178,7 @@ def client_line(own: ConnectionState) -> str:
         "db": 0,
         "sub": own.channels,
         "psub": own.patterns,
+        "ssub": own.shard_channels,
         "multi": -1,
         "user": own.login.user,
         "redir": -1,

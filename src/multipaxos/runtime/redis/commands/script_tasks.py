@@ -92,7 +92,7 @@ class Task(Part):
 
     Its scripts may call what its *rights* allow; None allows all. If it *is_audited*, all its
     writes are logged, and otherwise only those that clear keys. It may bring *sources* by digest.
-    PUBLISH counts the subscribers of *channels* and *patterns* at the server that was asked.
+    PUBLISH counts the subscribers of *channels* and *patterns*, SPUBLISH of *shard_channels*.
     One that *is_coalesced* from those of several clients is stopped unless all goes well at once.
     """
 
@@ -104,6 +104,7 @@ class Task(Part):
     sources: dict[str, bytes] = {}
     channels: dict[str, int] = {}
     patterns: dict[str, int] = {}
+    shard_channels: dict[str, int] = {}
     is_coalesced: bool = False
 
     def digests(self) -> list[str]:

@@ -5,31 +5,33 @@ from multipaxos.machines.execution import WORK_MAX
 from multipaxos.machines.texts import spelled, text_of
 from multipaxos.machines.texts.patterns import work_to_compile
 from multipaxos.runtime.node.rights import LOGIN
-from multipaxos.runtime.redis.commands.actions import Action, Ask, RefusedError, Subscribe
+from multipaxos.runtime.redis.commands.actions import Action, Ask, NameKind, RefusedError, Subscribe
 from multipaxos.runtime.redis.commands.command_table import Request, Table
 
 NAME_CHARACTERS_MAX = 256
 """The limit on a pattern. A channel may be as long as a key."""
 
-_OF_LISTENERS = ("SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE", "PING", "QUIT", "RESET")
+_KINDS = {f"{kind}{un}subscribe".upper(): kind for kind in NameKind for un in ("", "un")}
+_OF_LISTENERS = (*_KINDS, "PING", "QUIT", "RESET")
 
 COMMANDS = Table()
 
 
 @COMMANDS.serves("SUBSCRIBE channel [channel ...]", "PSUBSCRIBE pattern [pattern ...]", needs=LOGIN)
 @COMMANDS.serves("UNSUBSCRIBE [channel ...]", "PUNSUBSCRIBE [pattern ...]", needs=LOGIN)
+@COMMANDS.serves("SSUBSCRIBE channel [channel ...]", "SUNSUBSCRIBE [channel ...]", needs=LOGIN)
 def _subscribe(request: Request) -> Action:
-    is_pattern, ends = request.name.startswith("P"), "UN" in request.name
-    names = _patterns(request) if is_pattern and not ends else _channels(request)
-    return Subscribe(names=names, is_pattern=is_pattern, ends=ends)
+    names = _patterns(request) if request.name == "PSUBSCRIBE" else _channels(request)
+    return Subscribe(names=names, kind=_KINDS[request.name], ends="UN" in request.name)
 
 
-@COMMANDS.serves("PUBSUB CHANNELS [pattern]", "PUBSUB NUMPAT", needs=LOGIN)
+@COMMANDS.serves("PUBSUB CHANNELS [pattern]", "PUBSUB SHARDCHANNELS [pattern]", needs=LOGIN)
+@COMMANDS.serves("PUBSUB NUMPAT", needs=LOGIN)
 def _list(request: Request) -> Action:
     return Ask(request.name, _patterns(request))
 
 
-@COMMANDS.serves("PUBSUB NUMSUB [channel ...]", needs=LOGIN)
+@COMMANDS.serves("PUBSUB NUMSUB [channel ...]", "PUBSUB SHARDNUMSUB [channel ...]", needs=LOGIN)
 def _count(request: Request) -> Action:
     return Ask(request.name, _channels(request))
 

@@ -10,16 +10,16 @@ Where a message would be missing, its connection ends.
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, zip_longest
 from operator import attrgetter
 from typing import TypeAlias
 
 from multipaxos.configuration.address import Address
 from multipaxos.machines.commands.publishing import (
     OF_SENTINEL,
-    PUBLISH,
     REPLICA,
     SWITCH,
+    may_publish,
     messages_in,
 )
 from multipaxos.machines.execution import WORK_MAX
@@ -33,10 +33,11 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Ask, Subscribe
+from multipaxos.runtime.redis.commands.actions import Ask, NameKind, Subscribe
 from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.port.budget import FREE_BYTES
-from multipaxos.runtime.redis.port.delivery import JobQueue, Run, push, runs_of
+from multipaxos.runtime.redis.port.census import STEP_WORK, SUBSCRIPTION_WORK, Census
+from multipaxos.runtime.redis.port.delivery import KIND_OF, JobQueue, Run, push, runs_of
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.sentinel import followed_by, own_address, to_announce
 from multipaxos.system.memory import WORD_BYTES
@@ -55,12 +56,10 @@ JOB_BYTES = 1000
 """The same for a link that waits for delivery, beside its words."""
 LOOK_SECONDS = 0.1
 """How often the master is looked up while there are subscribers."""
-
-SUBSCRIPTION_WORK = 1000
-"""The work of looking at a subscription or a pattern, in about nanoseconds."""
-STEP_WORK = 2_000_000
 NAMES_TOGETHER = 1000
-"""So much work is one step, and so many changes of subscriptions."""
+"""So many changes of subscriptions are one step."""
+
+CHANNEL, PATTERN, SHARD = NameKind
 
 Audience: TypeAlias = dict["Subscriber", None]
 Subscription: TypeAlias = tuple["Subscriber", str | None]
@@ -69,7 +68,7 @@ Subscription: TypeAlias = tuple["Subscriber", str | None]
 
 class Channels:
     """
-    A server's subscribers, by channel and by pattern, and the *queue* of jobs for them.
+    A server's *audiences* by kind and name, the *queue* of jobs for them, and their *census*.
 
     State, beside those: each pattern's matcher and what a match costs; how often each user has
     subscribed to each pattern; and while the master is looked up, the one that was announced last,
@@ -81,8 +80,8 @@ class Channels:
     ) -> None:
         """Announce the masters of *server*; *soon* schedules a call for a subscriber's turn."""
         self.soon = soon
-        self.by_channel: dict[str, Audience] = {}
-        self.by_pattern: dict[str, Audience] = {}
+        self.audiences: dict[NameKind, dict[str, Audience]] = {kind: {} for kind in NameKind}
+        self.census = Census(self.audiences, clock)
         self.patterns_of: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self.queue = JobQueue(Slices(clock))
         self._matchers: dict[str, tuple[Callable[[str], object], int]] = {}
@@ -92,12 +91,13 @@ class Channels:
 
     def __bool__(self) -> bool:
         """Tell whether anybody is subscribed, or about to be."""
-        return bool(self.by_channel or self.by_pattern or self.queue)
+        return any(self.audiences.values()) or bool(self.queue)
 
-    def add(self, subscriber: "Subscriber", name: str, user: str, *, is_pattern: bool) -> None:
+    def add(self, subscriber: "Subscriber", kind: NameKind, name: str, user: str) -> None:
         """Subscribe *subscriber*, who is logged in as *user*, to the channel or pattern *name*."""
-        (self.by_pattern if is_pattern else self.by_channel).setdefault(name, {})[subscriber] = None
-        if is_pattern:
+        self.audiences[kind].setdefault(name, {})[subscriber] = None
+        self.census.note_change()
+        if kind is PATTERN:
             self.patterns_of[user][name] += 1
             if name not in self._matchers:
                 self._matchers[name] = matcher(spelled(name)), work_to_match(spelled(name))[1]
@@ -105,13 +105,14 @@ class Channels:
             self._is_looking, self._master = True, followed_by(self._server)
             self._clock.callLater(LOOK_SECONDS, self._look)
 
-    def remove(self, subscriber: "Subscriber", name: str, user: str, *, is_pattern: bool) -> None:
+    def remove(self, subscriber: "Subscriber", kind: NameKind, name: str, user: str) -> None:
         """Undo :meth:`add`."""
-        audiences = self.by_pattern if is_pattern else self.by_channel
+        audiences = self.audiences[kind]
+        self.census.note_change()
         del audiences[name][subscriber]
         if not audiences[name]:
             del audiences[name]
-        if is_pattern:
+        if kind is PATTERN:
             self.patterns_of[user][name] -= 1
             if not self.patterns_of[user][name]:
                 del self.patterns_of[user][name]
@@ -120,7 +121,7 @@ class Channels:
 
     def publish(self, machine: StateMachine, requests: Iterable[Command]) -> None:
         """Queue the messages in the *requests* that *machine* has applied."""
-        requests = [request for request in requests if PUBLISH in request]
+        requests = [*filter(may_publish, requests)]
         if not requests:
             return
         if self.queue.held_bytes > UNDELIVERED_BYTES_MAX:
@@ -128,18 +129,24 @@ class Channels:
         size = sum(WORD_BYTES * len(one) + sum(map(len, one)) for one in requests)
         self.queue.add(self._deliver(messages_in(machine, requests)), JOB_BYTES + size)
 
-    def covering(self, channel: str) -> Iterator[list[Subscription]]:
+    def receivers(self, verb: str, channel: str) -> Iterator[int]:
+        """Yield how many subscriptions the command *verb* reaches, some in each step."""
+        elsewhere = self.census.receivers_elsewhere(KIND_OF[verb], channel)
+        here = map(len, self.covering(KIND_OF[verb], channel))
+        return map(sum, zip_longest(here, elsewhere, fillvalue=0))
+
+    def covering(self, kind: NameKind, channel: str) -> Iterator[list[Subscription]]:
         """Yield the subscriptions that cover *channel* and may read it, some in each step."""
         name, found, work = spelled(channel), list[Subscription](), 0
-        for pattern in (None, *self._matchers):
+        for pattern in (None, *self._matchers) if kind is CHANNEL else (None,):
             if work > STEP_WORK:
                 yield found
                 found, work = [], 0
-            audience = self.by_channel.get(channel) if pattern is None else None
+            audience = self.audiences[kind].get(channel) if pattern is None else None
             if pattern in self._matchers:
                 matches, per_character = self._matchers[pattern]
                 work += SUBSCRIPTION_WORK + per_character * len(name)
-                audience = self.by_pattern[pattern] if matches(name) else None
+                audience = self.audiences[PATTERN][pattern] if matches(name) else None
             if audience:
                 work += SUBSCRIPTION_WORK * len(audience)
                 found += [(one, pattern) for one in audience if one.may_read(channel)]
@@ -161,49 +168,53 @@ class Channels:
 
     def describe(self, asked: Ask, rights: Rights) -> resp.Reply:
         """Return the reply to PUBSUB, as far as *rights* allow it to be read."""
+        kind = SHARD if "SHARD" in asked.name else CHANNEL
         if asked.name == "PUBSUB|NUMPAT":
-            return resp.integer(sum(name.startswith(rights.read) for name in self.by_pattern))
-        if asked.name == "PUBSUB|CHANNELS":
-            return self._listed(spelled(asked.words[0] if asked.words else "*"), rights)
-        counts = ((name, len(self.by_channel.get(name, ()))) for name in asked.words)
+            patterns = {*self.census.names(PATTERN)}
+            return resp.integer(sum(name.startswith(rights.read) for name in patterns))
+        if asked.name.endswith("CHANNELS"):
+            return self._listed(kind, spelled(asked.words[0] if asked.words else "*"), rights)
+        counts = ((name, self.census.count(kind, name)) for name in asked.words)
         pairs = ((resp.bulk(name), resp.integer(count)) for name, count in counts)
         return resp.array([reply for pair in pairs for reply in pair])
 
-    def _listed(self, pattern: str, rights: Rights) -> resp.Reply:
+    def _listed(self, kind: NameKind, pattern: str, rights: Rights) -> resp.Reply:
         matches, per_character = matcher(pattern), work_to_match(pattern)[1]
-        found, work = [], 0
-        for channel in self.by_channel:
+        found, work = {}, 0
+        for channel in self.census.names(kind):
             name = spelled(channel)
             work += SUBSCRIPTION_WORK + (1 if name is channel else ESCAPE_WORK) * len(name)
             work += per_character * len(name)
             if work > WORK_MAX:
                 return resp.error("REFUSED there are too many channels to list: use PUBSUB NUMSUB")
             if _may_read(rights, channel) and matches(name):
-                found.append(resp.bulk(channel))
-        return resp.array(found)
+                found[channel] = resp.bulk(channel)
+        return resp.array([*found.values()])
 
     # -- the jobs in the queue ---------------------------------------------------------------------
 
     def _deliver(self, messages: Iterable[Command]) -> Steps[None]:
         yield  # The driver is in the middle of an event.
-        for channel, texts in runs_of(messages):
-            if audience := (yield from self._patterns_by_subscriber(channel)):
-                run = Run(channel, texts)
+        for kind, channel, texts in runs_of(messages):
+            if audience := (yield from self._audience_of(kind, channel)):
+                run = Run(kind, channel, texts)
                 for subscriber, patterns in audience.items():
                     subscriber.hear(run, patterns)
                     yield
 
     def _announce(self, before: Address | None, now: Address | None) -> Steps[None]:
         for channel in OF_SENTINEL:
-            for subscriber, patterns in (yield from self._patterns_by_subscriber(channel)).items():
+            for subscriber, patterns in (yield from self._audience_of(CHANNEL, channel)).items():
                 own = own_address(subscriber.intake.caller)
                 text = _announcements(self._server.cluster, before or own, now or own)[channel]
-                subscriber.hear(Run(channel, [text]), patterns)
+                subscriber.hear(Run(CHANNEL, channel, [text]), patterns)
                 yield
 
-    def _patterns_by_subscriber(self, channel: str) -> Steps[dict["Subscriber", list[str | None]]]:
+    def _audience_of(
+        self, kind: NameKind, channel: str
+    ) -> Steps[dict["Subscriber", list[str | None]]]:
         patterns: dict[Subscriber, list[str | None]] = {}
-        for found in self.covering(channel):
+        for found in self.covering(kind, channel):
             for subscriber, pattern in found:
                 patterns.setdefault(subscriber, []).append(pattern)
             yield
@@ -213,7 +224,7 @@ class Channels:
         """Sentinel's messages do not come through the chain, so its subscribers miss nothing."""
         yield  # The driver may be in the middle of an event.
         listed: Audience = {}
-        for name, audience in chain(self.by_channel.items(), self.by_pattern.items()):
+        for name, audience in chain(*(one.items() for one in self.audiences.values())):
             listed.update({} if name in OF_SENTINEL else audience)
             yield
         self.log_drop(listed, why)
@@ -253,7 +264,7 @@ class Subscriber:
         self.backlog_bytes = self._names_bytes = 0
         self._channels, self.intake, self._output = channels, intake, output
         self._on_turn, self.close = on_turn, close
-        self._names: tuple[dict[str, str], dict[str, str]] = {}, {}
+        self._names: dict[NameKind, dict[str, str]] = defaultdict(dict)
         self._backlog: list[resp.Reply] = []
 
     @property
@@ -272,23 +283,27 @@ class Subscriber:
 
     def change(self, action: Subscribe, on_reply: Callable[[resp.Reply], None]) -> Steps[None]:
         """Return the job that subscribes or unsubscribes. It replies after all earlier messages."""
-        is_pattern, caller = action.is_pattern, self.intake.caller
+        kind, caller = action.kind, self.intake.caller
         known = self._channels.patterns_of[caller.login.user]
-        if is_pattern and not action.ends and (excess := _excess_of(known.keys() | action.names)):
+        adds_patterns = kind is PATTERN and not action.ends
+        if adds_patterns and (excess := _excess_of(known.keys() | action.names)):
             on_reply(resp.error(f"REFUSED {excess}"))
             return
-        verb = resp.bulk(f"{'p' * is_pattern}{'un' * action.ends}subscribe")
+        verb = resp.bulk(f"{kind}{'un' * action.ends}subscribe")
+        counted = (SHARD,) if kind is SHARD else (CHANNEL, PATTERN)
         confirmations: list[resp.Reply] = []
-        names: Sequence[str | None] = action.names or [*self._names[is_pattern]]
+        names: Sequence[str | None] = action.names or [*self._names[kind]]
         for name in names or [None]:
             if name is not None:
-                (self._remove if action.ends else self._add)(name, is_pattern=is_pattern)
-            count = resp.integer(sum(map(len, self._names)))
+                (self._remove if action.ends else self._add)(kind, name)
+            count = resp.integer(sum(len(self._names[one]) for one in counted))
             confirmations.append(push([verb, caller.encoding.bulk(name), count], caller.encoding))
             if not len(confirmations) % NAMES_TOGETHER:
                 yield
-        channels, patterns = map(len, self._names)
-        self.intake.become(caller._replace(channels=channels, patterns=patterns))
+        channels, patterns, shards = (len(self._names[one]) for one in NameKind)
+        self.intake.become(
+            caller._replace(channels=channels, patterns=patterns, shard_channels=shards)
+        )
         on_reply(b"".join([*self._take_backlog(), *confirmations]))
 
     def hear(self, run: Run, patterns: Sequence[str | None]) -> None:
@@ -315,13 +330,13 @@ class Subscriber:
         """End all subscriptions, and drop what waits."""
         self._take_backlog()
         if self.is_listening:
-            names, self._names, self._names_bytes = self._names, ({}, {}), 0
+            names, self._names, self._names_bytes = self._names, defaultdict(dict), 0
             self._channels.queue.add(self._forget(names))
 
-    def _forget(self, names: Sequence[dict[str, str]]) -> Steps[None]:
-        for is_pattern in (False, True):
-            for count, (name, user) in enumerate(names[is_pattern].items(), 1):
-                self._channels.remove(self, name, user, is_pattern=is_pattern)
+    def _forget(self, names: dict[NameKind, dict[str, str]]) -> Steps[None]:
+        for kind, users in names.items():
+            for count, (name, user) in enumerate(users.items(), 1):
+                self._channels.remove(self, kind, name, user)
                 if not count % NAMES_TOGETHER:
                     yield
 
@@ -329,17 +344,17 @@ class Subscriber:
         backlog, self._backlog, self.backlog_bytes = self._backlog, [], 0
         return backlog
 
-    def _add(self, name: str, *, is_pattern: bool) -> None:
-        if name not in self._names[is_pattern]:
-            user = self._names[is_pattern][name] = self.intake.caller.login.user
+    def _add(self, kind: NameKind, name: str) -> None:
+        if name not in self._names[kind]:
+            user = self._names[kind][name] = self.intake.caller.login.user
             self._names_bytes += SUBSCRIPTION_BYTES + len(name)
-            self._channels.add(self, name, user, is_pattern=is_pattern)
+            self._channels.add(self, kind, name, user)
 
-    def _remove(self, name: str, *, is_pattern: bool) -> None:
-        if name in self._names[is_pattern]:
-            user = self._names[is_pattern].pop(name)
+    def _remove(self, kind: NameKind, name: str) -> None:
+        if name in self._names[kind]:
+            user = self._names[kind].pop(name)
             self._names_bytes -= SUBSCRIPTION_BYTES + len(name)
-            self._channels.remove(self, name, user, is_pattern=is_pattern)
+            self._channels.remove(self, kind, name, user)
 
 
 def _excess_of(patterns: Collection[str]) -> str | None:

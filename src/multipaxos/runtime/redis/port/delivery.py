@@ -3,14 +3,18 @@
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 
+from multipaxos.machines.commands.publishing import PUBLISH, SPUBLISH
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import NameKind
 
 MESSAGES_TOGETHER = 128
 CHARACTERS_TOGETHER = 16 * 1024
 """Consecutive messages of one channel are delivered as one *run*, up to these sizes."""
+
+KIND_OF = {PUBLISH: NameKind.CHANNEL, SPUBLISH: NameKind.SHARD}
 
 _ENDED = object()
 
@@ -57,18 +61,18 @@ class JobQueue:
                 yield
 
 
-def runs_of(messages: Iterable[Command]) -> Iterator[tuple[str, list[str]]]:
-    """Yield the channel and the texts of each run of *messages*."""
-    channel, texts, size = "", list[str](), 0
-    for name, text in messages:
+def runs_of(messages: Iterable[Command]) -> Iterator[tuple[NameKind, str, list[str]]]:
+    """Yield the kind, the channel and the texts of each run of *messages*."""
+    kind, channel, texts, size = NameKind.CHANNEL, "", list[str](), 0
+    for verb, name, text in messages:
         is_full = len(texts) == MESSAGES_TOGETHER or size + len(text) > CHARACTERS_TOGETHER
-        if texts and (name != channel or is_full):
-            yield channel, texts
+        if texts and (name != channel or KIND_OF[verb] is not kind or is_full):
+            yield kind, channel, texts
             texts, size = [], 0
-        channel, size = name, size + len(name) + len(text)
+        kind, channel, size = KIND_OF[verb], name, size + len(name) + len(text)
         texts.append(text)
     if texts:
-        yield channel, texts
+        yield kind, channel, texts
 
 
 class Run:
@@ -79,9 +83,9 @@ class Run:
     last in each encoding, with their patterns.
     """
 
-    def __init__(self, channel: str, texts: Iterable[str]) -> None:
+    def __init__(self, kind: NameKind, channel: str, texts: Iterable[str]) -> None:
         """Encode *texts*."""
-        name = resp.bulk(channel)
+        name, self._word = resp.bulk(channel), f"{kind}message"
         self._bodies = [name + resp.bulk(text) for text in texts]
         self.size = sum(map(len, self._bodies))
         self._last: dict[int, tuple[Sequence[str | None], resp.Reply]] = {}
@@ -90,7 +94,7 @@ class Run:
         """Return each message once for each of *patterns*; None stands for the channel's name."""
         last = self._last.get(encoding.version)
         if last is None or last[0] != patterns:
-            kinds = (("message",) if one is None else ("pmessage", one) for one in patterns)
+            kinds = ((self._word,) if one is None else ("pmessage", one) for one in patterns)
             heads = [push([*map(resp.bulk, kind)], encoding, more=2) for kind in kinds]
             parts = [part for body in self._bodies for head in heads for part in (head, body)]
             last = self._last[encoding.version] = patterns, b"".join(parts)

@@ -10,9 +10,10 @@ from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import ConnectionState, Evaluate, Propose
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Evaluate, NameKind, Propose
 from multipaxos.runtime.redis.commands.script_tasks import Apply, Call, Compile, Task
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
+from multipaxos.runtime.redis.port.census import Census
 from multipaxos.runtime.redis.port.channels import Channels
 from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.replies import not_done
@@ -40,22 +41,22 @@ def job_of(
         job.size += action.size
         if source is not None:
             task.sources[step.digest] = source
-    if channels:
-        _count_subscribers(task, channels)
+    if channels.census:
+        counts = (_subscribers(task, channels.census, kind) for kind in NameKind)
+        task.channels, task.patterns, task.shard_channels = counts
     return job
 
 
-def _count_subscribers(task: Task, channels: Channels) -> None:
-    """Tell *task* of this server's subscribers: another server may run its PUBLISH."""
-    by_channel, names = channels.by_channel, [*islice(channels.by_channel, SUBSCRIPTIONS_MAX)]
-    for step in task.steps if len(by_channel) > len(names) else ():
+def _subscribers(task: Task, census: Census, kind: NameKind) -> dict[str, int]:
+    """Return the counts that *task* may need. The server that runs it may lack our newest."""
+    names = [*islice(census.names(kind), SUBSCRIPTIONS_MAX)]
+    has_more = len(names) == SUBSCRIPTIONS_MAX and kind is not NameKind.PATTERN
+    for step in task.steps if has_more else ():
         if isinstance(step, Apply):
             names += step.command
         elif isinstance(step, Call):
             names += (text_of(one) for one in step.arguments if len(one) <= KEY_CHARACTERS_MAX)
-    task.channels = {name: len(by_channel[name]) for name in names if name in by_channel}
-    patterns = islice(channels.by_pattern.items(), SUBSCRIPTIONS_MAX)
-    task.patterns = {pattern: len(subscribers) for pattern, subscribers in patterns}
+    return {name: count for name in names if (count := census.count(kind, name))}
 
 
 def error_of(outcome: Outcome) -> resp.Reply | None:

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.machines import pipelines
-from multipaxos.machines.commands.publishing import PUBLISH, is_message
+from multipaxos.machines.commands.publishing import PUBLISH, SPUBLISH, is_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.node.request_ids import client_id
@@ -145,7 +145,8 @@ class Proposals:
         assert asked is not None, "every answer has a request"
         if asked.record is not None:
             asked.record(outcome)
-        if PUBLISH in asked.command and self.port.channels and isinstance(outcome, Chosen):
+        may_publish = PUBLISH in asked.command or SPUBLISH in asked.command
+        if may_publish and self.port.channels.census and isinstance(outcome, Chosen):
             reply: resp.Reply | resp.Pieces = self._reply_with_receivers(asked, outcome)
         else:
             reply = self._reply_to(asked, outcome)
@@ -159,8 +160,8 @@ class Proposals:
         return not_done(outcome, with_code=self.intake.caller.wants_codes)
 
     def _reply_with_receivers(self, asked: Asked, outcome: Chosen) -> resp.Pieces:
-        """Reply with this server's subscribers as the result of each PUBLISH."""
-        receivers: Counter[str] = Counter()
+        """Reply with the number of subscribers as the result of each PUBLISH."""
+        receivers: Counter[Command] = Counter()
 
         def counted(command: Command, result: Result) -> Generator[bytes, None, Result]:
             if command[0] in pipelines.NAMES and isinstance(result, tuple):
@@ -171,10 +172,11 @@ class Proposals:
                 return tuple(results)
             if result != 0 or not is_message(self.port.rules.machine, command):
                 return result
-            for found in () if command[1] in receivers else self.port.channels.covering(command[1]):
+            where = command[:2]
+            for found in () if where in receivers else self.port.channels.receivers(*where):
                 yield from (b"",) if receivers else ()  # Only the first step is taken at once.
-                receivers[command[1]] += len(found)
-            return receivers[command[1]]
+                receivers[where] += found
+            return receivers[where]
 
         result = yield from counted(asked.command, outcome.result)
         reply = self._reply_to(asked, Chosen(link=outcome.link, result=result))

@@ -29,6 +29,7 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Ask,
     ConnectionState,
+    NameKind,
     Question,
     ReadStale,
     RefusedError,
@@ -96,7 +97,7 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
         case "CLIENT|LIST":
             lines = map(client_line, _clients(port, words))
             return caller.encoding.verbatim("".join(f"{line}\n" for line in lines))
-        case "PUBSUB|CHANNELS" | "PUBSUB|NUMSUB" | "PUBSUB|NUMPAT":
+        case name if name.startswith("PUBSUB|"):
             return port.channels.describe(asked, caller.login.rights)
         case "SCRIPT|EXISTS":
             known = map(port.scripts.cache.get, words)
@@ -206,8 +207,9 @@ def info_of(port: PortContext) -> Info:
             "total_connections_received": port.opened,
             "rejected_connections": port.turned_away,
             "evicted_clients": port.budget.evicted,
-            "pubsub_channels": len(port.channels.by_channel),
-            "pubsub_patterns": len(port.channels.by_pattern),
+            "pubsub_channels": len(port.channels.audiences[NameKind.CHANNEL]),
+            "pubsub_patterns": len(port.channels.audiences[NameKind.PATTERN]),
+            "pubsubshard_channels": len(port.channels.audiences[NameKind.SHARD]),
             "acl_access_denied_auth": server.logins.wrong,
             "total_commands_processed": port.requests,
         },

@@ -2,7 +2,7 @@
 
 import time
 
-from multipaxos.machines.commands.publishing import is_message, touched_by
+from multipaxos.machines.commands.publishing import SPUBLISH, is_message, touched_by
 from multipaxos.machines.declaring.reply_shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import holds
@@ -198,7 +198,7 @@ class Executor:
         if is_long or keys.growth > MEMORY_BYTES_MAX:
             raise StoppedError(Stop.MEMORY)
         is_sent = result == 0 and is_message(machine, command)
-        return _receivers(run.task, command[1]) if is_sent else result
+        return _receivers(run.task, *command[:2]) if is_sent else result
 
     def _dated(self, command: Command) -> Command:
         command = self._rules.machine.dated(command, self._wall_microseconds // 1000)
@@ -233,8 +233,10 @@ def _unless_refused(result: Result) -> Result:
     return result
 
 
-def _receivers(task: Task, channel: str) -> int:
-    """Return how many subscriptions cover *channel* at the server that was asked."""
+def _receivers(task: Task, verb: str, channel: str) -> int:
+    """Return how many subscriptions cover *channel*, as the server that was asked knows."""
+    if verb == SPUBLISH:
+        return task.shard_channels.get(channel, 0)
     name, count = spelled(channel), task.channels.get(channel, 0)
     for pattern, subscribers in zip(
         map(spelled, task.patterns), task.patterns.values(), strict=True

@@ -73,4 +73,5 @@ def task_of(jobs: Sequence[Job]) -> Task:
         task.steps += job.task.steps
         task.sources |= job.task.sources
         task.channels |= job.task.channels
+        task.shard_channels |= job.task.shard_channels
     return task
