@@ -185,6 +185,8 @@ def for_both(command: Words) -> list[Words]:  # noqa: PLR0911 - a case for each 
         return []
     if command[0] in LOOKING_FIRST if fault_of(command) else waits_long(command):
         return []
+    if fault_of(command) == "ERR invalid cursor":  # Redis has more of them.
+        return []
     if command[0].endswith(b"SCAN") and not fault_of(command):
         # Cursors differ, so all is asked for at once.
         cursor = 1 if command[0] == b"SCAN" else 2
