@@ -26,6 +26,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
+from multipaxos.machines.texts import text_of
 from multipaxos.machines.texts.sizes import TOO_LARGE
 
 MACHINE = find_machine("dictionary")
@@ -184,3 +185,34 @@ def test_a_custom_machine_has_a_quota_too() -> None:
 
     assert result is True
     assert is_over_quota(apply_within(1, machine, state, add, time=0)[1])
+
+
+@pytest.mark.parametrize(
+    "command, size",
+    [
+        (("SET", "é", "é"), 128 + 4),
+        (("SET", "k", "v", "EX", "9"), 128 + 2),
+        (("SET", text_of(b"\xff" * 10), ""), 128 + 40),
+    ],
+)
+def test_a_string_counts_as_the_manual_says(command: Command, size: int) -> None:
+    """In UTF-8, without its expiry, and four bytes for an invalid one in a key."""
+    assert size_of(MACHINE.apply(Map(), command)[0]) == size
+
+
+@pytest.mark.parametrize(
+    "name, element, size",
+    [("RPUSH", "{}", 13), ("SADD", "{}", 22), ("HSET", "{} v", 23), ("ZADD", "1 {}", 70)],
+)
+def test_an_element_counts_about_as_the_manual_says(name: str, element: str, size: int) -> None:
+    """Each has ten bytes of its own."""
+    words = " ".join(element.format(f"{number:010}") for number in range(1000)).split()
+
+    state, _ = MACHINE.apply(Map(), (name, "k", *words))
+
+    assert size_of(state) / 1000 == pytest.approx(size, abs=2)
+
+
+def test_an_item_of_a_tuple_counts_eight_bytes_beside_its_text() -> None:
+    """So numbers are not free in a custom machine's state."""
+    assert size_of(("ab", "é", 7)) - size_of(("ab",)) == 2 + 2 * 8

@@ -329,8 +329,8 @@ def test_a_refused_write_is_reported_as_not_applied(
 def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
     """A field gives the kind of error, so programs need not parse the message."""
 
-    def kind(*arguments: str) -> str:
-        result = run(register, *arguments, "--json", *SHORT)
+    def kind(*arguments: str, timeout: tuple[str, str] = ("--timeout", "600")) -> str:
+        result = run(register, *arguments, "--json", *timeout)
         assert result.stdout == ""
         (line,) = result.stderr.splitlines()
         told = json.loads(line)
@@ -340,15 +340,20 @@ def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
     assert kind("execute", "sing") == "command"
     assert kind("set", "a", "b", "c") == "input"
     assert kind("set") == kind("get", "--sing") == kind("watch", "--count", "x") == "input"
+    register.by_uid["A"].plans.append(resp.error("REFUSED the value is too large"))
+    assert kind("set", "v") == "refused"
     for server in register.by_uid.values():
         server.plans.extend([HANG] * 200)
-    assert kind("set", "v") == "unknown"
+    assert kind("set", "v", timeout=SHORT) == "unknown"
     for uid, server in register.by_uid.items():
         server.greeting = resp.error(f"OTHER server {uid} of cluster other")
     assert kind("set", "v") == "other server"
     for server in register.by_uid.values():
+        server.greeting = resp.error("NOAUTH Authentication required.")
+    assert kind("set", "v") == "password"
+    for server in register.by_uid.values():
         register.kill(server.endpoint)
-    assert kind("set", "v") == "unreachable"
+    assert kind("set", "v", timeout=SHORT) == "unreachable"
 
 
 # -- to watch --------------------------------------------------------------------------------------

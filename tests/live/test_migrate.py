@@ -371,6 +371,20 @@ def test_it_logs_in_and_never_prints_the_password(redis: Any, other: Any, tmp_pa
     assert "barley" not in wrong.output
 
 
+def test_a_shard_of_a_redis_cluster_is_refused(
+    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It has only a part of the keys."""
+    info = Store.info
+    monkeypatch.setattr(Store, "info", lambda store: {**info(store), "cluster_enabled": "1"})
+    redis.set("k", "v")
+
+    done = migrate(redis, other)
+
+    assert (done.exit_code, other.keys()) == (1, [])
+    assert "one shard of a Redis Cluster" in done.output
+
+
 def test_a_side_that_does_not_answer_is_named(redis: Any) -> None:
     """The error says which side, and at which address."""
     (port,) = free_ports(1, socket.SOCK_STREAM)

@@ -47,6 +47,16 @@ def test_each_write_gets_one_line_by_every_way(site: Site, way: str) -> None:
     assert "hunter2" not in (site.directory / "audit.jsonl").read_text()
 
 
+def test_repeated_writes_get_a_line_each(site: Site) -> None:
+    """In a pipeline, in a transaction, and in a script, whose writes may travel as one."""
+    ann, push = site.log_in("ann"), ("RPUSH", "q", "x")
+
+    ann.ask_all(push, push, ("MULTI",), push, push, ("EXEC",))
+    ann.ask("EVAL", "for i = 1, 2000 do redis.call('RPUSH', 'q', i) end", "0")
+
+    assert audited(site, "command", "keys") == [("RPUSH", ["q"])] * 2004
+
+
 def test_what_was_not_run_gets_no_line(site: Site) -> None:
     """That is a refused command, and a transaction whose watched key has changed."""
     bob = site.log_in("bob")

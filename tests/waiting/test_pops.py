@@ -223,11 +223,12 @@ def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: byt
     assert client.transport.take() == nil
 
 
-def test_a_waiter_is_not_idle(tmp_path: Path) -> None:
+def test_waiters_and_subscribers_are_not_idle(tmp_path: Path) -> None:
     """It may wait for longer than any other request. That costs no link without a master either."""
     with running(tmp_path, has_master=False) as cluster:
         links = len(cluster.links["B"])
         client = waiting(cluster, "B", "BLPOP q 0")
+        subscriber = cluster.connect("B", "SUBSCRIBE news")
 
         cluster.run(ANSWER_SECONDS_MAX + 1)
         assert len(cluster.links["B"]) == links
@@ -235,6 +236,7 @@ def test_a_waiter_is_not_idle(tmp_path: Path) -> None:
         cluster.run()
 
         assert client.read() == [["q", "x"]]
+        assert subscriber.transport.is_open()
 
 
 @pytest.mark.parametrize("has_master", [True, False])
@@ -535,7 +537,7 @@ def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:
     for command in ("SET a 1 EX 100", "SET b 1", "RPUSH q x", "EXPIRE q 100"):
         cluster.ask(command)
 
-    assert "db0:keys=3,expires=2," in cluster.ask("INFO keyspace")
+    assert "db0:keys=3,expires=2,avg_ttl=0" in cluster.ask("INFO keyspace")
 
 
 def test_the_keys_of_a_wait_count_against_the_budget(cluster: Cluster) -> None:
