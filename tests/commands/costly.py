@@ -12,7 +12,7 @@ from functools import cache
 from random import Random
 from typing import NamedTuple
 
-from tests.commands.drawing import Drawing, Words
+from tests.commands.drawing import ON_STREAMS, Drawing, Words, key_of
 from typing_extensions import override
 
 from multipaxos.machines.declaring.syntax import Syntax
@@ -31,6 +31,9 @@ BYTES_PER_UNIT = 16
 FEW_BYTES = 10_000
 """Smaller allocations are part of the cost of their call."""
 HUGE = 2**62
+_WIDEST = {"start": b"-", "end": b"+", "id": b"2", "threshold": b"3", "group": b"g"}
+_WIDEST |= {"consumer": b"c", "new-id": b"*", "timeout": b"1", "min-idle": b"0"}
+"""The arguments that reach the most of a stream."""
 
 
 class Scale(NamedTuple):
@@ -68,9 +71,24 @@ def fillings(scale: Scale) -> Iterator[Words]:
             numbers = range(begin, min(scale.elements, begin + 5000))
             words = [b"%d" % number for number in numbers for _ in range(1 + len(before))]
             yield name, prefix + b"many", *words
+    entries: dict[bytes, list[Words]] = {key: [(b"0", value)] for key, value in large.items()}
+    entries[b"several"] = entries[b"text"] * 4
+    entries[b"wide"] = [(b"0",) * 2 * min(scale.elements, 5000)] * 2
+    entries[b"many"] = [(b"0", b"0")] * scale.elements
+    for key, each in entries.items():
+        yield from _stream(b"x:" + key, each)
 
 
-KEYS = [*dict.fromkeys(words[1] for words in fillings(Scale(10, 1, 1)))]
+def _stream(key: bytes, entries: list[Words]) -> Iterator[Words]:
+    """Yield commands that make a stream, about half of whose *entries* are pending."""
+    yield from ((b"XADD", key, b"2-*", *fields) for fields in entries)
+    yield b"XGROUP", b"CREATE", key, b"g", b"0"
+    for left in range((len(entries) + 1) // 2, 0, -1000):
+        count = b"%d" % min(left, 1000)
+        yield b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", count, b"STREAMS", key, b">"
+
+
+KEYS = [*dict.fromkeys(map(key_of, fillings(Scale(10, 1, 1))))]
 
 
 class Case(NamedTuple):
@@ -111,6 +129,9 @@ class _Extremes(Drawing):
         if name.endswith("key"):
             is_other = name.startswith(("destination", "new")) and self.rng.random() < 0.7
             return b"other" if is_other else self._case.key
+        if syntax.name in ON_STREAMS and name in _WIDEST:
+            is_read = name == "id" and "READ" in syntax.name
+            return self.rng.choice((b"0", b"0", b">")) if is_read else _WIDEST[name]
         if name in ("min", "max", "start", "stop", "end"):
             ends = (b"-inf", b"+inf") if self._is_scored else (b"0", b"-1")
             return ((b"[0", b"[\xff") if self._is_lexical else ends)[name not in ("min", "start")]

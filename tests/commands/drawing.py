@@ -1,11 +1,21 @@
 """Random commands, drawn from their declarations: a new one is drawn without being named here."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 
-from multipaxos.machines.commands import hashes, lists, sets, sorted_set_ranges, sorted_sets
+from multipaxos.machines.commands import (
+    hashes,
+    lists,
+    sets,
+    sorted_set_ranges,
+    sorted_sets,
+    stream_groups,
+    stream_reports,
+    streams,
+)
 from multipaxos.machines.declaring.declarations import Commands
-from multipaxos.machines.declaring.syntax import DRAW, NUMKEYS, Syntax, Time
+from multipaxos.machines.declaring.grammar import Grammar, Options, Part, Repetition
+from multipaxos.machines.declaring.syntax import DRAW, NOW, NUMKEYS, Syntax, Time
 from multipaxos.machines.texts import PACKED
 
 Words = tuple[bytes, ...]
@@ -53,9 +63,17 @@ FILLINGS: list[Words] = [
     (b"SADD", b"q\xffs", *MEMBERS[:4]),
     (b"ZADD", b"az", *_SCORED),
     (b"ZADD", b"q\xffz", b"5", b"a", b"1", b"b"),
+    (b"XADD", b"ax", b"1-1", b"a\t\n", b"\xff\x00", b"", b""),
+    (b"XADD", b"ax", b"2-0", b"a", b"1"),
+    (b"XADD", b"ax", b"2-1", b"b", b"2"),
+    (b"XGROUP", b"CREATE", b"ax", b"g", b"0"),
+    (b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", b"2", b"STREAMS", b"ax", b">"),
+    (b"XGROUP", b"CREATE", b"q\xffx", b"g", b"$", b"MKSTREAM"),
 ]
-"""Each makes a collection. Its commands mostly draw these keys, and any command now and then."""
+"""They make collections. Their commands mostly draw these keys, and any command now and then."""
+ON_STREAMS = streams.COMMANDS | stream_groups.COMMANDS | stream_reports.COMMANDS
 _TABLES = (
+    ON_STREAMS,
     lists.COMMANDS,
     hashes.COMMANDS,
     sets.COMMANDS,
@@ -73,6 +91,11 @@ def fillings_for(name: str) -> list[Words]:
     return _FILLING_OF.get(name) or _FILLING_OF.get(name.removeprefix("B"), [])
 
 
+def key_of(filling: Words) -> bytes:
+    """Return the key of a command that fills one."""
+    return filling[{b"XGROUP": 2, b"XREADGROUP": -2}.get(filling[0], 1)]
+
+
 BY_NAME: dict[str, Sequence[bytes]] = {
     "linekey": (b"q", b"q", b"q", b"b"),
     "ticketkey": (b"q/x:1", b"q/y:2"),
@@ -88,6 +111,25 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     **dict.fromkeys(("value", "expected", "new", "message"), VALUES),
 }
 """Arguments that mean more with certain words. Any other gets a number."""
+DAY = 86_400_000
+IDS = (b"0", b"1-1", b"1-1", b"2", b"2", b"2-1", b"3", b"3-1")
+HIGHEST_ID = b"%d-%d" % (2**64 - 1, 2**64 - 1)
+IN_STREAMS: dict[str, Sequence[bytes]] = {
+    **dict.fromkeys(("id", "deleted-id"), IDS),
+    "threshold": (b"0", b"1", b"2", b"2", b"3", b"2-1", b"-1"),
+    "last-id": (*IDS, *IDS, b"$", HIGHEST_ID),
+    "new-id": (b"*", b"*", b"*", b"2-*", b"3-*", b"3-1", b"0"),
+    "XREAD id": (*IDS, b"$"),
+    "XREADGROUP id": (b">",) * 6 + (b"0", b"1-1"),
+    "start": (b"-", b"-", b"-", b"2", b"(1-1", b"(2", b"+", b"(" + HIGHEST_ID),
+    "end": (b"+", b"+", b"+", b"2", b"(2-1", b"(2", b"-", b"(0-0"),
+    "group": (b"g",) * 7 + (b"g\v\t",),
+    "consumer": (b"c", b"c", b"cc", b"", b"\xff\n"),
+    "timeout": (b"1", b"1", b"1", b"-1"),
+    "min-idle": (b"0", b"0", b"-1", b"%d" % DAY),
+    "idle": (b"0", b"-1", b"%d" % (2 * DAY)),
+}
+"""The same for the commands on streams, or for one of them."""
 
 
 class Drawing:
@@ -123,6 +165,9 @@ class Drawing:
 
     def _names(self, syntax: Syntax) -> list[str]:
         """Return the names of a command's arguments. A number or a word in capitals stays."""
+        if isinstance(syntax, Grammar):
+            variants = [parts for parts in syntax.variants if parts != ["HELP"]]
+            return [*self._names_in(self.rng.choice(variants), 1 + self._repetitions())]
         rng, numkeys = self.rng, 1 + self._repetitions() if NUMKEYS in syntax.needed else 0
         repeated = syntax.repeated * self._repetitions()
         is_given = syntax.optional and not syntax.supplied and rng.random() < 0.6
@@ -139,22 +184,33 @@ class Drawing:
             for part in ([str(numkeys), *["key"] * numkeys] if one == NUMKEYS else [one])
         ]
 
+    def _names_in(self, parts: list[Part], repetitions: int) -> Iterator[str]:
+        for part in parts:
+            if isinstance(part, Options):
+                words = [word for word in part if word != NOW]
+                for word in self.rng.sample(words, min(len(words), self.rng.choice((0, 1, 1, 2)))):
+                    yield from self._names_in(part[word], repetitions)
+            else:
+                yield from part.names * repetitions if isinstance(part, Repetition) else [part]
+
     def _repetitions(self) -> int:
         return self.rng.randrange(3)
 
     def _argument(self, syntax: Syntax, name: str) -> bytes:
         rng, kind = self.rng, syntax.kinds.get(name)
-        if name.isupper() or name.isdigit():
+        if not name.islower():
             return rng.choice(name.split("|")).encode()
         if isinstance(kind, Time):
             milliseconds = self.milliseconds * rng.choice((-1, 1, 1, 2, 3, 9))
             return b"%d" % (
                 (milliseconds + (self.now if kind.is_absolute else self.longer)) * 1000 // kind.unit
             )
+        if syntax.name in ON_STREAMS and name in IN_STREAMS:
+            return rng.choice(IN_STREAMS.get(f"{syntax.name} {name}", IN_STREAMS[name]))
         if name in ("min", "max", "start", "stop"):
             return rng.choice(self._ends)
         if name in BY_NAME or not name.endswith("key"):
             return rng.choice(BY_NAME.get(name, NUMBERS))
         fillings = fillings_for(syntax.name) if rng.random() < 0.7 else []
         fillings = fillings or (FILLINGS if rng.random() < 0.25 else [])
-        return rng.choice(fillings)[1] if fillings else rng.choice(KEYS)
+        return key_of(rng.choice(fillings)) if fillings else rng.choice(KEYS)

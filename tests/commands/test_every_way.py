@@ -7,12 +7,22 @@ from typing import Any, NamedTuple
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import FILLINGS, FREE, HELD, KEYS, Drawing, Words, fillings_for
+from tests.commands.drawing import (
+    FILLINGS,
+    FREE,
+    HELD,
+    KEYS,
+    ON_STREAMS,
+    Drawing,
+    Words,
+    fillings_for,
+)
 from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
 from tests.scripting import servers
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.machines import execution
+from multipaxos.machines.commands import waits
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.entries import SECOND, TIED, by_key
@@ -72,6 +82,7 @@ class Seen(NamedTuple):
 def _instant_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a script take no time, so that all ways happen at the same times."""
     monkeypatch.setattr(servers, "HOP_SECONDS", 0)
+    monkeypatch.setattr(waits, "SEEN_MILLISECONDS", 0)  # A consumer is seen even if it waits.
 
 
 def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
@@ -302,7 +313,9 @@ def test_what_a_script_reads_ahead_of_time_is_checked_when_the_time_has_come(
 
 
 @pytest.mark.uncounted
-@pytest.mark.parametrize("name", [name for name, one in SERVED.items() if one.tells_time])
+@pytest.mark.parametrize(
+    "name", [name for name, one in SERVED.items() if one.tells_time and name not in ON_STREAMS]
+)
 @pytest.mark.parametrize("also", ["", "redis.call('incr', 'n')"])
 def test_a_script_reads_no_stale_time(
     name: str, also: str, monkeypatch: pytest.MonkeyPatch

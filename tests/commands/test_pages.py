@@ -21,7 +21,6 @@ from multipaxos.machines.keyspace.pages import (
     PAGE,
     ROLL,
     changed_pages,
-    elements_at,
     head_in,
     key_count,
 )
@@ -262,15 +261,7 @@ def test_a_small_collection_is_one_entry() -> None:
     state = changed(Map(), lambda keys: List(keys, "queue").splice(0, 0, ["task" * 200] * 3))
 
     assert [*state] == ["queue"]
-    assert elements_at(state, "queue", 0) == ("list", 3)
     assert changed(state, lambda keys: List(keys, "queue").splice(0, 3)) == Map()
-
-
-def test_kinds_without_elements() -> None:
-    """A string and a missing key have none."""
-    state = Map({"text": "1", "gone": ("1", 5)})
-
-    assert [elements_at(state, key, 5) for key in ("text", "gone")] == [("string", 0), (None, 0)]
 
 
 def test_another_kind_is_refused() -> None:

@@ -12,6 +12,7 @@ from itertools import chain
 
 import click
 import yaml
+from tests.commands.drawing import ON_STREAMS
 from tests.docs.bounds import BOUNDS, PLACEHOLDER, value_of
 from tests.docs.commands import SUBCOMMANDS
 from tests.docs.documents import ROOT, read
@@ -245,7 +246,8 @@ _OF_COLLECTIONS = [
             one.COMMANDS
             for one in (lists, hashes, sets, sorted_sets, sorted_set_ranges, blocking_pops)
         )
-    )
+    ),
+    *ON_STREAMS,
 ]
 
 

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from itertools import chain
 from pathlib import Path
 from random import Random
@@ -21,16 +22,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.commands.drawing import HELD, Drawing, Words, fillings_for
+from tests.commands.costly import as_command
+from tests.commands.drawing import DAY, HELD, ON_STREAMS, Drawing, Words, fillings_for, key_of
 from tests.commands.test_every_way import SERVED, WAYS, has_wrong_number
 from tests.commands.ways import Store, encoded, plain, script_of
 
-from multipaxos.machines.commands.blocking_pops import COMMANDS as BLOCKING
-from multipaxos.machines.commands.blocking_pops import wait_of
+from multipaxos.machines.commands.waits import BLOCKING, wait_of
 from multipaxos.machines.declaring.reply_shapes import MAP, SET
 from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.texts import text_of
+from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.runtime.redis.commands.interpreter import TABLE
 from multipaxos.runtime.redis.commands.left_out import reason_for
 from multipaxos.testing import temporary_store
@@ -43,10 +44,9 @@ pytestmark = [
     ),
 ]
 
-DAY = 86_400_000
 OWN_REPLIES = (b"DBSIZE", b"MEMORY", b"RANDOMKEY")
 """Only the types of their replies are compared: the values depend on how a server holds keys."""
-LOOKING_FIRST = (b"GETEX", b"HSCAN", b"SSCAN", b"ZSCAN")
+LOOKING_FIRST = (b"GETEX", b"HSCAN", b"SSCAN", b"ZSCAN", b"XDEL", b"XACK")
 """Redis looks for their key before it checks their options."""
 NEWER = (b"ZRANK", b"ZREVRANK")
 """Their option came with Redis 7.2."""
@@ -168,7 +168,8 @@ def fault_of(command: Words) -> str | None:
 
 def waits_long(command: Words) -> bool:
     """Tell whether the valid *command* is a blocking pop whose timeout an odd word has replaced."""
-    return command[0].decode() in BLOCKING and wait_of((*map(text_of, command),)).seconds != 0.001
+    wait = wait_of((*map(text_of, command),)) if command[0].decode() in BLOCKING else None
+    return wait is not None and wait.seconds != 0.001
 
 
 def for_both(command: Words) -> list[Words]:  # noqa: PLR0911 - a case for each kind
@@ -187,6 +188,8 @@ def for_both(command: Words) -> list[Words]:  # noqa: PLR0911 - a case for each 
         return []
     if fault_of(command) == "ERR invalid cursor":  # Redis has more of them.
         return []
+    if command[0].decode() in ON_STREAMS:
+        return on_streams_for_both(command)
     if command[0].endswith(b"SCAN") and not fault_of(command):
         # Cursors differ, so all is asked for at once.
         cursor = 1 if command[0] == b"SCAN" else 2
@@ -207,6 +210,8 @@ def comparable(command: Words, reply: Any) -> Any:
         # Of several faults in a command, each server may name another.
         is_exact = fillings_for(name) and not fault_of(command)
         return reply if is_exact else "WRONGTYPE or ERR" if fault_of(command) else reply.split()[0]
+    if name in ON_STREAMS:
+        return of_streams(command, reply)
     if declared.tells_time and reply >= 0:
         return round((reply if name.startswith("P") else 1000 * reply) / DAY)
     if declared.syntax.draws or command[0] in OWN_REPLIES:
@@ -217,6 +222,58 @@ def comparable(command: Words, reply: Any) -> Any:
         return reply[0], unordered(reply[1], together=1 if name in ("SCAN", "SSCAN") else 2)
     is_unordered = declared.shape in (SET, MAP) or name in ("KEYS", "HKEYS", "HVALS")
     return unordered(reply, together=1 + (declared.shape is MAP)) if is_unordered else reply
+
+
+def on_streams_for_both(command: Words) -> list[Words]:
+    """Do the same for a command on streams, so that the clock and Redis' version do not matter."""
+    if fault_of(command):
+        # Redis ignores a surplus word of XPENDING, and an id that it cannot parse ends a list.
+        return [command] * (command[0] not in (b"XPENDING", b"XCLAIM"))
+    if command[0] == b"XADD":
+        command = tuple(b"3-*" if word == b"*" else word for word in command)
+    if b"9223372036854775807" in command or (b"~" in command and b"LIMIT" in command):
+        return []  # Its counters overflow, and a LIMIT counts the entries of its own nodes.
+    if is_older() and command[0] == b"XSETID":  # It let the last id fall below a deleted one.
+        return [(*command[:2], b"3-999", *command[3:])]
+    given = SERVED[command[0].decode()].syntax.parse(as_command(command))[0]
+    if is_older() and command[0] in (b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM"):
+        # Before 7.2, only a consumer that got an entry was created.
+        names = [bytes_of(given[name]) for name in ("group", "consumer")]
+        keys = map(bytes_of, Dictionary().keys(as_command(command)))
+        return [*((b"XGROUP", b"CREATECONSUMER", key, *names) for key in keys), command]
+    return [command]
+
+
+@cache
+def is_older() -> bool:
+    """Tell whether the installed Redis is 7.0."""
+    return b"v=7.0." in subprocess.check_output([shutil.which("redis-server") or "", "--version"])
+
+
+def of_streams(command: Words, reply: Any) -> Any:
+    """Return *reply* with its times in days, and without the sizes of Redis' own structures."""
+    if isinstance(reply, Typed):
+        return Typed(reply.sign, of_streams(command, reply.content))
+    if not isinstance(reply, list) or command[0] not in (b"XINFO", b"XPENDING"):
+        return reply
+    items = [of_streams(command, one) for one in reply]
+    if b"name" in items or b"length" in items:
+        fields = dict(zip(items[::2], items[1::2], strict=True))
+        newer = (b"inactive", b"active-time") if is_older() else ()
+        return {
+            name: in_days(one) if name.endswith((b"idle", b"inactive", b"time")) else one
+            for name, one in fields.items()
+            if not name.startswith((b"radix", *newer))
+        }
+    is_pending = [*map(type, items[-2:])] == [int, int]
+    return [*items[:-2], in_days(items[-2]), items[-1]] if is_pending else items
+
+
+def in_days(milliseconds: int) -> int:
+    """Round a duration or a Unix time. Both lie near whole days from now or from 1970."""
+    if milliseconds > 1000 * DAY:
+        milliseconds = abs(milliseconds - time.time_ns() // 10**6)
+    return -1 if milliseconds == -1 else round(milliseconds / DAY)
 
 
 def each_leaf(change: Callable[[Any], Any], reply: Any) -> Any:
@@ -248,6 +305,7 @@ def test_a_command_of_collections_reads_if_it_does_in_redis(redis: Redis) -> Non
     redis.send([(b"HELLO", b"2")])
     for name in filter(fillings_for, SERVED):
         ((info,),) = redis.send([(b"COMMAND", b"INFO", name.encode())])
+        info = next((one for one in info[9] if b"help" not in one[0]), info)  # A subcommand.
         assert SERVED[name].reads == (Typed(b"+", b"readonly") in info[2]), name
 
 
@@ -282,7 +340,8 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
         name: one
         for (name, one), info in zip(SERVED.items(), known, strict=True)
         # Before 7.2, Redis did not let scripts call these.
-        if info and ("script" not in way or Typed(b"+", b"blocking") not in info[2])
+        if info
+        and ("script" not in way or Typed(b"+", b"blocking") not in info[2] or name in ON_STREAMS)
     }
     drawing, ours = Drawing(Random(f"{way} {version}"), shared, milliseconds=DAY), Store()
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.
@@ -296,11 +355,14 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
     def draw(name: str | None) -> list[Words]:
         # Nor are two relative ones equal: the later is the longer, however the clocks run.
         drawing.longer += 1000
-        return for_both(drawing.command(name))
+        command = drawing.command(name)
+        return [] if "script" in way and b"BLOCK" in command else for_both(command)
 
     for name in [*shared] * ROUNDS:
-        filling = [part for one in fillings_for(name) for part in ((b"DEL", one[1]), one)]
-        drawn = [one for each in (name, name, None, None) for one in draw(each)]
+        filling = [*((b"DEL", key_of(one)) for one in fillings_for(name)), *fillings_for(name)]
+        # What a command does to a stream shows only in others.
+        related = [*drawing.rng.sample([*ON_STREAMS], 6), "XINFO"] if name in ON_STREAMS else []
+        drawn = [one for each in (name, name, None, None, *related) for one in draw(each)]
         group = [*filling * (drawing.rng.random() < 0.7), *drawn, (b"KEYS", b"*")]
 
         found, wanted = (EVERY_WAY[way](store, group) for store in (ours, redis))

@@ -110,10 +110,10 @@ def test_append_is_proposed_with_its_size_limit(name: str) -> None:
             b"-ERR unknown command 'FLY', with args beginning with: 'a' 'b' \r\n",
         ),
         (
-            ["XADD"],
+            ["PFADD"],
             (
-                b"-ERR unknown command 'XADD', with args beginning with: "
-                b"(there are no streams here)\r\n"
+                b"-ERR unknown command 'PFADD', with args beginning with: "
+                b"(there are no HyperLogLogs here)\r\n"
             ),
         ),
         (

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import KEYS, Drawing, Words
+from tests.commands.drawing import KEYS, ON_STREAMS, Drawing, Words
 from tests.users.server import Site, running, user
 from tests.users.ways import MACHINE, NOW, OWN, WAYS, WAYS_OF_READS, Way
 from typing_extensions import override
@@ -66,7 +66,7 @@ class WithOwnKeys(Drawing):
         if name in ("pattern", "prefix"):
             return self.rng.choice((b"*", b"ann*", b"bob/", b"[ab]*/*", b"?nn/*", b"ann\\*"))
         if name == "timeout":
-            return b"0.001"
+            return b"1" if syntax.name in ON_STREAMS else b"0.001"
         return OWN if name.endswith("key") else super()._argument(syntax, name)
 
 

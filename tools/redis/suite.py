@@ -19,6 +19,7 @@ from pathlib import Path
 import multipaxos
 
 UNITS = ("hash", "set", "zset", "list", "list-2", "list-3", "scan", "pubsub")
+UNITS += ("stream", "stream-cgroups")
 OPTIONS = ("--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
 NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'|is out of range \(there is only")
 """A command or a database is unknown. Redis' runner cuts off the beginning of such an error."""

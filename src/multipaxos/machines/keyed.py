@@ -8,7 +8,7 @@ from typing import ClassVar, Self
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.commands import hashes, lists, sets, sorted_sets
+from multipaxos.machines.commands import hashes, lists, sets, sorted_sets, stream_groups, streams
 from multipaxos.machines.declaring.declarations import Commands
 from multipaxos.machines.declaring.syntax import (
     KEY_AND_VALUE,
@@ -57,7 +57,7 @@ DRAWN = frozenset(name for name, declared in COMMANDS.items() if declared.syntax
 """Those that need a random number, which must be the same on all servers."""
 _ON_TREES = frozenset(
     name
-    for module in (hashes, lists, sets, sorted_sets)
+    for module in (hashes, lists, sets, sorted_sets, streams, stream_groups)
     for name, declared in module.COMMANDS.items()
     if declared.is_light
 )
@@ -173,6 +173,9 @@ class KeyedMachine(StateMachine):
         syntax, now = declared.syntax, str(wall_milliseconds)
         if syntax.supplied == "now" and declared.form.fits(len(command) - 1):
             return (*command[: 1 + len(syntax.needed)], now)
+        if syntax.is_dated_first:
+            rest = command[4:] if command[2:3] == (NOW,) else command[2:]
+            return (*command[:2], NOW, now, *rest) if "*" in rest else command
         undated, _ = syntax.undated(command)
         is_absolute = syntax.takes_moment and self.refusal(undated) == NO_TIME_OF_DAY
         return (*undated, NOW, now) if is_absolute else command

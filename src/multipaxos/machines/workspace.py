@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from math import inf
 
 from typing_extensions import override
 
@@ -50,10 +51,12 @@ class Workspace(Keyspace):
 
     State, beside that of a keyspace: the *writes*, each with the work that it took, or None if it
     failed; the keys that were *seen*, and the *views*, which are reads of more than a value;
-    whether the script *reads_time*, and whether it *sets_expiry*.
+    whether the script *reads_time*, and whether it *sets_expiry*; and the time *until* which its
+    writes would do the same.
     """
 
     reads_time = sets_expiry = False
+    _until: float = inf
 
     def __init__(self, machine: KeyedMachine, before: Tally) -> None:
         """Begin at the time of *machine*."""
@@ -113,6 +116,8 @@ class Workspace(Keyspace):
 
     def would_see_the_same(self, state: State, time: int) -> bool:
         """Tell whether the script would read in *state* at *time* what it has, but for the time."""
+        if time >= self._until:
+            return False
         then, now, later = by_key(self.before.state), by_key(state), self.machine.at(time)
         return all(
             (entry := now.get(key)) == then.get(key)
@@ -142,6 +147,13 @@ class Workspace(Keyspace):
         left = super().left(expiry)
         self.reads_time |= left is not None
         return left
+
+    @override
+    def has_reached(self, time: int) -> bool:
+        self.reads_time = True
+        if not (is_reached := super().has_reached(time)):
+            self._until = min(self._until, time)
+        return is_reached
 
     @override
     def ending(self, span: Span) -> Expiry:

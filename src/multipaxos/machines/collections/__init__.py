@@ -1,1 +1,1 @@
-"""Lists, hashes, sets and sorted sets (``kinds.py``), each in a tree of pages (``tree.py``)."""
+"""The collections (``kinds.py``, ``streams.py``), each in a tree of pages (``tree.py``)."""

@@ -24,7 +24,7 @@ from typing_extensions import override
 
 from multipaxos.machines import texts
 from multipaxos.machines.collections.leaves import TAB
-from multipaxos.machines.collections.tree import LINES_MAX, LIST, open_tree
+from multipaxos.machines.collections.tree import LINES_MAX, LIST, Tree, open_tree
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import FailedError
 
@@ -47,37 +47,17 @@ _CHECKSUM = 8
 _SCORE = 16
 _BY_SCORE = "s"
 """It sorts after the digits of all checksums."""
-_ABOVE = "\u0100"
+ABOVE = "\u0100"
 """It sorts after all characters of a line."""
 _DOUBLE = struct.Struct(">d")
 _FLIPPED = bytes(reversed(range(256)))
 
 
-class Collection(ABC, Generic[T]):
-    """The collection at a key, whose lines stand for items of the type T."""
+class Lines:
+    """Reads the lines of a tree, and converts the texts in them. It charges for both."""
 
-    kind: ClassVar[str]
-
-    def __init__(self, keys: Keyspace, key: str) -> None:
-        """Open *key*; raise FailedError if it holds another kind."""
-        self._keys = keys
-        self._tree = open_tree(keys, key, self.kind)
-
-    def __len__(self) -> int:
-        """Return the number of elements."""
-        return self._tree.head.elements
-
-    def clear(self) -> None:
-        """Remove all elements at no cost. Elements that are added afterwards keep the expiry."""
-        self._tree.clear()
-
-    def range(self, begin: int, end: int) -> list[T]:
-        """Return the items from *begin* up to *end*, as far as they exist."""
-        return [*map(self._item, self._lines(begin, min(end, len(self))))]
-
-    @abstractmethod
-    def _item(self, line: str) -> T:
-        """Return the item that *line* stands for."""
+    _keys: Keyspace
+    _tree: Tree
 
     def _lines(self, begin: int, end: int) -> list[str]:
         # Charged beforehand, so that too long a reply is refused at once.
@@ -105,6 +85,33 @@ class Collection(ABC, Generic[T]):
         for character, escaped in _ESCAPES if _ESCAPE in spelled else ():
             spelled = spelled.replace(escaped, character)
         return texts.value_of(spelled.encode("latin-1"))
+
+
+class Collection(Lines, ABC, Generic[T]):
+    """The collection at a key, whose lines stand for items of the type T."""
+
+    kind: ClassVar[str]
+
+    def __init__(self, keys: Keyspace, key: str) -> None:
+        """Open *key*; raise FailedError if it holds another kind."""
+        self._keys = keys
+        self._tree = open_tree(keys, key, self.kind)
+
+    def __len__(self) -> int:
+        """Return the number of elements."""
+        return self._tree.head.elements
+
+    def clear(self) -> None:
+        """Remove all elements at no cost. Elements that are added afterwards keep the expiry."""
+        self._tree.clear()
+
+    def range(self, begin: int, end: int) -> list[T]:
+        """Return the items from *begin* up to *end*, as far as they exist."""
+        return [*map(self._item, self._lines(begin, min(end, len(self))))]
+
+    @abstractmethod
+    def _item(self, line: str) -> T:
+        """Return the item that *line* stands for."""
 
 
 class List(Collection[str]):
@@ -157,7 +164,7 @@ class _Named(Collection[T]):
         end, cursor = total, 0
         if total > max(LINES_MAX, begin + count):
             (last,) = tree.lines(begin + count - 1, begin + count)
-            end = tree.below(last[:_CHECKSUM] + _ABOVE)
+            end = tree.below(last[:_CHECKSUM] + ABOVE)
             cursor = int(last[:_CHECKSUM], 16) + 1 if end < total else 0
         return cursor, [*map(self._item, self._lines(begin, end))]
 
@@ -234,7 +241,7 @@ class SortedSet(_Named[tuple[str, float]]):
     def below(self, score: float, *, inclusive: bool = False) -> int:
         """Return how many lie below *score*; *inclusive*, also at it."""
         name = _BY_SCORE + _digits_of(score)
-        return self._tree.below(name + _ABOVE if inclusive else name) - len(self)
+        return self._tree.below(name + ABOVE if inclusive else name) - len(self)
 
     @override
     def range(self, begin: int, end: int) -> list[tuple[str, float]]:

@@ -83,6 +83,7 @@ class Tree:
     def clear(self) -> None:
         """Remove all lines at no cost. Lines that are added afterwards keep the expiry."""
         self._keys.delete(self._key)
+        self._recounted.clear()
         self._text, self.head, self._stored_length = "", Head(self.head.kind), 0
 
     # -- by position -------------------------------------------------------------------------------

@@ -30,8 +30,8 @@ class Declaration:
     A command: its *usage* and its *function*, and whether it only *reads*.
 
     *kinds* converts further arguments by name, and *check* replaces the parser of the options: see
-    :class:`Syntax`. The other fields may be left as they are, and then cost nothing but speed,
-    unless the command is one of the few that they describe:
+    :class:`Syntax`. An irregular usage needs another *parser*. The other fields may be left as they
+    are, and then cost nothing but speed, unless the command is one of the few that they describe:
 
     - *is_light*: it neither copies a value nor visits all keys, so a server need not try it first,
       nor tell it of a limit on values that is not the default. It fails only before it writes.
@@ -50,6 +50,7 @@ class Declaration:
     reads: bool
     kinds: Mapping[str, Kind] = field(default_factory=dict)
     check: Callable[[Command], None] | None = None
+    parser: type[Syntax] = Syntax
     is_light: bool = False
     returns_old: bool = False
     tells_time: bool = False
@@ -74,7 +75,7 @@ class Declaration:
 
     def __post_init__(self) -> None:
         """Derive the rest."""
-        self.syntax = Syntax(self.usage, {**KINDS, **self.kinds}, self.check)
+        self.syntax = self.parser(self.usage, {**KINDS, **self.kinds}, self.check)
         self.form = self.syntax.form(reads=self.reads, tells_time=self.tells_time)
         self.walks = isgeneratorfunction(self.function)
         self.builds = not (self.reads or self.is_light)

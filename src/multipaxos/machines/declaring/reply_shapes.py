@@ -7,7 +7,8 @@ looks up the shape in the command's declaration.
 """
 
 from enum import Enum, auto
-from typing import NamedTuple
+from itertools import chain
+from typing import Any, NamedTuple
 
 
 class Type(Enum):
@@ -22,6 +23,8 @@ class Type(Enum):
     MAP = auto()
     PAIRS = auto()
     """RESP3 sends an array for every two items."""
+    ROWS = auto()
+    """A list of pairs, or a null array. RESP3 sends a map."""
 
 
 class Shape(NamedTuple):
@@ -38,6 +41,16 @@ ARRAY, SET, MAP, PAIRS = Shape(Type.ARRAY), Shape(Type.SET), Shape(Type.MAP), Sh
 def array(*items: Shape) -> Shape:
     """Return the shape of an array whose *items* have these shapes in turn."""
     return Shape(Type.ARRAY, items)
+
+
+def rows(value: Shape) -> Shape:
+    """Return the shape of a list of pairs, each of a name and a *value*."""
+    return Shape(Type.ROWS, (array(PLAIN, value),))
+
+
+def as_map(pairs: Any, shape: Shape) -> tuple[Any, Shape]:
+    """Return *pairs* that have the *shape* of rows as a map, and its shape."""
+    return tuple(chain.from_iterable(pairs)), Shape(Type.MAP, shape.items[0].items)
 
 
 SCORED = array(PLAIN, DOUBLE)

@@ -186,6 +186,9 @@ class Syntax:
     ['a', 'b', 1]
     """
 
+    is_dated_first = False
+    """Whether the time of day follows the key, because any last words could be data."""
+
     def __init__(
         self,
         usage: str,
@@ -385,7 +388,7 @@ class Syntax:
 
     def _kind(self, name: str) -> Any:
         if "|" in name:
-            return partial(_one_of, name.split("|"))
+            return partial(one_of, name.split("|"))
         return self.kinds.get("key" if name.endswith("key") else name, str)
 
     def _wrong_number(self) -> FailedError:
@@ -396,7 +399,8 @@ def _each(kinds: Sequence[Callable[[str], Any]], words: Command) -> tuple[Any, .
     return tuple([kind(word) for kind, word in zip(cycle(kinds), words)])
 
 
-def _one_of(choices: Sequence[str], word: str) -> str:
+def one_of(choices: Sequence[str], word: str) -> str:
+    """Return *word* in capitals, or raise FailedError unless it is among the *choices*."""
     if word.upper() not in choices:
         raise FailedError(SYNTAX)
     return word.upper()

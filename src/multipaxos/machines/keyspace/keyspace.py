@@ -156,6 +156,10 @@ class Keyspace(PageStore, KeySearch):
         """Return the microseconds until *expiry*; None if it has no end of its own."""
         return expiry[0] - self.time if expiry and expiry[0] != TIED else None
 
+    def has_reached(self, time: int) -> bool:
+        """Tell whether that *time* of the chain has come."""
+        return self.time >= time
+
     def stamp(self, key: str) -> str | None:
         """Return the stamp of *key*, if it has one."""
         return stamp_of(self.entry(key)) if self.exists(key) else None

@@ -7,9 +7,9 @@ client can spell either of them, because no bytes are packed like this. docs/exp
 collections.md gives the reasons, and :mod:`multipaxos.machines.collections.tree` the use of pages.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from immutables import Map
 
@@ -34,7 +34,7 @@ CHILD_BYTES = 32
 FIELDS_CHARACTERS = 160
 """All of a head before its leaf is shorter than this."""
 JOINED_BOUNDS_MIN = 8
-STRING = "string"
+STRING, STREAM = "string", "stream"
 
 Branch: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
 """The keys of its children, how many lines lie under each, and the lower bound of those lines."""
@@ -70,7 +70,7 @@ class Head:
 
     @property
     def elements(self) -> int:
-        """How many elements there are. A sorted set has two lines for each."""
+        """How many elements there are. A sorted set has two lines for each; not for streams."""
         return self.lines // 2 if self.kind == "zset" else self.lines
 
 
@@ -117,12 +117,13 @@ def head_in(entry: Entry, time: int = 0) -> Head | None:
     return Head.parse(text) if text and text.startswith(HEAD) else None
 
 
-def elements_at(entries: Entries, key: str, time: int) -> tuple[str | None, int]:
-    """Return the kind of *key* at *time*, or None if it is missing, and its number of elements."""
-    entry = entries.get(key)
-    if head := head_in(entry, time):
-        return head.kind, head.elements
-    return None if text_at(time, entry) is None else STRING, 0
+def stream_length(find: Callable[[str], Any], text: str) -> int:
+    """Return how many entries a stream has, given the *text* of its head. Its last line tells."""
+    root = Head.parse(text).root
+    page = find(root)[0] if root else text
+    while not isinstance(page, str):
+        page = find(page[0][-1])[0]
+    return int(page[page.rfind("\n") + 1 :].split("\t")[1])
 
 
 def changed_pages(then: Entries, now: Entries, keys: Iterable[str]) -> Iterator[str]:

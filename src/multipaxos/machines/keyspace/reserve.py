@@ -7,11 +7,11 @@ sent a request, so it is judged by what it does to its keys. docs/quota.md gives
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from multipaxos.machines.keyspace.draft import Draft
-from multipaxos.machines.keyspace.entries import Entry, by_key, expiry_of
-from multipaxos.machines.keyspace.pages import head_in
+from multipaxos.machines.keyspace.entries import Entry, by_key, expiry_of, text_at
+from multipaxos.machines.keyspace.pages import STREAM, head_in, stream_length
 from multipaxos.machines.keyspace.quota import growth_of
 from multipaxos.machines.state_machine import State
 
@@ -24,10 +24,12 @@ def reserve_for(before: State, after: Draft, keys: Iterable[str], time: int, lim
     entries = by_key(before)
     added, lasting = Counter[str | None](), Counter[str | None]()
     removed = string_growth = 0
-    has_new_object = False
+    has_new_object = is_record = False
     for key in keys:
         old, new = entries.get(key), after.entry(key)
-        (_, had), (kind, has) = _elements_in(old, time), _elements_in(new, time)
+        _, had, had_records = _elements_in(entries.get, old, time)
+        kind, has, has_records = _elements_in(after.entry, new, time)
+        is_record |= has_records > had_records
         string_growth += _size_if_lasting_string(key, new) - _size_if_lasting_string(key, old)
         removed += max(0, had - has)
         added[kind] += max(0, has - had)
@@ -35,17 +37,24 @@ def reserve_for(before: State, after: Draft, keys: Iterable[str], time: int, lim
             lasting[kind] += max(0, has - had)
             has_new_object |= kind == "hash" and had == 0 and has > 1
     # A sorted set that grows along with a hash or a set is their index, and not a queue.
-    is_record = added["zset"] > 0 and added["hash"] + added["set"] > 0
-    new_tasks = lasting["list"] + (0 if is_record else lasting["zset"]) - removed
-    if new_tasks > 0 or (not removed and (string_growth > 0 or has_new_object)):
+    is_indexed = added["zset"] > 0 and added["hash"] + added["set"] > 0
+    new_tasks = lasting["list"] + (0 if is_indexed else lasting["zset"]) - removed
+    # A worker that takes a task may log that in a stream.
+    if new_tasks > 0 or (not removed and (string_growth > 0 or has_new_object or lasting[STREAM])):
         return 0
     reserve = limit // RESERVE_PARTS
-    return reserve if removed or is_record else reserve // 2
+    return reserve if removed or is_record or is_indexed else reserve // 2
 
 
-def _elements_in(entry: Entry, time: int) -> tuple[str | None, int]:
+def _elements_in(
+    find: Callable[[str], Entry], entry: Entry, time: int
+) -> tuple[str | None, int, int]:
+    """Return the kind of a collection, its elements, and the records of a stream's groups."""
     head = head_in(entry, time)
-    return (head.kind, head.elements) if head else (None, 0)
+    if head and head.kind == STREAM:
+        length = stream_length(find, text_at(time, entry) or "")
+        return STREAM, length, head.lines - 1 - length
+    return (head.kind, head.elements, 0) if head else (None, 0, 0)
 
 
 def _size_if_lasting_string(key: str, entry: Entry) -> int:

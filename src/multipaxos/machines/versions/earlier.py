@@ -24,6 +24,9 @@ from multipaxos.machines.commands import (
     sets,
     sorted_set_ranges,
     sorted_sets,
+    stream_groups,
+    stream_reports,
+    streams,
     strings,
 )
 from multipaxos.machines.commands.numbers import FLOAT_CHARACTERS_MAX
@@ -84,6 +87,9 @@ _MODULES = (
     sorted_set_ranges,
     blocking_pops,
     publishing,
+    streams,
+    stream_groups,
+    stream_reports,
 )
 _TODAY = Table({name: one for module in _MODULES for name, one in module.COMMANDS.items()})
 VERSIONS = [Version(_TODAY, TODAY)]
@@ -104,6 +110,15 @@ _IN_SECOND = f"""{_IN_FIRST} UNLINK TOUCH SETNX GETSET GETDEL DECR DECRBY INCRBY
 _IN_THIRD = f"{_IN_SECOND} FINGERPRINT GETPREFIX LOCK UNLOCK TIE"
 _IN_FOURTH = f"{_IN_THIRD} COPY STAMP GETSTAMP ACQUIRE RELEASE CLAIM"
 _IN_FIFTH = _IN_FOURTH
+_IN_SIXTH = f"""{_IN_FIFTH} LPUSH LPUSHX LPOP RPUSH RPUSHX RPOP LMPOP LMOVE RPOPLPUSH LLEN LRANGE
+    LINDEX LSET LTRIM LINSERT LREM LPOS HSET HMSET HSETNX HGET HMGET HEXISTS HSTRLEN HDEL HINCRBY
+    HINCRBYFLOAT HLEN HGETALL HKEYS HVALS HRANDFIELD HSCAN SADD SREM SISMEMBER SMISMEMBER SCARD
+    SMEMBERS SRANDMEMBER SPOP SSCAN SMOVE SUNION SUNIONSTORE SINTER SINTERSTORE SDIFF SDIFFSTORE
+    SINTERCARD ZADD ZINCRBY ZREM ZMSCORE ZSCORE ZRANK ZREVRANK ZCARD ZPOPMIN ZPOPMAX ZMPOP
+    ZRANDMEMBER ZSCAN ZUNION ZUNIONSTORE ZINTER ZINTERSTORE ZDIFF ZDIFFSTORE ZINTERCARD ZRANGE
+    ZREVRANGE ZRANGEBYSCORE ZREVRANGEBYSCORE ZRANGEBYLEX ZREVRANGEBYLEX ZRANGESTORE ZCOUNT ZLEXCOUNT
+    ZREMRANGEBYRANK ZREMRANGEBYSCORE ZREMRANGEBYLEX BLPOP BRPOP BZPOPMIN BZPOPMAX BLMOVE BRPOPLPUSH
+    BLMPOP BZMPOP PUBLISH"""
 
 # The second release had no Lua, and knew the three scripts of redis-py's lock by their digests.
 # Its programs may still propose them. From a Redis client, EVALSHA goes to Lua.
@@ -145,8 +160,7 @@ def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *number
 
 # ---------------------------------------------------------------------------------------- version 6
 
-_NEW = ("RENAMENX", "SPUBLISH")
-SIXTH = _before(" ".join(name for name in _TODAY if name not in _NEW), FREE_COPIES)
+SIXTH = _before(_IN_SIXTH, FREE_COPIES)
 
 # ---------------------------------------------------------------------------------------- version 5
 
@@ -268,7 +282,7 @@ def with_durations(command: Command) -> Command:
     """
     if command[0] in pipelines.NAMES and NOW in command:
         return pipelines.each_in(command, with_durations)
-    declared = _TODAY.get(command[0])
+    declared = _TODAY[command[0]] if command[0] in SECOND else None
     if declared is None or declared.syntax.undated(command)[1] is None:
         return command
     try:

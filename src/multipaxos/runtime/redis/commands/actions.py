@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeAlias
 from immutables import Map
 
 from multipaxos.chain.links import RequestID
-from multipaxos.machines.commands.blocking_pops import COMMANDS as BLOCKING
+from multipaxos.machines.commands.waits import BLOCKING
 from multipaxos.machines.declaring.declarations import Commands
 from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
 from multipaxos.machines.declaring.syntax import VALUES

@@ -8,6 +8,7 @@ Connection and server commands follow Redis. The state machine defines its own c
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
+from multipaxos.machines.commands.waits import wait_of
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.execution import command_from
 from multipaxos.machines.keyed import WALKING
@@ -209,7 +210,8 @@ def _interpret(
         return TABLE.interpret(Request(known, arguments, caller, rules))
     command = own_commands.machine_command(name, arguments, rules)
     propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
-    return Block(propose) if known in rules.blocking and caller.queued is None else propose
+    waits = known in rules.blocking and caller.queued is None and wait_of(command)
+    return Block(propose) if waits else propose
 
 
 # ----------------------------------------------------------------------------------------- COMMAND

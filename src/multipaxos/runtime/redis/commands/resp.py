@@ -13,7 +13,7 @@ from typing import TypeAlias, assert_never
 import msgspec
 from typing_extensions import override
 
-from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape, Type
+from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape, Type, as_map
 from multipaxos.machines.json_values import result_to_plain
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, each_text
@@ -171,7 +171,7 @@ class ShapedEncoding(Encoding):
             return simple(told)
         if isinstance(told, str) and kind is Type.DOUBLE and is_newer:
             return b",%b\r\n" % told.encode()
-        if told is None and kind is Type.ARRAY and not is_newer:
+        if told is None and kind in (Type.ARRAY, Type.ROWS) and not is_newer:
             return NO_ARRAY
         return Encoding.result(self, told)
 
@@ -180,7 +180,14 @@ class ShapedEncoding(Encoding):
         if not isinstance(told, tuple):
             yield self.result(told)
         elif self.version < NEWER_VERSION:
-            yield from Encoding(self.version).pieces(told)
+            if any(item.type is Type.ARRAY for item in self.shape.items):  # It has its own null.
+                yield array_header(len(told))
+                yield from self._typed_items(told)
+            else:
+                yield from Encoding(self.version).pieces(told)
+        elif self.shape.type is Type.ROWS:
+            items, shape = as_map(told, self.shape)
+            yield from self.shaped(shape).pieces(items)
         else:
             sign, together = _AGGREGATES[self.shape.type]
             yield b"%b%d\r\n" % (sign, len(told) // together)

@@ -5,8 +5,9 @@ from dataclasses import replace
 from functools import partial
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
-from multipaxos.machines.commands.blocking_pops import wait_of
+from multipaxos.machines.commands.waits import wait_of
 from multipaxos.machines.declaring.syntax import SYNTAX
+from multipaxos.machines.keyspace.pages import STREAM
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.logins import Attempt, Login
 from multipaxos.runtime.node.long_reads import MAY_WALK
@@ -200,10 +201,12 @@ class Dispatcher:
     def _block(self, propose: Propose) -> None:
         port, caller, command = self._port, self._intake.caller, propose.command
         wait = wait_of(command)
+        assert wait is not None, "only a command that waits is a Block"
 
         def ended(outcome: Outcome | None) -> None:
             self.end_waiting = self.waiter = None
-            note_pop(self._proposals, wait.keys, were_empty=outcome is None)
+            if wait.type != STREAM:  # No read brings a stream back to what it was at WATCH.
+                note_pop(self._proposals, wait.keys, were_empty=outcome is None)
             reply = no_array(caller) if outcome is None else replies_to([propose], outcome)
             self._proposals.on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
-from multipaxos.machines.commands.blocking_pops import undoing
+from multipaxos.machines.commands.waits import undoing
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.node.node import Node
@@ -67,7 +67,7 @@ class Pops:
     def withdraw(self, pop: Pop) -> None:
         """Keep *pop* from being applied, or else undo it."""
         pop.on_outcome = None
-        if not pop.is_answered:
+        if not (pop.is_answered or self._server.replica.machine.is_read(pop.command)):
             self._server.requests.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
 
     def _end(self, pop: Pop, outcome: Outcome) -> None:

@@ -170,6 +170,7 @@ def info_of(port: PortContext) -> Info:
     expires = replica.expiring_keys if isinstance(replica, Expiring) else 0
     blocked = sum(each.proposals.pending is not None for each in port.connections)
     blocked += len(port.waiters) + (0 if port.io_worker is None else len(port.io_worker.waiting))
+    blocking_keys, keys_of_groups = port.waiters.count_keys()
     return {
         "Server": {
             "redis_version": REDIS_VERSION,
@@ -201,6 +202,8 @@ def info_of(port: PortContext) -> Info:
             "connected_clients": len(port.connections),
             "maxclients": port.rules.connections_max,
             "blocked_clients": blocked,
+            "total_blocking_keys": blocking_keys,
+            "total_blocking_keys_on_nokey": keys_of_groups,
             "pubsub_clients": port.subscribers(),
         },
         "Stats": {

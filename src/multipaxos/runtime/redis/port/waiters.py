@@ -1,5 +1,5 @@
 """
-Blocking pops: a wait at this server, then an ordinary pop.
+Blocking pops and reads of streams: a wait at this server, then the ordinary command, or "pop".
 
 The chain knows nothing of waiters. When a link leaves n elements at a key, this server proposes
 pops for the first n in its line. One who gets nothing, because another server was quicker, keeps
@@ -16,11 +16,12 @@ from functools import partial
 from itertools import islice
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
-from multipaxos.machines.commands.blocking_pops import Wait
-from multipaxos.machines.keyspace.entries import by_key
-from multipaxos.machines.keyspace.pages import elements_at
+from multipaxos.machines.commands.waits import Wait, Want, looks_for, pinned, wait_of
+from multipaxos.machines.keyspace.codings import TODAY
+from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.pipelines import pack
+from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.long_reads import LOOK
@@ -41,6 +42,8 @@ class Waiter:
     """
     A client whose *command* has this *wait*. *on_outcome* gets its end: None if nothing was found.
 
+    Unless it *takes*, it gets True in place of its pop.
+
     *record* begins to record one of its pops. State: its *pop*, if one is under way; whether this
     server's state *is_current*, that is no older than the wait; and whether its time *is_up*.
     """
@@ -49,6 +52,7 @@ class Waiter:
     wait: Wait
     on_outcome: Callable[[Outcome | None], None]
     record: Callable[[], OnOutcome]
+    takes: bool = True
     pop: Pop | None = None
     is_current: bool = False
     is_up: bool = False
@@ -59,7 +63,7 @@ class Waiters:
     """
     A server's waiters.
 
-    State: all of them; the line at each key, for each type; the keys whose lines are to be served;
+    State: all of them; the line at each key, for each want; the keys whose lines are to be served;
     those whose turn it is, and those whose pop is under way, with their number of keys; those who
     are new to the next read, and those whose keys are due to be looked at; whether a read is on its
     way; and whether rounds are running, and another is needed.
@@ -71,7 +75,7 @@ class Waiters:
         self._server, self._clock = server, clock
         self._reader = Submitter("waiters", server.requests, clock)
         self._all: dict[Waiter, None] = {}
-        self._lines: dict[str, dict[str, OrderedDict[Waiter, None]]] = {}
+        self._lines: dict[str, dict[Want, OrderedDict[Waiter, None]]] = {}
         self._stirred: dict[str, None] = {}
         self._called: OrderedDict[Waiter, None] = OrderedDict()
         self._popping: dict[Waiter, int] = {}
@@ -84,15 +88,36 @@ class Waiters:
         """Return how many wait."""
         return len(self._all)
 
+    def count_keys(self) -> tuple[int, int]:
+        """Return at how many keys somebody waits, and at how many a consumer group does."""
+        wants = self._lines.values()
+        return len(wants), sum(any(one.group is not None for one in each) for each in wants)
+
     def add(self, waiter: Waiter) -> None:
         """Put *waiter* at the end of the line at each of its keys."""
-        self._all[waiter] = self._new[waiter] = None
-        for key in waiter.wait.keys:
-            lines = self._lines.setdefault(key, {})
-            lines.setdefault(waiter.wait.type, OrderedDict())[waiter] = None
+        self._all[waiter] = None
+        self._line_up(waiter)
         if waiter.wait.seconds:
             waiter.timeout.set(self._clock, waiter.wait.seconds, partial(self._time_up, waiter))
+        if looks_for(waiter.command):
+            # At once if possible, so that an entry that is sent right behind it counts as new.
+            (self._pop if self._has_room() else self._call)(waiter)
+
+    def _line_up(self, waiter: Waiter) -> None:
+        if not waiter.is_current:
+            self._new[waiter] = None
+        for key, want in waiter.wait.wants():
+            self._lines.setdefault(key, {}).setdefault(want, OrderedDict())[waiter] = None
         self.stir(waiter.wait.keys)
+
+    def _leave_lines(self, waiter: Waiter) -> None:
+        for key, want in waiter.wait.wants():
+            lines = self._lines[key]
+            del lines[want][waiter]
+            if not lines[want]:
+                del lines[want]
+            if not lines:
+                del self._lines[key]
 
     def remove(self, waiter: Waiter) -> None:
         """End the wait of *waiter*, who takes nothing any more."""
@@ -101,11 +126,7 @@ class Waiters:
         self._called.pop(waiter, None)
         self._popping.pop(waiter, None)
         waiter.timeout.cancel()
-        for key in waiter.wait.keys:
-            lines = self._lines[key]
-            del lines[waiter.wait.type][waiter]
-            if not any(lines.values()):
-                del self._lines[key]
+        self._leave_lines(waiter)
         if waiter.pop is not None:
             self._pops.withdraw(waiter.pop)
         self.stir(waiter.wait.keys)
@@ -140,8 +161,9 @@ class Waiters:
         while self._has_work:
             self._has_work, stirred, self._stirred = False, self._stirred, {}
             for key in stirred:
-                self._call_first(key)
-                yield
+                for want in tuple(self._lines.get(key, ())):
+                    self._call_first(key, want)
+                    yield
             while self._called and self._has_room():
                 self._pop(self._called.popitem(last=False)[0])
                 yield
@@ -160,19 +182,16 @@ class Waiters:
         self._due.append((waiter, look))
         self._plan()
 
-    def _call_first(self, key: str) -> None:
-        """Call as many from the line at *key* as it has elements."""
-        found, count = self._elements_at(key)
-        for waiter in islice(self._lines.get(key, {}).get(found or "", ()), count):
+    def _call_first(self, key: str, want: Want) -> None:
+        """Call as many from a line at *key* as can be served."""
+        for waiter in islice(self._lines.get(key, {}).get(want, ()), want.served(*self._at(key))):
             if waiter.pop is None:
                 self._called[waiter] = None
 
-    def _elements_at(self, key: str) -> tuple[str | None, int]:
-        snapshot = self._server.replica.snapshot
-        return elements_at(by_key(snapshot.value), key, snapshot.time)
-
-    def _types_at(self, waiter: Waiter) -> set[str | None]:
-        return {self._elements_at(key)[0] for key in waiter.wait.keys} - {None}
+    def _at(self, key: str) -> tuple[Keyspace, str]:
+        """Return this server's keyspace, and the name of *key* in it."""
+        replica = self._server.replica
+        return Keyspace(replica.snapshot.value, replica.time_to_read_at(), TODAY), key
 
     def _call(self, waiter: Waiter) -> None:
         """Let *waiter* pop out of turn."""
@@ -180,10 +199,34 @@ class Waiters:
         self.stir(())
 
     def _pop(self, waiter: Waiter) -> None:
-        popped = partial(self._popped, waiter)
-        waiter.pop = self._pops.submit(waiter.command, waiter.record(), popped)
+        if looks := looks_for(waiter.command):
+            looked = partial(self._pin, waiter)
+            waiter.pop = self._pops.submit(pack(looks, reads=True), lambda _: None, looked)
+        elif waiter.takes:
+            popped = partial(self._popped, waiter)
+            waiter.pop = self._pops.submit(waiter.command, waiter.record(), popped)
+        else:
+            self._end(waiter, Chosen(link=self._server.instance - 1, result=True))
+            return
         self._popping[waiter] = len(waiter.wait.keys)
         self._new.pop(waiter, None)
+
+    def _pin(self, waiter: Waiter, outcome: Outcome) -> None:
+        """Let *waiter* begin again, with the ids that ``$`` stood for."""
+        waiter.pop = None
+        del self._popping[waiter]
+        if not (isinstance(outcome, Chosen) and isinstance(found := outcome.result, tuple)):
+            self._end(waiter, outcome)
+        elif failure := next((one for one in found if isinstance(one, Failure)), None):
+            self._end(waiter, Chosen(link=outcome.link, result=failure))
+        elif waiter.is_up and len(found) == len(waiter.wait.keys):
+            self._end(waiter, None)
+        else:
+            self._leave_lines(waiter)
+            waiter.command = pinned(waiter.command, found)
+            waiter.wait = wait_of(waiter.command) or waiter.wait
+            waiter.is_current = len(found) == len(waiter.wait.keys)
+            self._line_up(waiter)
 
     def _popped(self, waiter: Waiter, outcome: Outcome) -> None:
         waiter.pop, waiter.is_current = None, True
@@ -221,8 +264,8 @@ class Waiters:
 
     def _look_at_keys(self, waiter: Waiter) -> None:
         is_known = waiter.command[0] in self._server.replica.machine.forms
-        if self._types_at(waiter) - {waiter.wait.type} or not is_known:
-            self._call(waiter)  # Its pop will have the error.
+        if not is_known or any(waiter.wait.must_try(*self._at(key)) for key in waiter.wait.keys):
+            self._call(waiter)
         elif waiter.is_up:
             self._give_up(waiter)
 
@@ -233,7 +276,7 @@ class Waiters:
     def _give_up(self, waiter: Waiter) -> None:
         if not waiter.is_current:
             self._new[waiter] = None
-        elif waiter.wait.type in self._types_at(waiter):
+        elif any(want.served(*self._at(key)) for key, want in waiter.wait.wants()):
             self._call(waiter)
         else:
             self._end(waiter, None)

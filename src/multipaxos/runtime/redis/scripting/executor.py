@@ -69,12 +69,13 @@ class Executor:
     def __init__(self, value_bytes_max: int) -> None:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
-        # These commands need nothing from the server, and are checked as they run.
+        # These commands need no parser to be completed, and are checked as they run.
         self._as_given = {
             written: declared
             for written, (name, *_) in self._rules.names.items()
             if name not in TABLE
-            and not ((declared := COMMANDS[name]).syntax.supplied or declared.syntax.takes_moment)
+            and not (declared := COMMANDS[name]).syntax.supplied
+            and (declared.syntax.is_dated_first or not declared.syntax.takes_moment)
         }
         self._sandbox = Sandbox(self)
         self._run: Run
@@ -176,6 +177,8 @@ class Executor:
         if declared is None or not is_plain or not declared.form.fits(len(words) - 1):
             return plain_command(words, rules, ALL_RIGHTS)
         command = (words[0].decode().upper(), *map(bytes.decode, words[1:]))
+        if declared.syntax.is_dated_first:
+            command = self._dated(command)
         return rules.machine.bounded(command, rules.value_bytes_max) if declared.builds else command
 
     def _checked(self, command: Command) -> Result:

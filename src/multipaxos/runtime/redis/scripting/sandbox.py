@@ -17,7 +17,7 @@ from lupa.lua51 import LuaError, LuaRuntime
 from msgspec import msgpack
 
 from multipaxos.machines.commands.numbers import text_of_double
-from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type
+from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type, as_map
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import characters_of
@@ -217,6 +217,8 @@ class Sandbox:
                 return self._lua.table_from(_field_of(result, shape))
             case int():
                 return float(result)
+            case _ if shape.type is Type.ROWS:
+                return self._value_of(*as_map(result, shape), null=null)
             case _:
                 shaped = zip(result, cycle(shape.items or (PLAIN,)))
                 return self._table_of([self._value_of(*one, null=null) for one in shaped], shape)
