@@ -37,7 +37,7 @@ def done(steps: Generator[None, None, T]) -> tuple[T, int]:
 def read(command: Command, order: ScanOrder | None = None) -> Result:
     """Read by steps, of which there are several."""
     order = order or ScanOrder(STATE)
-    result, count = done(walk(Dictionary().at(NOW), STATE, command, order))
+    result, count = done(walk(Dictionary().at(NOW), STATE, command, {0: order}))
     assert count > 1
     return result
 
@@ -108,7 +108,7 @@ def test_a_scan_order_is_rebuilt_when_the_state_outgrows_it() -> None:
 
 def test_an_invalid_stepwise_read_returns_an_error() -> None:
     """As it is in one go: a chain may keep an older version of the dictionary."""
-    steps = walk(FirstDictionary(), Map(), ("RANDOMKEY",), None)
+    steps = walk(FirstDictionary(), Map(), ("RANDOMKEY",), {})
 
     assert "unknown command" in str(done(steps)[0])
 
@@ -125,6 +125,6 @@ def test_many_texts_are_sorted_in_steps() -> None:
 
 def test_a_pattern_that_takes_long_to_compile_is_refused() -> None:
     """That cannot be done in steps."""
-    steps = walk(Dictionary(), Map(), ("KEYS", "[a-\uffff]" * 200), None)
+    steps = walk(Dictionary(), Map(), ("KEYS", "[a-\uffff]" * 200), {})
 
     assert done(steps)[0] == TOO_COSTLY

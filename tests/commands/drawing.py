@@ -102,6 +102,7 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     "free": (FREE,),
     "pattern": (b"*", b"?", b"q*", b"[ab]*", b"*:[^1]", b"??", b"\xc3*", MARK + b"*", b"*w=="),
     "prefix": (b"", b"q", b"q/", b"a", b"\xc3", MARK, MARK + b"Q"),
+    "database": (b"0", b"0", b"1", b"1", b"15", b"16"),
     "cursor": (b"0",),
     "timeout": (b"0.001", b"0.001", b".001", b"1e-3", b"-1"),
     "channel": KEYS,

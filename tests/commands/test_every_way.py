@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator, Sequence
+from itertools import cycle
 from random import Random
 from typing import Any, NamedTuple
 
@@ -25,7 +26,14 @@ from multipaxos.machines import execution
 from multipaxos.machines.commands import waits
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyspace.databases import (
+    DATABASES,
+    stored_name,
+    with_databases,
+)
 from multipaxos.machines.keyspace.entries import SECOND, TIED, by_key
+from multipaxos.machines.keyspace.flat import flat
+from multipaxos.machines.keyspace.pages import OTHERS
 from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
     MIB,
@@ -46,6 +54,8 @@ ROOM = 1200
 """The bytes that the quota leaves for the drawn keys."""
 BALLAST: Words = (b"SET", b"~", b"x" * (MIB - ROOM - ENTRY_BYTES - 1))
 PAUSE_SECONDS = 0.7
+IN_TURN = (b"0", b"1", b"0", b"1", b"15")
+"""The databases of the groups of commands."""
 SETTINGS: list[list[Words]] = [
     [(b"SET", b"a", FREE), (b"LOCK", b"a", b"q", b"q/x:1", HELD, b"9000")],
     [
@@ -101,15 +111,19 @@ def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
 def pause(store: Store) -> None:
     """Let some time pass, and end that with a link, which puts back the ballast if it is gone."""
     store.cluster.run(PAUSE_SECONDS)
-    store.send([(b"DEL", b"~~") if b"~" in store.values else BALLAST])
+    store.send([(b"SELECT", b"0"), (b"DEL", b"~~") if b"~" in store.values else BALLAST])
 
 
-def play(store: Store, way: Way, commands: Sequence[Words]) -> Seen:
+def play(store: Store, way: Way, commands: Sequence[Words], database: bytes) -> Seen:
     """Let some time pass, and send *commands* in this *way*."""
     pause(store)
+    store.send([(b"SELECT", database)])
+    if way is WAYS["embedded"] and database != b"0":
+        way = WAYS["alone"]  # An embedded server's program has only database 0.
     before, store.changes = store.values, []
     replies = way(store, commands)
     value = store.server.replica.snapshot.value
+    assert store.server.replica.snapshot.tally() == tally_of(value)
     return Seen(replies, value, size_of(value), store.changes[:], before)
 
 
@@ -137,8 +151,9 @@ def is_over_quota(reply: Any) -> bool:
 
 def within_the_quota(store: Store, groups: Iterator[list[Words]]) -> Iterator[list[Words]]:
     """Yield *groups*, each cut before a command that exceeds the quota, or else after it."""
-    for group in groups:
+    for group, database in zip(groups, cycle(IN_TURN)):
         pause(store)
+        store.send([(b"SELECT", database)])
         for place, command in enumerate(group):
             if is_over_quota(store.send([command])[0]):
                 group = group[: place or 1]  # noqa: PLW2901
@@ -154,15 +169,15 @@ def test_all_ways_give_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> N
     day = drawing.now
     groups = [*within_the_quota(started(monkeypatch, day), drawn(seed, drawing))]
     store = started(monkeypatch, day)
-    expected = [play(store, WAYS["alone"], group) for group in groups]
+    expected = [play(store, WAYS["alone"], *each) for each in zip(groups, cycle(IN_TURN))]
     assert replayed(store) == store.server.replica.snapshot
 
     for name in (one for one in WAYS if one != "alone"):
         store = started(monkeypatch, day)
-        for group, alone in zip(groups, expected, strict=True):
+        for group, alone, database in zip(groups, expected, cycle(IN_TURN)):
             # The reserve judges a request as a whole, so it may refuse what it grants in parts.
             needs_parts = name in AT_ONCE and alone.size > MIB and len(group) > 1
-            found = play(store, WAYS["alone" if needs_parts else name], group)
+            found = play(store, WAYS["alone" if needs_parts else name], group, database)
             assert found[:3] == alone[:3], (name, group)
             if name in ONE_BY_ONE or needs_parts:
                 assert found.changes == alone.changes, (name, group)
@@ -362,7 +377,8 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         result = execution.run(machine, keys, command)
 
         after = machine.state_after(state, keys)
-        changed = {key for key in {*state, *after} if state.get(key) != after.get(key)}
+        new = flat(after)
+        changed = {key for key in {*state, *new} - {OTHERS} if state.get(key) != new.get(key)}
         assert declared.clears or changed <= {*machine.keys(command)}, command
         assert not (changed and (declared.reads or isinstance(result, Failure))), command
         assert keys.notable == notable_in(after), command
@@ -374,6 +390,32 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         has_line = "linekey" in declared.syntax.needed
         assert keys.spent - keys.charged < len(LONG) or has_line or not declared.is_light, command
         assert declared.tells_time or not declared.reads or result == later.apply(state, command)[1]
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize("name", [name for name, one in SERVED.items() if not one.crosses])
+def test_a_command_does_the_same_in_every_database(name: str) -> None:
+    """It names the same keys there. Only FLUSHALL changes another database."""
+    drawing, machine = Drawing(Random(name), SERVED), Dictionary().at(SECOND)
+
+    for state in STATES * 3:
+        command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
+        if machine.refusal(command) is not None:
+            continue
+        number, (expected, result) = (
+            drawing.rng.choice(DATABASES[1:]),
+            machine.apply(state, command),
+        )
+        both, there = (
+            with_databases(state, {number: state}),
+            execution.in_database(machine, command, number),
+        )
+        other = expected if name == "FLUSHALL" else state
+
+        assert machine.apply(both, there) == (with_databases(other, {number: expected}), result)
+        assert machine.apply(both, command) == (with_databases(expected, {number: other}), result)
+        names = tuple(stored_name(number, key) for key in machine.keys(command))
+        assert machine.keys(there) == (machine.keys_of_all([there]) or ()) == names
 
 
 def test_a_read_that_outlasts_the_lease_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -105,7 +105,7 @@ class Game:
                 keys.move(key, other)
                 model[other] = model.pop(key)
             case 2 if key in model:
-                keys.copy(key, other)
+                keys.copy(key, other, None, replaces=True)
                 model[other] = model[key][0], model[key][1].copy()
             case _:
                 kind = random.choice([*KINDS])

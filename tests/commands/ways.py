@@ -19,6 +19,7 @@ from multipaxos.chain.messages import RELEASE
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.machines.json_values import result_from_plain
 from multipaxos.machines.keyspace.entries import by_key, text_at
+from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.pages import head_in
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import bytes_of
@@ -90,7 +91,7 @@ class Store:
     @property
     def values(self) -> dict[bytes, bytes]:
         """What is stored for each key. As for watchers, a collection counts as missing."""
-        entries = by_key(self.server.replica.snapshot.value)
+        entries = flat(by_key(self.server.replica.snapshot.value))
         texts = {key: text_at(0, one) for key, one in entries.items() if not head_in(one)}
         return {bytes_of(key): bytes_of(text or "") for key, text in texts.items()}
 

@@ -8,6 +8,7 @@ import pytest
 from tests.chain.support import CHARTER, FOUNDING, MASTER_B, Hand, request, stored
 from tests.strategies.support import MASTER, PLAIN, master_of, others, result_of
 
+from multipaxos.chain import deadlines
 from multipaxos.chain.links import Snapshot, Updates
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -124,12 +125,12 @@ def test_a_server_forgets_the_ties_of_its_last_anchor() -> None:
         ask(cluster, "A", command)
     replica = cluster.servers["A"].replica
     assert isinstance(replica, expiry.Expiring)
-    assert replica.expiring_keys == 2
+    assert replica.expiring_keys == {0: 2}
 
     ask(cluster, "A", "DEL anchor")
     cluster.run_for(0.5)
 
-    assert replica.expiring_keys == 0
+    assert replica.expiring_keys == {}
 
 
 WRITES = (
@@ -153,7 +154,7 @@ def test_servers_know_all_expiries_although_they_skip_routine_links(seed: int) -
         for server in cluster.live():
             replica: Any = server.replica
             found = {key: end for end, key in replica.machine.ends(replica.snapshot.value)}
-            assert replica._ends | replica._tied == found  # noqa: SLF001
+            assert replica._ends.databases[0].by_key | replica._tied == found  # noqa: SLF001
 
 
 def test_links_record_the_time_while_keys_can_expire() -> None:
@@ -271,14 +272,14 @@ def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) ->
 def test_many_keys_are_removed_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """One link after the other, without a pause; and former ends are forgotten."""
     monkeypatch.setattr(expiry, "REMOVED_TOGETHER", 2)
-    monkeypatch.setattr(expiry, "FORMER_ENDS_MAX", 3)
+    monkeypatch.setattr(deadlines, "FORMER_ENDS_MAX", 3)
     cluster = running()
     for number in range(5):
         ask(cluster, "A", f"SET k{number} 1 PX 1000")
     known_ends = []
     for seconds in range(2, 12):
         ask(cluster, "A", f"EXPIRE k0 {seconds}")
-        known_ends.append(len(vars(cluster.servers["A"].replica)["_heap"]))
+        known_ends.append(len(vars(cluster.servers["A"].replica)["_ends"].databases[0].heap))
 
     cluster.run_for(1.2)
 

@@ -18,6 +18,7 @@ from typing_extensions import override
 
 from multipaxos.machines.declaring.syntax import Syntax
 from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.node.rights import LOGIN, Rights
@@ -27,9 +28,11 @@ SHARED, FOREIGN = b"shared/key", b"bob/key"
 HIDDEN = ("bob/unnamed", "bob's value", "the only value")
 """No request of ann or of nobody contains these, so no reply to them may."""
 USERS = {
-    "ann": user(write=("ann/",), read=("shared/",), admin=True),
+    "ann": user(write=("ann/",), read=("shared/",), admin=True, databases=(0, 1)),
+    "elsewhere": user(write=("",), databases=(2,)),
+    "earlier": user(write=("",)),
     "nobody": user(),
-    "owner": user(write=("",), admin=True),
+    "owner": user(write=("",), admin=True, databases=tuple(DATABASES)),
 }
 DECLARED = sorted(COMMANDS.keys() - TABLE.keys())
 
@@ -37,7 +40,8 @@ DECLARED = sorted(COMMANDS.keys() - TABLE.keys())
 def fill(site: Site) -> None:
     """Store what must stay hidden, and unchanged."""
     values = (FOREIGN, HIDDEN[1], *HIDDEN[:2], SHARED, "1", OWN, "1", "", HIDDEN[2])
-    assert site.log_in("owner").ask("MSET", *values) == "OK"
+    filling = ("MSET", *values)
+    assert site.log_in("owner").ask_all(filling, ("SELECT", "1"), filling) == ["OK"] * 3
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +71,8 @@ class WithOwnKeys(Drawing):
             return self.rng.choice((b"*", b"ann*", b"bob/", b"[ab]*/*", b"?nn/*", b"ann\\*"))
         if name == "timeout":
             return b"1" if syntax.name in ON_STREAMS else b"0.001"
+        if name == "database":
+            return b"0"
         return OWN if name.endswith("key") else super()._argument(syntax, name)
 
 
@@ -113,12 +119,29 @@ def test_without_the_right_nothing_changes_and_nothing_shows(site: Site, name: s
     before, ann = state_of(site), site.log_in("ann")
     verb = "read" if COMMANDS[name].reads else "write"
 
-    for words in forbidden(name):
+    for number, words in enumerate(forbidden(name), len(name)):
+        ann.ask("SELECT", str(number % 2))
         key = next((f"the key '{one.decode()}'" for one in (FOREIGN, SHARED) if one in words), None)
         for way, send in ways_of(name).items():
             shown = repr(send(ann, words)).replace("\\", "")
 
             assert f"NOPERM user ann lacks the right to {verb} {key or 'all keys'}" in shown, way
+            assert not any(each in shown for each in HIDDEN), (way, words)
+            assert state_of(site) == before, (way, words)
+
+
+@pytest.mark.parametrize("name", [name for name in DECLARED if not COMMANDS[name].publishes])
+def test_the_right_to_all_keys_ends_at_the_users_databases(site: Site, name: str) -> None:
+    """Even if the connection is in another: as it begins, or as the user before has left it."""
+    database, who = ("1", "earlier") if len(name) % 2 else ("0", "elsewhere")
+    before, client, words = state_of(site), site.log_in("owner"), forbidden(name)[0]
+    client.ask_all(("SELECT", database), ("AUTH", who, "pw"))
+
+    for way, send in ways_of(name).items():
+        if way != "together":  # Its other caller would be refused too.
+            shown = repr(send(client, words))
+
+            assert f"NOPERM user {who} lacks the right to use database {database}" in shown, way
             assert not any(each in shown for each in HIDDEN), (way, words)
             assert state_of(site) == before, (way, words)
 
@@ -129,6 +152,7 @@ def test_with_the_right_the_same_requests_pass(playground: Site, name: str) -> N
     words = forbidden(name)[0]
     own = tuple(OWN if word in (FOREIGN, SHARED) else word for word in words)
     client = playground.log_in("owner" if own == words else "ann")
+    client.ask("SELECT", str(len(name) % 2))
 
     for way, send in ways_of(name).items():
         assert "NOPERM" not in repr(send(client, own)), (way, own)

@@ -20,8 +20,9 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
-from multipaxos.machines.execution import Application, apply_within
+from multipaxos.machines.execution import Application, apply_within, flushed_by
 from multipaxos.machines.keyed import TAKING
+from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.pipelines import PIPELINE, TRANSACTION, commands_of, is_effects
 from multipaxos.machines.state_machine import (
     SIXTH_VERSION,
@@ -160,7 +161,11 @@ def _apply_updates(
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))
     value, named, is_routine = tally.state, machine.keys_of_all(done), tally.era is first.era
-    digest = digest_after(snapshot.digest, value, named, machine) if done else snapshot.digest
+    flushed = flushed_by(machine, done, value) if named is None else None
+    changed = flushed.names if flushed else named
+    digest = (
+        digest_after(snapshot.digest, flat(value), changed, machine) if done else snapshot.digest
+    )
     after = snapshot.replaced(
         value=value,
         sessions=sessions,
@@ -169,7 +174,7 @@ def _apply_updates(
         time=time,
         tag=link.tag,
         known=tally,
-        retimed=() if is_routine else named,
+        retimed=() if is_routine else flushed or named,
     )
     if charter is not snapshot.charter and charter is not None:
         after = _amended(after, charter, machine, newest)

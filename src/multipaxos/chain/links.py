@@ -11,6 +11,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
 from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
+from multipaxos.machines.keyspace.databases import Flushed
 from multipaxos.machines.keyspace.quota import Tally, tally_of
 from multipaxos.machines.state_machine import Command, Result, State
 
@@ -239,7 +240,7 @@ class Snapshot:
     tag: str = ""
     known: Tally | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
     """The tally of *value*, or of an older one, if there is any yet."""
-    retimed: tuple[str, ...] | None = field(
+    retimed: tuple[str, ...] | Flushed | None = field(
         default=None, compare=False, repr=False, metadata=_DERIVED
     )
     """The keys whose expiry the newest updates may have changed; None for any."""

@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -14,6 +15,7 @@ from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told
 from multipaxos.cli.parameters import FILE, json_option
 from multipaxos.machines import MACHINES
+from multipaxos.machines.keyspace.databases import split_name
 from multipaxos.machines.keyspace.pages import HIDDEN
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
@@ -39,15 +41,16 @@ def inspect(path: Path, as_json: bool) -> None:
     """
     with errors_told(as_json=as_json), reading(path) as reader:
         is_built_in = reader.header.machine in MACHINES
-        ending = 0
+        ending, keys = 0, Counter[int]()
         for entries in reader.entries():
-            if is_built_in:
-                ending += sum(
-                    isinstance(item, list) and item[1:2] != [HIDDEN] for _, item in entries
-                )
+            for name, item in entries if is_built_in else ():
+                is_list = isinstance(item, list)
+                if item is not None and not (is_list and item[1:2] == [HIDDEN]):
+                    ending += is_list
+                    keys[split_name(name or "")[0]] += 1
         facts = {**plain(reader.header), "bytes": reader.bytes_read}
         if is_built_in:
-            facts["ending"] = ending
+            facts |= {"ending": ending, "databases": dict(sorted(keys.items()))}
     if as_json:
         click.echo(json.dumps(facts))
         return
@@ -67,6 +70,8 @@ def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:
         )
     yield "state", f"{facts['machine']}, version {facts['version']}"
     yield "entries", f"{facts['entries']:,}{ending}"
+    if any(keys := facts.get("databases", {})):
+        yield "", ", ".join(f"{count:,} in database {number}" for number, count in keys.items())
     yield "rules", ", ".join(f"{name} {value}" for name, value in facts["rules"].items())
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import TypeVar
 
 import click
 
@@ -17,8 +18,11 @@ from multipaxos.configuration import users as users_file
 from multipaxos.configuration.password import read_password
 from multipaxos.configuration.password_hash import hash_password, make_password, matches
 from multipaxos.configuration.users import User, Users
+from multipaxos.machines.keyspace.databases import DATABASES
 
-GRANTS = ("read", "write", "admin", "certificates")
+T = TypeVar("T")
+
+GRANTS = ("read", "write", "databases", "admin", "certificates")
 OPTIONS_OF = {
     "list": (),
     "add": (*GRANTS, "password_path"),
@@ -37,6 +41,14 @@ OPTIONS_OF = {
 @click.argument("name", required=False)
 @click.option("--read", metavar="PREFIX", multiple=True, help="Keys to read; '*' means all.")
 @click.option("--write", metavar="PREFIX", multiple=True, help="Keys to read and to change.")
+@click.option(
+    "--database",
+    "databases",
+    metavar="N",
+    type=click.Choice([*map(str, DATABASES), "*"]),
+    multiple=True,
+    help="A database in which the prefixes apply; '*' means all. Default for a new user: 0.",
+)
 @click.option("--admin", is_flag=True, help="The right to change members, rules and the master.")
 @click.option(
     "--certificate",
@@ -58,6 +70,7 @@ def users(
     *,
     read: Sequence[str],
     write: Sequence[str],
+    databases: Sequence[str],
     admin: bool,
     certificates: tuple[str, ...],
     password_path: Path | None,
@@ -66,7 +79,7 @@ def users(
     List the users in FILE, or change the user NAME. No server is asked.
 
     "add" makes a user, and FILE if need be; "remove" deletes one. "grant" and "revoke" give and
-    take rights or certificates. --read, --write and --certificate may be repeated.
+    take rights or certificates. --read, --write, --database and --certificate may be repeated.
 
     To change a password with no failed request, run "add-password", switch the clients over, and
     run "drop-old-passwords".
@@ -85,10 +98,13 @@ def users(
         certificates=tuple(map(_text, certificates)),
         read=tuple(users_file.prefix_of(_text(each), "--read") for each in read),
         write=tuple(users_file.prefix_of(_text(each), "--write") for each in write),
+        databases=tuple(DATABASES if "*" in databases else map(int, databases)),
         admin=admin,
     )
-    if action in ("grant", "revoke") and given == User():
-        raise BadInputError(f"Say what to {action}: --read, --write, --admin or --certificate.")
+    if action in ("grant", "revoke") and given == User(databases=()):
+        raise BadInputError(
+            f"Say what to {action}: --read, --write, --database, --admin or --certificate."
+        )
     if password_path is not None and password_path.resolve() == path.resolve():
         raise BadInputError(f"--password-file names {path}, the users' file: name another.")
     with _taking_turns(path.resolve()):
@@ -109,7 +125,7 @@ def _edit(path: Path, action: str, name: str, given: User, password_path: Path |
         raise BadInputError(f"{path} has a user {name} already: change it with grant or revoke.")
     if action != "add" and name not in found:
         raise BadInputError(f"{path} has no user {name}, only {', '.join(found) or 'none'}.")
-    user = _changed(found.get(name, User()), action, given)
+    user = _changed(found.get(name, User(databases=given.databases or (0,))), action, given)
     after = {**found, name: user}
     users_file.parse_users(users_file.written(after))  # Refuse what the servers would refuse.
     shown = None
@@ -138,20 +154,21 @@ def _changed(user: User, action: str, given: User) -> User:
         certificates=combine(user.certificates, given.certificates),
         read=combine(user.read, given.read),
         write=combine(user.write, given.write),
+        databases=tuple(sorted(combine(user.databases, given.databases))),
         admin=not is_revoked if given.admin else user.admin,
     )
 
 
-def _with(held: Sequence[str], given: Sequence[str]) -> tuple[str, ...]:
+def _with(held: Sequence[T], given: Sequence[T]) -> tuple[T, ...]:
     return tuple(dict.fromkeys([*held, *given]))
 
 
-def _without(held: Sequence[str], given: Sequence[str]) -> tuple[str, ...]:
+def _without(held: Sequence[T], given: Sequence[T]) -> tuple[T, ...]:
     for each in given:
         if each not in held:
             raise BadInputError(
-                f"Nothing was revoked: {each or '*'!r} was not granted with that option. Name it "
-                "as 'multipaxos users FILE' lists it."
+                f"Nothing was revoked: {str(each) or '*'!r} was not granted with that option. Name "
+                "it as 'multipaxos users FILE' lists it."
             )
     return tuple(each for each in held if each not in given)
 
@@ -196,8 +213,11 @@ def _lines_of(found: Users) -> list[str]:
             " ".join(f"{prefix}*" for prefix in user.read) or "-",
             " ".join(f"{prefix}*" for prefix in user.write) or "-",
             "yes" if user.admin else "no",
+            "*"
+            if user.databases == tuple(DATABASES)
+            else " ".join(map(str, user.databases)) or "-",
         )
         for name, user in found.items()
     ]
-    heading = "user", "passwords", "certificates", "read", "write", "admin"
+    heading = "user", "passwords", "certificates", "read", "write", "admin", "databases"
     return [*table_lines([heading, *rows]), f"digest {users_file.digest_of(found)}"]

@@ -6,6 +6,7 @@ The users' file, which says who may log in and what each user may do. It is TOML
     certificates = ["billing.example.org"]      # common names of client certificates
     read = ["shared/*"]                         # key prefixes; "*" stands for all keys
     write = ["billing/*"]                       # these keys may be read, too
+    databases = [0, 1]                          # where those apply; "*" for all; default: [0]
     admin = false                               # may change members, rules and the master
 """
 
@@ -24,6 +25,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import is_hash
 from multipaxos.configuration.private_file import read_private
 from multipaxos.configuration.toml_values import read_table
+from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.text_file import decoded
 
 DEFAULT_USER = "default"
@@ -41,13 +43,14 @@ class User:
     How a user logs in, and the user's rights.
 
     *passwords* are hashes, the newest last, and *certificates* are common names. *read* and *write*
-    are key prefixes; the empty prefix covers all keys.
+    are key prefixes; the empty prefix covers all keys. They apply in the *databases*.
     """
 
     passwords: tuple[str, ...] = field(default=(), repr=False)
     certificates: tuple[str, ...] = ()
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
+    databases: tuple[int, ...] = (0,)
     admin: bool = False
 
 
@@ -169,8 +172,17 @@ def _read_user(name: str, table: object) -> User:
         certificates=texts("certificates"),
         read=tuple(prefix_of(each, f"{key}.read") for each in texts("read")),
         write=tuple(prefix_of(each, f"{key}.write") for each in texts("write")),
+        databases=_read_databases(table.get("databases", [0]), f"{key}.databases"),
         admin=admin,
     )
+
+
+def _read_databases(found: object, key: str) -> tuple[int, ...]:
+    if found in ("*", ["*"]):
+        return tuple(DATABASES)
+    if not (isinstance(found, list) and all(type(n) is int and n in DATABASES for n in found)):
+        raise ConfigError(f'{key} must list numbers from 0 to 15, as in [0, 1], or be "*" for all')
+    return tuple(sorted({*found}))
 
 
 # ------------------------------------------------------------------------------------------ writing
@@ -208,7 +220,11 @@ def _table(name: str, user: User) -> str:
     values = asdict(user)
     for key in ("read", "write"):
         values[key] = [f"{prefix}*" for prefix in values[key]]
+    if user.databases == tuple(DATABASES):
+        values["databases"] = "*"
+    usual = asdict(User())  # Earlier releases refuse a file that names databases.
+    values = {key: one for key, one in values.items() if getattr(user, key) != usual[key]}
     # TOML reads these values as JSON writes them, except for the character DEL.
-    lines = [f"{key} = {json.dumps(one, ensure_ascii=False)}" for key, one in values.items() if one]
+    lines = [f"{key} = {json.dumps(one, ensure_ascii=False)}" for key, one in values.items()]
     heading = f'[users."{name}"]' if {".", "@"} & {*name} else f"[users.{name}]"
     return "\n".join([heading, *lines, ""]).replace("\x7f", r"\u007f")

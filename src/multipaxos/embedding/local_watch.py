@@ -118,7 +118,8 @@ def told(changes: Changes, server: Server) -> Iterator[Change]:
         yield _missed(server, None)
         return
     for place, (key, value) in enumerate(changes.changes):
-        yield Change(link=changes.link, index=place, key=as_given(key), value=as_given(value))
+        if is_watched(key, None, ""):
+            yield Change(link=changes.link, index=place, key=as_given(key), value=as_given(value))
 
 
 def _plain(change: PlacedChange, *, is_in_bytes: bool) -> Change:

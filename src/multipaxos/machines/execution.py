@@ -6,20 +6,28 @@ quota, the keyspace is dropped, so nothing of it remains.
 """
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from typing_extensions import override
 
 from multipaxos.machines.commands.publishing import has_published
 from multipaxos.machines.json_values import fingerprint
-from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
+from multipaxos.machines.keyed import ANNOUNCING, COMMANDS, KeyedMachine
+from multipaxos.machines.keyspace.databases import (
+    Flushed,
+    only,
+    split_name,
+    stored_name,
+    tagged,
+    untagged,
+)
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
@@ -41,6 +49,7 @@ from multipaxos.machines.pipelines import (
     commands_of,
     each_in,
     is_effects,
+    knows_databases,
     knows_effects,
     knows_fingerprints,
     knows_transactions,
@@ -169,10 +178,12 @@ def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
         )
         return fingerprint(result) == condition[1]
     if condition[0] == WATCHED:
-        _, key, *value = condition
-        return (
+        value = condition[2:]
+        (is_same,) = [
             keys.kind(key) == STRING and keys.holds(key, *value) if value else not keys.exists(key)
-        )
+            for key in keys.visiting(condition[1:2])
+        ]
+        return is_same
     return True
 
 
@@ -228,17 +239,44 @@ def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
     return (command[0], *words)
 
 
+def in_database(machine: StateMachine, command: Command, database: int) -> Command:
+    """Return the valid *command* of a built-in *machine*, or each of a pipeline, for *database*."""
+    name = command[0]
+    if not database:
+        return command
+    if name in COMMANDS and not COMMANDS[name].publishes:
+        return tagged(cast("KeyedMachine", inner(machine)).with_key(command), database)
+    if name in NAMES:
+        parts = [in_database(machine, part, database) for part in unpack(command)]
+        return (name, *pack(parts, reads=False)[1:])
+    if name == EXPECT:
+        return (*command[:2], *in_database(machine, read_of(command), database))
+    return (name, stored_name(database, command[1]), *command[2:]) if name == WATCHED else command
+
+
+def flushed_by(machine: StateMachine, requests: Iterable[Command], after: State) -> Flushed | None:
+    """Return what *requests* that clear keys have changed; None if *machine* has no databases."""
+    keyed = inner(machine)
+    if not (knows_databases(machine) and isinstance(keyed, KeyedMachine)):
+        return None
+    commands = [*chain.from_iterable(map(commands_of, requests))]
+    cleared = frozenset(chain.from_iterable(map(keyed.cleared_by, commands)))
+    named = chain.from_iterable(map(keyed.keys, commands))
+    names = {name for name in named if split_name(name)[0] not in cleared}
+    names.update(stored_name(number, key) for number in cleared for key in only(after, number))
+    return Flushed(cleared, tuple(sorted(names)))
+
+
 def work_allowed(command: Command) -> int:
     """Return what the pipeline *command* may spend."""
     return min(WORK_OF_LONGEST, WORK_MAX * max(1, sum(map(len, command)) // SHORT_CHARACTERS))
 
 
 def walk(
-    machine: KeyedMachine, state: State, read: Command, order: ScanOrder | None
+    machine: KeyedMachine, state: State, read: Command, orders: Mapping[int, ScanOrder]
 ) -> Steps[Result]:
-    """Run a *read*, or a pipeline of reads, in steps. A scan uses the *order* of all keys."""
+    """Run a *read*, or a pipeline of reads, in steps. Scans use the *orders* of databases."""
     keys, results, room = machine.keyspace_of(state), list[Result](), REPLY_CHARACTERS_MAX
-    keys.order = order
     for command in commands_of(read):
         if room < 0:
             return TOO_LONG
@@ -248,7 +286,11 @@ def walk(
         elif max(map(work_to_compile, command)) > WORK_MAX:
             results.append(TOO_COSTLY)  # A pattern is compiled in one step.
         else:
-            results.append((yield from declared.function(keys, *declared.syntax.parse(command))))
+            bare, database = untagged(command) if knows_databases(machine) else (command, 0)
+            keys.select(database)
+            keys.order = orders.get(database)
+            results.append((yield from declared.function(keys, *declared.syntax.parse(bare))))
+            keys.select(0)
         room -= characters_of(results[-1])
         yield
     return tuple(results) if read[0] == READS else results[0]
@@ -306,7 +348,12 @@ def tally_after(keyed: KeyedMachine, before: Tally, keys: Keyspace) -> Tally:
         return before if after is before.state else tally_of(after)
     era = keys.new_era or before.era
     return Tally(
-        after, before.bytes + keys.growth, keys.notable, era, before.replaced + keys.replaced
+        after,
+        before.bytes + keys.growth,
+        keys.notable,
+        era,
+        before.replaced + keys.replaced,
+        keys.shares_after(before),
     )
 
 
@@ -523,8 +570,10 @@ class Pipelined(StateMachine):
         if command[0] not in self._names:
             return self.machine.changes(before, after, command)
         machine, commands = self.machine, commands_of(command)
-        # Commands without keys differ only by name, so a thousand FLUSHDBs cost as much as one.
-        distinct = {(one[0], machine.keys(one) and one): one for one in commands}.values()
+        # Commands without keys hardly differ, so a thousand FLUSHDBs cost as much as one.
+        distinct = {
+            one if machine.keys(one) else (one[0], untagged(one)[1]): one for one in commands
+        }.values()
         keyed = machine if isinstance(machine, KeyedMachine) and is_bounded(machine) else None
         compare = machine.changes if keyed is None else keyed.differences
         merged = dict(chain.from_iterable(compare(before, after, one) for one in distinct))

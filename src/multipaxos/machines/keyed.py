@@ -1,7 +1,8 @@
 """A state machine made of declared commands. The dictionary and the register are such."""
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import groupby
+from contextlib import suppress
+from itertools import groupby, repeat
 from operator import itemgetter
 from typing import ClassVar, Self
 
@@ -20,9 +21,23 @@ from multipaxos.machines.declaring.syntax import (
     without_limit,
 )
 from multipaxos.machines.keyspace.codings import ESCAPED, TODAY, Coding
+from multipaxos.machines.keyspace.databases import (
+    DATABASES,
+    FLUSHALL,
+    TAG,
+    TAGS,
+    databases_in,
+    entries_of,
+    key_counts,
+    others_in,
+    split_name,
+    stored_name,
+    untagged,
+)
 from multipaxos.machines.keyspace.entries import Entries, by_key, due, text_at
+from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.pages import HIDDEN, key_count
+from multipaxos.machines.keyspace.pages import HIDDEN
 from multipaxos.machines.keyspace.quota import Tally
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
@@ -64,6 +79,7 @@ _ON_TREES = frozenset(
 """Those that reach their keys only through the trees of collections."""
 TOGETHER_MIN = 3
 """So many of these in a row share their trees."""
+_last = itemgetter(-1)
 
 
 def declared_in(machine: StateMachine) -> Commands:
@@ -134,18 +150,37 @@ class KeyedMachine(StateMachine):
         """Return *command* as it is declared."""
         return command
 
-    # -- the limit on values -----------------------------------------------------------------------
+    # -- the words that a server adds: the limit on values, then the database's tag ----------------
+
+    def _untagged(self, command: Command) -> tuple[Command, int]:
+        return untagged(command) if self.coding.has_databases else (command, 0)
 
     def _as_declared(self, command: Command) -> tuple[Command, int | None]:
-        """Return *command* with its key and without its limit on values, and that limit."""
-        has_limit = self._takes_limit and command[-1].startswith(LIMIT)
-        command, limit = without_limit(command) if has_limit else (command, None)
+        """Return *command* with its key and without those words, and its limit on values."""
+        limit = None
+        if self._takes_limit and command[-1].startswith((LIMIT, TAG)):
+            command, limit = without_limit(self._untagged(command)[0])
         return self.with_key(command), limit
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
-        """Return the keys that *command* names, each once."""
-        return super().keys(self._as_declared(command)[0])
+        """Return the stored names of the keys that *command* names, each once."""
+        command, database = self._untagged(command)
+        command, _ = self._as_declared(command)
+        keys, declared = super().keys(command), self.commands.get(command[0])
+        if declared is not None and declared.crosses:
+            with suppress(FailedError):
+                numbers = (one for one in declared.syntax.parse(command) if type(one) is int)
+                target = stored_name(next(numbers, database), keys[-1])
+                return tuple(dict.fromkeys((stored_name(database, keys[0]), target)))
+        return tuple(map(TAGS[database].__add__, keys)) if database else keys
+
+    def cleared_by(self, command: Command) -> Sequence[int]:
+        """Return the databases whose keys *command* changes without naming them."""
+        declared = self.commands.get(command[0])
+        if declared is None or not declared.clears:
+            return ()
+        return DATABASES if command[0] == FLUSHALL else (self._untagged(command)[1],)
 
     # -- before a command is proposed --------------------------------------------------------------
 
@@ -168,8 +203,10 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None:
             return command
-        if declared.builds and (unlimited := without_limit(command)[0]) != command:
-            return (*self.dated(unlimited, wall_milliseconds), command[-1])
+        if self._untagged(command)[1] or (
+            declared.builds and without_limit(command)[1] is not None
+        ):
+            return (*self.dated(command[:-1], wall_milliseconds), command[-1])
         syntax, now = declared.syntax, str(wall_milliseconds)
         if syntax.supplied == "now" and declared.form.fits(len(command) - 1):
             return (*command[: 1 + len(syntax.needed)], now)
@@ -199,7 +236,9 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None or declared.waits is None or not self.is_built_in:
             return False
-        return declared.form.fits(len(command) - 1) and declared.waits(by_key(state), command)
+        command, database = self._untagged(command)
+        entries = entries_of(state, database)
+        return declared.form.fits(len(command) - 1) and declared.waits(entries, command)
 
     # -- applying ----------------------------------------------------------------------------------
 
@@ -243,6 +282,16 @@ class KeyedMachine(StateMachine):
     def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
         """Run *commands* in *keys*, and return their results."""
         commands = tuple(commands)
+        if not any(map(str.startswith, map(_last, commands), repeat(TAG))):
+            return self._results_in_selected(keys, commands)
+        results = []
+        for database, some in groupby(map(self._untagged, commands), _last):
+            keys.select(database)
+            results += self._results_in_selected(keys, [command for command, _ in some])
+        keys.select(0)
+        return results
+
+    def _results_in_selected(self, keys: Keyspace, commands: Sequence[Command]) -> list[Result]:
         if len(commands) < TOGETHER_MIN or _ON_TREES.isdisjoint(map(itemgetter(0), commands)):
             return [self.result_in(keys, command) for command in commands]
         results = []
@@ -270,6 +319,12 @@ class KeyedMachine(StateMachine):
         return results
 
     def _parse_and_run(self, keys: Keyspace, command: Command) -> Result:
+        command, database = self._untagged(command)
+        if database:
+            keys.select(database)
+            result = self.result_in(keys, command)
+            keys.select(0)
+            return result
         command, limit = self._as_declared(command)
         declared = self.commands.get(command[0])
         if declared is None:
@@ -326,6 +381,8 @@ class KeyedMachine(StateMachine):
                 keys[command[1]] = None
             elif declared is not None and declared.clears:
                 return None
+            elif declared is not None and declared.has_one_key and self._untagged(command)[1]:
+                keys[command[-1] + command[1]] = None
             else:
                 keys.update(dict.fromkeys(self.keys(command)))
         return tuple(keys)
@@ -338,9 +395,12 @@ class KeyedMachine(StateMachine):
 
     def differences(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return those keys of *command* whose values differ, each with its value *after*."""
-        before, after = by_key(before), by_key(after)
-        declared = self.commands.get(command[0])
-        keys = sorted(before) if declared is not None and declared.clears else self.keys(command)
+        keys = self.keys(command) or [
+            stored_name(database, key)
+            for database in self.cleared_by(command)
+            for key in sorted(entries_of(before, database))
+        ]
+        before, after = flat(by_key(before)), flat(by_key(after))
         found, heads = [], self.coding.heads
         for key in keys:
             old, new = text_at(0, before.get(key)), text_at(0, after.get(key))
@@ -356,25 +416,40 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None or declared.announces is None or self.refusal(command) is not None:
             return ()
-        command, _ = self._as_declared(command)
-        return declared.announces(by_key(before), by_key(after), command, self.coding)
+        database, (command, _) = self._untagged(command)[1], self._as_declared(command)
+        before, after = entries_of(before, database), entries_of(after, database)
+        told = declared.announces(before, after, command, self.coding)
+        return tuple([(stored_name(database, key or ""), value) for key, value in told])
 
     @override
     def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
         """Return the expiry times of keys."""
         if not isinstance(state, Map):
             return ()
-        find = state.get
+        if not others_in(state):
+            return _ends_in(state, keys)
+        named: dict[int, list[str]] = {}
+        for database, key in map(split_name, keys or ()):
+            named.setdefault(database, []).append(key)
         return [
-            (end, key)
-            for key in (state if keys is None else keys)
-            if type(entry := find(key)) is tuple
-            and entry[1] != HIDDEN
-            and (end := due(find, entry)) is not None
+            (TAGS[database] + end if isinstance(end, str) else end, TAGS[database] + key)
+            for database in (databases_in(state) if keys is None else named)
+            for end, key in _ends_in(entries_of(state, database), named.get(database))
         ]
 
     @override
     def summary(self, state: State) -> str | None:
         """Return how many keys there are."""
-        count = key_count(by_key(state))
+        count = sum(key_counts(by_key(state)).values())
         return f"{count} {'key' if count == 1 else 'keys'}"
+
+
+def _ends_in(entries: Entries, keys: Iterable[str] | None) -> list[End]:
+    find = entries.get
+    return [
+        (end, key)
+        for key in (entries if keys is None else keys)
+        if type(entry := find(key)) is tuple
+        and entry[1] != HIDDEN
+        and (end := due(find, entry)) is not None
+    ]

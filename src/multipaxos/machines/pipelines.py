@@ -159,6 +159,11 @@ def knows_effects(machine: StateMachine) -> bool:
     return machine.is_built_in and machine.version >= SEVENTH_VERSION
 
 
+def knows_databases(machine: StateMachine) -> bool:
+    """Tell whether *machine* has databases. Any other would take a tag for an argument."""
+    return machine.is_built_in and machine.version >= SEVENTH_VERSION
+
+
 def knows_fingerprints(machine: StateMachine) -> bool:
     """Tell whether *machine* has FINGERPRINT, and takes the conditions of :func:`expect`."""
     return machine.is_built_in and machine.version >= THIRD_VERSION

@@ -375,7 +375,7 @@ def digest_after(
     It covers the new values of the named keys and the previous digest, so states that differed once
     have different digests from then on. A state without keys is digested whole.
     """
-    if not machine.is_keyed or not isinstance(state, Map):
+    if not machine.is_keyed or not (type(state) is Map or isinstance(state, Mapping)):
         return crc32(_text(state).encode(errors="surrogatepass"), digest)
     keys = tuple(sorted(state)) if named is None else named
     items: Any = map(state.get, keys, repeat(NOTHING))

@@ -9,7 +9,9 @@ from typing_extensions import override
 from multipaxos.machines.declaring.syntax import without_limit
 from multipaxos.machines.execution import is_bounded
 from multipaxos.machines.keyed import DRAWN, KeyedMachine
+from multipaxos.machines.keyspace.databases import TAGS, stored_name, tagged, untagged
 from multipaxos.machines.keyspace.entries import Entry, Expiry, Span, by_key, text_at
+from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import Tally
 from multipaxos.machines.pipelines import (
@@ -89,26 +91,28 @@ class Workspace(Keyspace):
         """Return commands that have the effect of the writes, and about the work that they take."""
         if len(self.writes) <= WRITES_MAX:
             return self.writes, sum(filter(None, self._work))
-        joined: list[list[str]] = []
+        joined: list[tuple[list[str], int]] = []
         last_on: dict[str, list[str]] = {}
         total = 0
         for write, work in zip(self.writes, self._work, strict=True):
             is_joinable = write[0] in JOINABLE and work is not None
-            words = without_limit(write)[0] if is_joinable else write
-            if work and is_joinable and (last := last_on.get(write[1])) and last[0] == write[0]:
+            bare, database = untagged(write)
+            words = without_limit(bare)[0] if is_joinable else bare
+            name = stored_name(database, write[1]) if is_joinable else ""
+            if work and is_joinable and (last := last_on.get(name)) and last[0] == write[0]:
                 last += words[2:]
                 total += work // JOINED_SHARE
                 continue
-            joined.append(list(words))
+            joined.append((list(words), database))
             total += work or 0
             if is_joinable:
-                last_on[write[1]] = joined[-1]
+                last_on[name] = joined[-1][0]
             elif (keys := self.machine.keys_of_all([write])) is None:
                 last_on.clear()
             else:
                 for key in keys:
                     last_on.pop(key, None)
-        return [*map(tuple, joined)], total
+        return [tagged(tuple(words), database) for words, database in joined], total
 
     def keys_used(self) -> set[str]:
         """Return the keys that were read, or that a write has named."""
@@ -118,7 +122,8 @@ class Workspace(Keyspace):
         """Tell whether the script would read in *state* at *time* what it has, but for the time."""
         if time >= self._until:
             return False
-        then, now, later = by_key(self.before.state), by_key(state), self.machine.at(time)
+        then, now = flat(by_key(self.before.state)), flat(by_key(state))
+        later = self.machine.at(time)
         return all(
             (entry := now.get(key)) == then.get(key)
             and text_at(time, entry) is text_at(self.time, entry)
@@ -133,13 +138,13 @@ class Workspace(Keyspace):
 
     @override
     def entry(self, key: str) -> Entry:
-        self._seen.add(key)
+        self._seen.add(TAGS[self.database] + key)
         return Keyspace.entry(self, key)
 
     @override
     def stored(self, key: str) -> str | None:
         # The head of a collection vouches for its pages.
-        self._seen.add(key)
+        self._seen.add(TAGS[self.database] + key)
         return Keyspace.stored(self, key)
 
     @override
@@ -162,7 +167,7 @@ class Workspace(Keyspace):
 
     @override
     def stamp(self, key: str) -> str | None:
-        self.views.add(("GETSTAMP", key))
+        self.views.add(tagged(("GETSTAMP", key), self.database))
         return super().stamp(key)
 
     @override
@@ -172,7 +177,7 @@ class Workspace(Keyspace):
 
     @override
     def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
-        # To check a view visits all keys, so there are never more than two.
+        # To check a view visits all keys, so there are never more than two for a database.
         is_first = not any(view[0] == "KEYS" and view[1] != pattern for view in self.views)
         is_short = len(pattern) <= PATTERN_CHARACTERS_MAX
         self._look_at_all(("KEYS", pattern if is_first and is_short else "*"))
@@ -181,7 +186,7 @@ class Workspace(Keyspace):
     def _look_at_all(self, view: Command) -> None:
         if not knows_fingerprints(self.machine):
             raise FailedError(NOT_UPGRADED)
-        self.views.add(view)
+        self.views.add(tagged(view, self.database))
 
 
 def conditions_of(workspaces: Sequence[Workspace]) -> list[Command] | None:

@@ -9,7 +9,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from immutables import Map
 from rich.text import Text
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogBeginner
 
@@ -17,6 +16,7 @@ from multipaxos.composition import describe
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import ConfigError
+from multipaxos.machines.keyspace.flat import entry_count
 from multipaxos.runtime.building import build_server
 from multipaxos.runtime.loop.garbage_collection import Collector
 from multipaxos.runtime.loop.lean_reactor import import_reactor
@@ -156,7 +156,7 @@ class _Process:
 
     def _count_keys(self) -> int:
         state = None if self._server is None else self._server.replica.snapshot.value
-        return len(state) if isinstance(state, Map) else 0
+        return entry_count(state)
 
     def stop(self) -> None:
         if not self._is_ended and self.reactor.running:

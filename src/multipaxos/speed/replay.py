@@ -11,6 +11,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import DecidedLink, Founding, Link, Snapshot, Updates
 from multipaxos.chain.messages import Decided
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.keyspace.flat import entry_count
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
 from multipaxos.speed.hooks import SpeedHooks
 
@@ -71,7 +72,7 @@ class Replaying(SpeedHooks):
         """Tell whether a large state, or a transfer of it, justifies the links that are kept."""
         links_max, characters_max = self.kept_links_max, KEPT_CHARACTERS_MAX
         if isinstance(state := self.snapshot.value, Map):
-            characters_max = max(characters_max, KEPT_CHARACTERS_PER_ENTRY * len(state))
+            characters_max = max(characters_max, KEPT_CHARACTERS_PER_ENTRY * entry_count(state))
         if self.outgoing is not None and self.kept[0].number >= self.outgoing.at:
             # The snapshot's receiver needs the links since. Once they are longer than the snapshot,
             # a new snapshot is cheaper.

@@ -1,7 +1,7 @@
 """A snapshot that is sent in parts: what its sender and its receiver keep of it."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from heapq import merge
 from itertools import accumulate, chain, filterfalse, islice, repeat
@@ -13,6 +13,7 @@ from immutables import Map
 from composable_paxos import PeerID
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.machines.json_values import is_same
+from multipaxos.machines.keyspace.flat import StateBuilder, entry_count, flat
 from multipaxos.machines.state_machine import State
 
 PART_CHARACTERS = 2**19
@@ -39,7 +40,7 @@ def characters_of_state(state: State, *, enough: int | None = None) -> int:
         case str():
             return len(state) + ENTRY_CHARACTERS
         case Map():
-            sizes = (len(key) + characters_of_state(state[key]) for key in state)
+            sizes = (len(key) + characters_of_state(item) for key, item in flat(state).items())
         case tuple():
             sizes = (characters_of_state(item) for item in state)
         case _:
@@ -55,8 +56,7 @@ def goes_in_parts(snapshot: Snapshot, part_characters: int = PART_CHARACTERS) ->
     """Return whether *snapshot* has several entries and is too long for one message."""
     state = snapshot.value
     return (
-        isinstance(state, Map)
-        and len(state) > 1
+        entry_count(state) > 1
         and characters_of_state(state, enough=part_characters) > part_characters
     )
 
@@ -80,16 +80,16 @@ class OutgoingSnapshot:
         self.at = at
         self.characters = 0
         self.furthest: dict[PeerID, int] = {}
-        self.is_large = len(snapshot.value) > STEP_ENTRIES
+        self.is_large = entry_count(snapshot.value) > STEP_ENTRIES
         self._snapshot = snapshot
         self._part_characters = part_characters
         self._parts: list[_Flat] = [[]]
-        self._uncut = len(snapshot.value)
-        self._sorting = _sort_in_steps(snapshot.value)
+        self._uncut = entry_count(snapshot.value)
+        self._sorting = _sort_in_steps(flat(snapshot.value))
 
     def fits_one_message(self) -> bool:
         """Estimate from a sample of its entries whether the state could be sent at once."""
-        state = self._snapshot.value
+        state = flat(self._snapshot.value)
         few = Map(islice(state.items(), SAMPLE_ENTRIES))
         return characters_of_state(few) * len(state) <= WHOLE_CHARACTERS_MAX * len(few)
 
@@ -135,7 +135,7 @@ class OutgoingSnapshot:
         self.characters += characters
 
 
-def _sort_in_steps(state: Map[str, State]) -> Iterator[Iterator[_Entry] | None]:
+def _sort_in_steps(state: Mapping[str, State]) -> Iterator[Iterator[_Entry] | None]:
     """
     Yield None after each step but the last; then, for ever, the entries not taken yet, in order.
 
@@ -162,13 +162,13 @@ def _sort_in_steps(state: Map[str, State]) -> Iterator[Iterator[_Entry] | None]:
     yield from repeat(in_order)
 
 
-def _pairs(flat: _Flat) -> Iterator[_Entry]:
-    items = iter(flat)
-    return zip(items, items, strict=True)
+def _pairs(items: _Flat) -> Iterator[_Entry]:
+    each = iter(items)
+    return zip(each, each, strict=True)
 
 
-def _by_key(flat: _Flat) -> list[_Entry]:
-    return sorted(_pairs(flat), key=itemgetter(0))
+def _by_key(items: _Flat) -> list[_Entry]:
+    return sorted(_pairs(items), key=itemgetter(0))
 
 
 class IncomingSnapshot:
@@ -195,15 +195,15 @@ class IncomingSnapshot:
         self.asked = 0
         self._head = head
         entries: Map[str, State] = old if isinstance(old, Map) else Map()
-        self._entries = entries.mutate()
-        self._unnamed = dict(entries.items())
+        self._entries = StateBuilder(entries)
+        self._unnamed = dict(flat(entries).items())
 
     def add(self, entries: Map[str, State]) -> bool:
         """Add the next part's *entries*; refuse, and return False, if none or any came before."""
         ours, unnamed = self._entries, self._unnamed
         if not entries or any(map(ours.__contains__, filterfalse(unnamed.__contains__, entries))):
             return False
-        ours.update(self._changes(entries) if unnamed else entries)
+        ours.update(dict(self._changes(entries)) if unnamed else entries)
         self.number += 1
         self.asked = 0
         return True
@@ -219,6 +219,5 @@ class IncomingSnapshot:
 
     def finish(self) -> Snapshot:
         """Return the whole snapshot; nothing can be added afterwards."""
-        for key in self._unnamed:
-            del self._entries[key]
+        self._entries.remove(self._unnamed)
         return replace(self._head, value=self._entries.finish())

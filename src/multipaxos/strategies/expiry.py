@@ -1,8 +1,8 @@
 """Expiry: links record elapsed time, so that a key expires at the same link on all servers."""
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import replace
-from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Any
 
@@ -10,18 +10,18 @@ from immutables import Map
 from typing_extensions import override
 
 from composable_paxos import Accept, PeerID
+from multipaxos.chain.deadlines import Deadlines
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.keyspace.databases import Flushed, has_garbage, split_name
 from multipaxos.machines.keyspace.entries import SECOND
-from multipaxos.machines.keyspace.pages import has_pages_to_free
+from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.state_machine import EXPIRED, End
 
 REMOVED_TOGETHER = 500
 """The most keys that one link removes, so that it does not delay other updates."""
-FORMER_ENDS_MAX = 1000
-"""The heap is rebuilt when it has this many more stale entries than live ones."""
 SILENCE_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
@@ -55,7 +55,7 @@ class Expiring(BaseReplicatedValue):
     - *_started_at*: when this server started.
     - *_last_at*, *_accepted_at*, *_proposed_at*: when it first saw the last decided updates, the
       link that it accepted, and the one that it proposes.
-    - *_ends*: the expiry time of each key. *_heap* has them in order, and may hold stale ones.
+    - *_ends*: the expiry time of each key.
     - *_tied*: the anchor of each key that expires with another. *_anchors* may hold stale ones.
     - *_awaited*: the expiry time that the timer is set for.
     - *_removal*: the newest request to remove keys.
@@ -67,8 +67,7 @@ class Expiring(BaseReplicatedValue):
         super().__init__(**arguments)
         self._started_at = self._accepted_at = self._proposed_at = 0.0
         self._last_at = inf  # Scripts may read the time before the start; none has passed then.
-        self._ends: dict[str, int] = {}
-        self._heap: list[tuple[int, str]] = []
+        self._ends = Deadlines()
         self._tied: dict[str, str] = {}
         self._anchors: set[str] = set()
         self._awaited: int | None = None
@@ -81,9 +80,10 @@ class Expiring(BaseReplicatedValue):
         super().start()
 
     @property
-    def expiring_keys(self) -> int:
-        """How many keys have an expiry, or are tied to another."""
-        return len(self._ends) + len(self._tied)
+    def expiring_keys(self) -> Counter[int]:
+        """How many keys of each database have an expiry, or are tied to another."""
+        ending = Counter({number: len(one.by_key) for number, one in self._ends.databases.items()})
+        return ending + Counter(split_name(key)[0] for key in self._tied)
 
     # -- the chain's time --------------------------------------------------------------------------
 
@@ -147,14 +147,14 @@ class Expiring(BaseReplicatedValue):
     @override
     def time_to_read_at(self) -> int:
         """Return the current time, but stop short of any expiry that no link has applied."""
-        first, last = self._first_end(), super().time_to_read_at()
+        first, last = self._ends.first, super().time_to_read_at()
         now = last + self._passed()
         return now if first is None or now < first else max(last, first - 1)
 
     def time_unless_expired(self) -> int | None:
         """Return the current time; None if a key has expired that no link has removed yet."""
         now = self.snapshot.time + self._passed()
-        return None if self._heap and self._is_expired_by(now) else now
+        return None if self._ends.first is not None and self._ends.first <= now else now
 
     # -- removing keys -----------------------------------------------------------------------------
 
@@ -169,7 +169,11 @@ class Expiring(BaseReplicatedValue):
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
-        if self._ends and self.lease is not None and self.machine.is_read(update.command):
+        if (
+            self._ends.first is not None
+            and self.lease is not None
+            and self.machine.is_read(update.command)
+        ):
             self._remove()
         super().take_update(update, origin=origin)
 
@@ -181,7 +185,7 @@ class Expiring(BaseReplicatedValue):
     @override
     def prepare_to_stop(self) -> None:
         super().prepare_to_stop()
-        if self._ends and self.is_member:
+        if self._ends.first is not None and self.is_member:
             self._remove(records_time=True)
 
     def _silence_seconds(self) -> float:
@@ -192,26 +196,22 @@ class Expiring(BaseReplicatedValue):
         if self._removal in self.queue:
             return
         now = super().time_to_read_at() + self._passed()
-        over: list[tuple[int, str]] = []
-        while len(over) < REMOVED_TOGETHER and self._is_expired_by(now):
-            over.append(heappop(self._heap))
-        for item in over:
-            heappush(self._heap, item)  # They are removed when a link says so, and not before.
+        over = self._ends.due(now, REMOVED_TOGETHER)
         is_due = self._leads() and self._passed() >= self._silence_seconds() * SECOND
-        if not over and (records_time or is_due):
+        if not over and self._ends.first is not None and (records_time or is_due):
             # This removes nothing, but records the time, which a restart would lose.
-            over = self._heap[:1]
-        if not over and has_pages_to_free(self.snapshot.value):
-            over = [(0, "")]  # Any key will do.
+            over = [self._ends.first_key]
+        if not over and has_garbage(self.snapshot.value):
+            over = [""]  # Any key will do.
         if over:
             self._removal = RequestID(f"{self.birth}.expiry", self.instance)
-            command = (EXPIRED, *(key for _, key in over))
+            command = (EXPIRED, *over)
             update = Update(request_id=self._removal, command=command, since=self.instance)
             self.take_update(update, origin=self.uid)
             self.propose_next()
 
     def _find_ends(self) -> None:
-        self._ends, self._heap, self._tied, self._anchors = {}, [], {}, set()
+        self._ends, self._tied, self._anchors = Deadlines(), {}, set()
         if self.machine.keeps_time:
             self._note_ends((), self.machine.ends(self.snapshot.value))
 
@@ -220,14 +220,18 @@ class Expiring(BaseReplicatedValue):
         keys = self.snapshot.retimed
         if keys == () or not self.machine.keeps_time:
             return
-        state = self.snapshot.value
-        if not (self._ends or isinstance(state, Map)):
+        state, has_ends = self.snapshot.value, self._ends.first is not None
+        if not (has_ends or isinstance(state, Map)):
             return
+        if isinstance(keys, Flushed):
+            self._ends.drop(keys.databases)
+            untied = [key for key in self._tied if split_name(key)[0] in keys.databases]
+            keys = (*keys.names, *untied)
         if keys is None:
             self._find_ends()
-        elif (ends := self.machine.ends(state, keys)) or self._ends or self._tied:
+        elif (ends := self.machine.ends(state, keys)) or has_ends or self._tied:
             self._note_ends(keys, ends)
-        elif has_pages_to_free(state):
+        elif has_garbage(state):
             self._await_end()
 
     def _note_ties(self, keys: Collection[str], ends: Iterable[End]) -> dict[str, int]:
@@ -252,30 +256,16 @@ class Expiring(BaseReplicatedValue):
 
     def _note_ends(self, keys: Collection[str], ends: Iterable[End]) -> None:
         """Record that of *keys* only those in *ends* expire, and adjust the timer."""
-        now = self._note_ties(keys, ends)
-        for key in keys:
-            if key not in now:
-                self._ends.pop(key, None)
-        for key, end in now.items():
-            if self._ends.get(key) != end:
-                self._ends[key] = end
-                heappush(self._heap, (end, key))
-        if len(self._heap) > 2 * len(self._ends) + FORMER_ENDS_MAX:
-            self._heap = [(end, key) for key, end in self._ends.items()]
-            heapify(self._heap)
-        if self._first_end() != self._awaited or has_pages_to_free(self.snapshot.value):
+        self._ends.note(keys, self._note_ties(keys, ends))
+        if self._ends.first != self._awaited or has_garbage(self.snapshot.value):
             self._await_end()
 
-    def _is_expired_by(self, time: int) -> bool:
-        first = self._first_end()
-        return first is not None and first <= time
-
     def _is_gone(self, key: str) -> bool:
-        return not isinstance(self.snapshot.value, Map) or key not in self.snapshot.value
+        return not isinstance(self.snapshot.value, Map) or key not in flat(self.snapshot.value)
 
     def _await_end(self) -> None:
         """Set the timer for the next expiry."""
-        self._awaited = first = 0 if has_pages_to_free(self.snapshot.value) else self._first_end()
+        self._awaited = first = 0 if has_garbage(self.snapshot.value) else self._ends.first
         if first is None:
             self.cancel_timer(Timer.EXPIRY)
             return
@@ -291,9 +281,3 @@ class Expiring(BaseReplicatedValue):
     def _leads(self) -> bool:
         """Tell whether this server is responsible for removing keys."""
         return (self.leader() or self.voters[0]) == self.uid
-
-    def _first_end(self) -> int | None:
-        """Return the earliest pending expiry, and drop stale ones from the heap."""
-        while self._heap and self._ends.get(self._heap[0][1]) != self._heap[0][0]:
-            heappop(self._heap)
-        return self._heap[0][0] if self._heap else None

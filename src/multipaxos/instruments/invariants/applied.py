@@ -21,6 +21,7 @@ from multipaxos.instruments.invariants.shown import (
 )
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.votes import Votes
+from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.state_machine import Command, State, StateMachine
 from multipaxos.speed.parts import SnapshotPart
 
@@ -171,6 +172,7 @@ class Applied:
         entries, whole = part.snapshot.value, self.model.prefix(part.at).value
         expected = whole
         if isinstance(whole, Map):
+            whole = flat(whole)
             expected = Map({key: whole[key] for key in entries if key in whole})
         if entries != expected:
             sent, right = states_apart(entries, expected)

@@ -5,6 +5,7 @@ from zlib import crc32
 
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX, SYNTAX, at_least, whole
+from multipaxos.machines.keyspace.databases import FLUSHALL
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
 from multipaxos.machines.keyspace.steps import KEYS_TOGETHER, Steps, in_order
@@ -109,7 +110,13 @@ def _size(keys: Keyspace) -> Result:
     return keys.count()
 
 
-@writes("FLUSHDB [ASYNC | SYNC]", "FLUSHALL [ASYNC | SYNC]", is_light=True)
+@writes("FLUSHDB [ASYNC | SYNC]", is_light=True)
 def _clear(keys: Keyspace, _: str | None = None) -> Result:
     keys.clear()
+    return True
+
+
+@writes(f"{FLUSHALL} [ASYNC | SYNC]", is_light=True)
+def _clear_all(keys: Keyspace, _: str | None = None) -> Result:
+    keys.clear_all()
     return True

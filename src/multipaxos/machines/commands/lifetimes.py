@@ -123,13 +123,16 @@ def _remove(keys: Keyspace, *names: str) -> Result:
 @reads("FINGERPRINT key [key ...]")
 def _fingerprints(keys: Keyspace, *names: str) -> Result:
     """Return a digest of each key's value and expiry. WATCH and scripts compare them."""
-    if sum(len(keys.stored(key) or "") for key in names) > FINGERPRINTED_CHARACTERS_MAX:
+    if (
+        sum(len(keys.stored(key) or "") for key in keys.visiting(names))
+        > FINGERPRINTED_CHARACTERS_MAX
+    ):
         raise FailedError(TOO_MUCH_TO_WATCH)
-    digests = {}
-    for key in dict.fromkeys(names):
+    digests: dict[str, str | None] = dict.fromkeys(names)
+    for name, key in zip(digests, keys.visiting(digests), strict=True):
         if (value := keys.stored(key)) is not None:
             keys.spend(KEY_WORK + max(len(value), work_to_copy(value)))
-            digests[key] = fingerprint((value, *expiry) if (expiry := keys.expiry(key)) else value)
+            digests[name] = fingerprint((value, *expiry) if (expiry := keys.expiry(key)) else value)
     return tuple(map(digests.get, names))
 
 

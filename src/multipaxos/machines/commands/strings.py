@@ -119,21 +119,16 @@ def _rename_unless_taken(keys: Keyspace, key: str, new_key: str) -> Result:
     return 1
 
 
-def _database(word: str) -> None:
-    if whole(word):
-        raise FailedError("ERR DB index is out of range")
-
-
-@writes("COPY sourcekey destinationkey [DB database] [REPLACE]", kinds={"database": _database})
+@writes("COPY sourcekey destinationkey [DB database] [REPLACE]")
 def _copy(
-    keys: Keyspace, source: str, destination: str, _: None = None, replace: str | None = None
+    keys: Keyspace, key: str, new_key: str, database: int | None = None, replace: str | None = None
 ) -> Result:
-    if source == destination:
-        raise FailedError("ERR source and destination objects are the same")
-    if not keys.exists(source) or (keys.exists(destination) and not replace):
-        return 0
-    keys.copy(source, destination)
-    return 1
+    return int(keys.copy(key, new_key, database, replaces=bool(replace)))
+
+
+@writes("MOVE key database")
+def _move(keys: Keyspace, key: str, database: int) -> Result:
+    return int(keys.copy(key, key, database, replaces=False) and keys.delete(key))
 
 
 # ------------------------------------------------------------------------------------------ numbers

@@ -10,6 +10,7 @@ from multipaxos.machines.commands import blocking_pops, stream_groups, streams
 from multipaxos.machines.commands.blocking_pops import SIDES
 from multipaxos.machines.commands.stream_words import LAST
 from multipaxos.machines.declaring.syntax import without_limit
+from multipaxos.machines.keyspace.databases import stored_name, tagged, untagged
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STREAM
 from multipaxos.machines.state_machine import Command, Failure
@@ -86,6 +87,12 @@ def wait_of(command: Command) -> Wait | None:
     >>> wait_of(("BRPOPLPUSH", "from", "to", "0.5"))[:3]
     ('list', ('from',), 0.5)
     """
+    command, database = untagged(command)
+    wait = _wait_of(command)
+    return wait and wait._replace(keys=tuple([stored_name(database, key) for key in wait.keys]))
+
+
+def _wait_of(command: Command) -> Wait | None:
     name, arguments = command[0], _arguments(command)
     if name not in _READS:
         keys = BLOCKING[name].form.keys(without_limit(command)[0])[: 1 if name in _MOVING else None]
@@ -102,9 +109,14 @@ def wait_of(command: Command) -> Wait | None:
 
 def looks_for(command: Command) -> list[Command]:
     """Return the reads that find out what each ``$`` in the valid *command* stands for."""
+    command, database = untagged(command)
     keys = _arguments(command)[0]["key"] if command[0] == "XREAD" else ()
     asked = zip(reversed(keys), reversed(command), strict=False)
-    return [("XREVRANGE", key, "+", "-", "COUNT", "1") for key, word in asked if word == LAST]
+    return [
+        tagged(("XREVRANGE", key, "+", "-", "COUNT", "1"), database)
+        for key, word in asked
+        if word == LAST
+    ]
 
 
 def pinned(command: Command, results: Iterable[Any]) -> Command:
@@ -134,10 +146,12 @@ def undoing(command: Command, result: Any) -> Command | None:
     """
     if result is None or isinstance(result, Failure) or command[0] not in _POPS:
         return None
+    command, database = untagged(command)
     name, arguments = command[0], _arguments(command)
     key, *taken = result
     if "Z" in name:
         pairs = [taken] if name in SIDES else taken[0]
-        return ("ZADD", key, "NX", *(word for pair in pairs for word in reversed(pair)))
+        scored = (word for pair in pairs for word in reversed(pair))
+        return tagged(("ZADD", key, "NX", *scored), database)
     side, elements = (SIDES[name], taken) if name in SIDES else (arguments[2], taken[0])
-    return (f"{side[0]}PUSH", key, *reversed(elements))
+    return tagged((f"{side[0]}PUSH", key, *reversed(elements)), database)

@@ -16,10 +16,13 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
 from multipaxos.machines.declaring.syntax import KINDS, LIMIT, NUMKEYS, Kind, Syntax, without_limit
 from multipaxos.machines.keyspace.codings import Coding
+from multipaxos.machines.keyspace.databases import TAG, untagged
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import Change, Command, CommandForm, FailedError, Result
+
+_ADDED = LIMIT, TAG
 
 F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
 
@@ -70,6 +73,8 @@ class Declaration:
     """With so many words and a short key, its function can be called with them as they are."""
     has_one_key: bool = field(init=False)
     """Whether its first argument is its only key."""
+    crosses: bool = field(init=False)
+    """Whether it may name a database, in which its last key then lies."""
     clears: bool = field(init=False)
     """Whether it changes keys without naming them."""
 
@@ -80,18 +85,21 @@ class Declaration:
         self.walks = isgeneratorfunction(self.function)
         self.builds = not (self.reads or self.is_light)
         self.plain_words = 0 if self.is_exempt or self.builds else self.syntax.plain_words
-        self.has_one_key = (
+        self.crosses = " database" in self.usage
+        self.has_one_key = not self.crosses and (
             self.form.first_key == self.form.last_key == 0 and NUMKEYS not in self.syntax.needed
         )
         self.clears = not (self.reads or self.publishes) and self.form.first_key is None
 
     def is_as_declared(self, command: Command) -> bool:
-        """Tell whether *command* lacks no argument, such as a register's key, and has no limit."""
-        return len(command) > len(self.syntax.needed) and not command[-1].startswith(LIMIT)
+        """Tell whether *command* has all arguments, a register's key too, but no limit or tag."""
+        return len(command) > len(self.syntax.needed) and not command[-1].startswith(_ADDED)
 
     def shape_of(self, command: Command) -> Shape:
         """Return the shape of the reply to the valid *command*."""
-        given = self.syntax.given(without_limit(command)[0]) if self.shape_with else ()
+        if not self.shape_with:
+            return self.shape
+        given = self.syntax.given(without_limit(untagged(command)[0])[0])
         return next((self.shape_with[one] for one in given if one in self.shape_with), self.shape)
 
     def run(self, keys: Keyspace, command: Command, size_max: int | None = None) -> Result:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from typing_extensions import override
 
+from multipaxos.machines.keyspace.databases import DATABASES, split_name
 from multipaxos.machines.keyspace.entries import INTEGER_MAX, MILLISECOND, SECOND, TIME_MAX, Span
 from multipaxos.machines.state_machine import Command, CommandForm, FailedError, Failure
 from multipaxos.machines.texts import PACKED, as_escaped, as_value
@@ -89,6 +90,13 @@ def at_least(
     return checked
 
 
+def database_number(word: str, databases: range = DATABASES) -> int:
+    """Parse the number of one of the *databases*, or raise FailedError."""
+    if whole(word) not in databases:
+        raise FailedError("ERR DB index is out of range")
+    return int(word)
+
+
 def without_limit(command: Command) -> tuple[Command, int | None]:
     """Return *command* without the limit on values at its end, and that limit if it has one."""
     limit = integer(command[-1][len(LIMIT) :]) if command[-1].startswith(LIMIT) else None
@@ -139,7 +147,8 @@ def short(what: str, characters_max: int, unpacked: Callable[[str], str] = str) 
 
 
 KINDS: Mapping[str, Kind] = {
-    "key": short("key", KEY_CHARACTERS_MAX, as_escaped),
+    "key": short("key", KEY_CHARACTERS_MAX, lambda name: as_escaped(split_name(name)[1])),
+    "database": database_number,
     "pattern": short("pattern", PATTERN_CHARACTERS_MAX, as_escaped),
     "seconds": Time(SECOND),
     "milliseconds": Time(MILLISECOND),

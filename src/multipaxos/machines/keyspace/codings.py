@@ -29,6 +29,7 @@ class Coding(NamedTuple):
     """A write of a longer text spends more work, even if the text is only shared."""
     heads: tuple[str, ...] = (HEAD,)
     """What the head of a collection begins with; nothing, in a version that has no collections."""
+    has_databases: bool = True
 
     @property
     def is_bytewise(self) -> bool:
@@ -42,8 +43,8 @@ class Coding(NamedTuple):
 
 TODAY = Coding()
 
-FREE_COPIES = TODAY._replace(long_bytes=inf)
-"""In version 6, it took no work to give a long text to another key."""
+FREE_COPIES = TODAY._replace(long_bytes=inf, has_databases=False)
+"""Version 6 had one database, and it took no work to give a long text to another key."""
 
 STRINGS_ONLY = FREE_COPIES._replace(heads=())
 """Version 5 had no collections."""

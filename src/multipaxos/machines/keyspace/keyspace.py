@@ -1,12 +1,14 @@
 """The keyspace: all that a command sees of the state."""
 
 from collections.abc import Callable, Iterable
+from itertools import compress
 from typing import Any, TypeAlias
 
 from immutables import Map
 
 from multipaxos.machines import texts
 from multipaxos.machines.keyspace.codings import Coding
+from multipaxos.machines.keyspace.databases import others_in
 from multipaxos.machines.keyspace.entries import (
     TIED,
     Entries,
@@ -22,6 +24,7 @@ from multipaxos.machines.keyspace.entries import (
 from multipaxos.machines.keyspace.page_store import PageStore
 from multipaxos.machines.keyspace.pages import (
     HEAD,
+    OTHERS,
     PAGE,
     ROLL,
     STRING,
@@ -36,10 +39,10 @@ from multipaxos.machines.keyspace.quota import (
     growth_of,
     is_notable,
     notable_in,
-    size_of,
 )
 from multipaxos.machines.keyspace.revocation import survivors
 from multipaxos.machines.keyspace.search import KeySearch
+from multipaxos.machines.keyspace.selection import Selection
 from multipaxos.machines.keyspace.work import ESCAPE_WORK, FOUND_WORK, KEY_WORK, work_to_copy
 from multipaxos.machines.state_machine import FailedError, State
 from multipaxos.machines.texts.escapes import has_escapes
@@ -53,7 +56,7 @@ Spared: TypeAlias = Callable[[int, Entries, Entries, Coding], Iterable[tuple[str
 """Gets a time, the entries and their notable keys; returns what is left when all are deleted."""
 
 
-class Keyspace(PageStore, KeySearch):
+class Keyspace(PageStore, KeySearch, Selection):
     """
     The keys and their values at one time of the chain. Expired keys are missing in it.
 
@@ -61,8 +64,8 @@ class Keyspace(PageStore, KeySearch):
     found one as large: that passed the limit of some server. If it fails, :meth:`undo` takes back
     what it has written since it set up a journal.
 
-    State, beside that: the part of the growth that is *exempt* from the quota; the *notable* keys,
-    if they are known; and the value that was measured last, with the most that its size can be.
+    State, beside that: the part of the growth that is *exempt* from the quota; and the value
+    that was measured last, with the most that its size can be.
     """
 
     exempt = 0
@@ -81,6 +84,11 @@ class Keyspace(PageStore, KeySearch):
 
     def finish(self) -> Entries | None:
         """Return the entries as they are now; None if they have not changed."""
+        if self._parked is None:
+            return self._finish_selected()
+        return self._joined({number: self._finish_selected() for number in self._each_database()})
+
+    def _finish_selected(self) -> Entries | None:
         if self._changed is None:
             return None
         if ROLL in self._entries and self.coding.heads and self.page(ROLL)[0]:
@@ -238,28 +246,54 @@ class Keyspace(PageStore, KeySearch):
         else:
             self._store(new_key, (text, *expiry) if expiry else text)
 
-    def copy(self, key: str, new_key: str) -> None:
-        """Give *new_key* what the existing *key* holds, with its expiry."""
-        head, expiry = self.head(key), self.expiry(key)
-        if head is None:
-            self.put(new_key, self.get(key) or "", expiry)
-        else:
-            text = self.stored(key) or ""
-            if head.root:
-                (head.root,) = self._copy_pages([head.root])
-                text = head.text()
-            self._store(new_key, (text, *expiry) if expiry else text)
+    def copy(self, key: str, new_key: str, database: int | None, *, replaces: bool) -> bool:
+        """
+        Give *new_key* what *key* holds, with its expiry; return whether that was done.
 
-    def remove_due(self, keys: Iterable[str]) -> int:
-        """Remove those *keys* that have expired, or whose anchor is gone; return how many."""
+        It lies in *database*, or else in this one. Call this before any other write of a command.
+        """
+        database = self.database if database is None else database
+        if (database, new_key) == (self.database, key):
+            raise FailedError("ERR source and destination objects are the same")
+        text, head, expiry = self.stored(key), self.head(key), self.expiry(key)
+        if expiry and expiry[0] == TIED and database != self.database:
+            expiry = self.expiry(str(expiry[-1]))[:1] or (self.time,)  # Its anchor stays behind.
+        find, own = self._entries.get, self.select(database)
+        try:
+            if text is None or (self.exists(new_key) and not replaces):
+                return False
+            if head and head.root:
+                (head.root,) = self._copy_pages([head.root], find)
+                text = head.text()
+            if head is None:
+                self.command = (*self.command, text)  # It has passed the limit on values before.
+                self.put(new_key, text, expiry)
+            else:
+                self._store(new_key, (text, *expiry) if expiry else text)
+        except FailedError:
+            self.undo()  # A journal knows no databases.
+            raise
+        finally:
+            self.select(own)
+        return True
+
+    def remove_due(self, names: Iterable[str]) -> int:
+        """Remove those *names* that have expired, or whose anchor is gone; return how many."""
         self.new_era = object()  # If a key stays, the servers must find out when it is due.
-        ends = {key: due(self.entry, self.entry(key)) for key in keys}
-        gone = [key for key, end in ends.items() if isinstance(end, int) and end <= self.time]
-        for key in gone:
+        named = dict.fromkeys(names)
+        ends = [due(self.entry, self.entry(key)) for key in self.visiting(named)]
+        gone = [*compress(named, (isinstance(end, int) and end <= self.time for end in ends))]
+        for key in self.visiting(gone):
             self._store(key, None)
-        if has_pages_to_free(self._before):
-            self.put_page(ROLL, self.page(ROLL))  # Any change makes finish() free some.
+        for _ in self._each_database():
+            if has_pages_to_free(self._before):
+                self.put_page(ROLL, self.page(ROLL))  # Any change makes finish() free some.
         return len(gone)
+
+    def clear_all(self) -> None:
+        """Clear every database."""
+        for _ in self._each_database():
+            self.clear()
 
     def clear(self, spared: Spared = survivors) -> None:
         """Delete all keys, except those that are *spared*: by default, held locks are revoked."""
@@ -267,9 +301,11 @@ class Keyspace(PageStore, KeySearch):
         notable = notable_in(entries) if self.notable is None else self.notable
         left = dict(spared(self.time, entries, notable, self.coding))
         self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
-        self.growth = -(self._tally.bytes if self._tally else size_of(self._before))
+        self.growth = self._growth_if_emptied()
         self.notable, self.new_era = Map() if self._tally else None, object()
         self._entries = self._changed = Map[str, Any]().mutate()
+        if others_in(entries):
+            self._entries[OTHERS] = entries[OTHERS]
         for key, entry in left.items():
             if not (self.coding.heads and head_in(entry)):  # Its pages are gone.
                 self._store(key, entry)

@@ -1,6 +1,6 @@
 """Numbers, stores and frees the pages of collections."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import repeat
 from typing import Any
 
@@ -92,14 +92,17 @@ class PageStore(Draft):
         self.growth += ENTRY_BYTES * len(pages) + sum(map(size_of_page, pages.values()))
         self.peak = max(self.peak, self.growth)
 
-    def _copy_pages(self, keys: Sequence[str]) -> tuple[str, ...]:
-        """Copy the pages *keys* and all under them. The copies share the texts of the leaves."""
-        sizes, long_bytes = map(size_of_page, map(self.page, keys)), self.coding.long_bytes
+    def _copy_pages(self, keys: Sequence[str], find: Callable[[str], Any]) -> tuple[str, ...]:
+        """Copy the pages *keys* and all under them, whose entries *find* gives; share the texts."""
+        pages = [find(key)[0] for key in keys]
+        sizes, long_bytes = map(size_of_page, pages), self.coding.long_bytes
         self.charge(sum(PAGE_WORK + (size > long_bytes) * size // BYTES_PER_WORK for size in sizes))
         return self.add_pages(
             [
-                page if isinstance(page, str) else (self._copy_pages(page[0]), page[1], page[2])
-                for page in map(self.page, keys)
+                page
+                if isinstance(page, str)
+                else (self._copy_pages(page[0], find), page[1], page[2])
+                for page in pages
             ]
         )
 

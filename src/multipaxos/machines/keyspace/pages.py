@@ -27,6 +27,8 @@ The key of the branch whose children belong to no collection any more, and wait 
 
 Its two counts are the next page's number, and how many pages there are. Without any, it is missing.
 """
+OTHERS = f"{PAGE}databases"
+"""The key of the entry that holds the other :mod:`.databases`. It is hidden like a page."""
 HIDDEN = 0
 """The end in a page's entry. It has always passed, so whatever lists keys skips pages."""
 CHILD_BYTES = 32
@@ -97,12 +99,12 @@ def size_of_page(page: Page) -> int:
 
 
 def key_count(state: State) -> int:
-    """Return how many keys *state* has, without its pages; 0 if it is not a Map."""
+    """Return how many keys *state* has, without hidden entries; 0 if it is not a Map."""
     if not isinstance(state, Map):
         return 0
     roll = state.get(ROLL)
     pages: int = 1 + roll[0][1][1] if is_page(ROLL, roll) else 0  # type: ignore[index]
-    return len(state) - pages
+    return len(state) - pages - is_page(OTHERS, state.get(OTHERS))
 
 
 def has_pages_to_free(state: State) -> bool:

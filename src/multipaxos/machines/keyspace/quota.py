@@ -6,11 +6,14 @@ state larger is never refused, so a state above its quota stays whole, and can b
 other writes may use the :mod:`.reserve`.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import starmap
+from typing import NamedTuple
 
 from immutables import Map
 
+from multipaxos.machines.keyspace.databases import only, others_in
 from multipaxos.machines.keyspace.entries import Entries, Entry, is_held, text_at
 from multipaxos.machines.keyspace.pages import is_page, size_of_page
 from multipaxos.machines.state_machine import Failure, State
@@ -27,6 +30,16 @@ ROUTINE_CHARACTERS = 512
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
 
+class Share(NamedTuple):
+    """The *bytes* and the *notable* keys of one database."""
+
+    bytes: int
+    notable: Entries
+
+
+NO_SHARE = Share(0, Map())
+
+
 @dataclass(slots=True)
 class Tally:
     """
@@ -36,6 +49,7 @@ class Tally:
     a short one, and involves no expiry. It passes the *era* on, and any other write begins a new
     one. While an era lasts, servers need not look for new expiries, or measure what was replaced.
     *replaced* is a running total of the bytes in replaced pages, which no command names.
+    *notable* covers database 0, and each of the *others* that has entries has its share.
     """
 
     state: State
@@ -43,12 +57,15 @@ class Tally:
     notable: Entries
     era: object = field(compare=False)
     replaced: int = field(default=0, compare=False)
+    others: Mapping[int, Share] = field(default_factory=dict)
 
 
 def tally_of(state: State) -> Tally:
     """Look through *state*, which takes long if it is large."""
     notable = notable_in(state) if isinstance(state, Map) else Map()
-    return Tally(state, size_of(state), notable, object())
+    others = {int(at): Share(size_of(one), notable_in(one)) for at, one in others_in(state).items()}
+    size = size_of(only(state, 0) if others else state) + sum(one.bytes for one in others.values())
+    return Tally(state, size, notable, object(), others=others)
 
 
 def size_of(state: State) -> int:
@@ -99,6 +116,8 @@ def _size_of_entry(key: str, item: State) -> int:
     if type(item) is str and item.isascii() and key.isascii():
         return ENTRY_BYTES + len(key) + len(item)
     if is_page(key, item):
+        if type(item[0]) is Map:  # A key counts the same in every database.
+            return sum(map(size_of, item[0].values()))
         return ENTRY_BYTES + size_of_page(item[0])
     return ENTRY_BYTES + size_of(key) + size_of(item)
 

@@ -9,23 +9,24 @@ sent a request, so it is judged by what it does to its keys. docs/quota.md gives
 from collections import Counter
 from collections.abc import Callable, Iterable
 
-from multipaxos.machines.keyspace.draft import Draft
-from multipaxos.machines.keyspace.entries import Entry, by_key, expiry_of, text_at
+from multipaxos.machines.keyspace.databases import entries_of
+from multipaxos.machines.keyspace.entries import Entry, expiry_of, text_at
 from multipaxos.machines.keyspace.pages import STREAM, head_in, stream_length
 from multipaxos.machines.keyspace.quota import growth_of
+from multipaxos.machines.keyspace.selection import Selection
 from multipaxos.machines.state_machine import State
 
 RESERVE_PARTS = 8
 """The reserve is one of so many parts of the limit."""
 
 
-def reserve_for(before: State, after: Draft, keys: Iterable[str], time: int, limit: int) -> int:
+def reserve_for(before: State, after: Selection, keys: Iterable[str], time: int, limit: int) -> int:
     """Return by how many bytes a request may exceed *limit*, given what it did to its *keys*."""
-    entries = by_key(before)
     added, lasting = Counter[str | None](), Counter[str | None]()
     removed = string_growth = 0
     has_new_object = is_record = False
-    for key in keys:
+    for key in after.visiting(keys):
+        entries = entries_of(before, after.database)
         old, new = entries.get(key), after.entry(key)
         _, had, had_records = _elements_in(entries.get, old, time)
         kind, has, has_records = _elements_in(after.entry, new, time)

@@ -9,8 +9,10 @@ from collections.abc import Callable
 from itertools import repeat
 from typing import Any, TypeVar
 
+from multipaxos.machines.keyspace.databases import TAG
 from multipaxos.machines.keyspace.entries import Entries, Entry, expiry_of, text_at
 from multipaxos.machines.keyspace.quota import Tally
+from multipaxos.machines.pipelines import knows_databases
 from multipaxos.machines.state_machine import (
     FOURTH_VERSION,
     SIXTH_VERSION,
@@ -80,6 +82,8 @@ def is_too_late(machine: StateMachine, command: Command) -> bool:
     if not machine.is_built_in or machine.version <= FOURTH_VERSION:
         return False
     keys = machine.keys_of_all([command]) or ()
+    if knows_databases(machine) and any(word.startswith(TAG) for word in (*command, *keys)):
+        return False  # No server sends a tag before the switch.
     words = without_limits(command)
     return any(map(_is_escaped, keys)) or any(_is_escaped(word, value_of) for word in words)
 

@@ -38,6 +38,7 @@ from multipaxos.machines.declaring.syntax import (
     NOW,
     SYNTAX,
     Time,
+    database_number,
     integer,
     short,
     without_limit,
@@ -161,6 +162,8 @@ def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *number
 # ---------------------------------------------------------------------------------------- version 6
 
 SIXTH = _before(_IN_SIXTH, FREE_COPIES)
+_ONLY_ZERO = {"database": partial(database_number, databases=range(1))}
+SIXTH["COPY"] = replace(SIXTH["COPY"], kinds=_ONLY_ZERO)
 
 # ---------------------------------------------------------------------------------------- version 5
 

@@ -15,6 +15,10 @@ from immutables import Map
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.machines.execution import flushed_by
+from multipaxos.machines.keyspace.databases import only, split_name
+from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS, size_of
 from multipaxos.machines.state_machine import State, changes_of
 from multipaxos.machines.texts import spelled
@@ -58,8 +62,11 @@ class ChangesMissingError(Exception):
     """Some changes after a position are unavailable; the message says up to which link."""
 
 
-def is_watched(changed: str | None, key: str | None, prefix: str) -> bool:
-    """Return whether the key *changed* matches a watch on *key*, on *prefix* or on everything."""
+def is_watched(changed: str | None, key: str | None, prefix: str, database: int = 0) -> bool:
+    """Tell if the stored name *changed* matches a watch on *key*, *prefix* or *database*."""
+    found, changed = (0, None) if changed is None else split_name(changed)
+    if found != database:
+        return False
     if prefix and changed is not None:
         return spelled(changed).startswith(spelled(prefix))
     return key in (None, changed)
@@ -96,8 +103,9 @@ class ChangeLog:
             keys = news.machine.keys_of_all(news.commands)
         for follower in self.followers:
             follower(news, keys)
-        if keys is None and isinstance(news, Applied) and _is_large(news.before):
-            self._free(news.before)
+        if keys is None and isinstance(news, Applied) and (large := _large_ones(_cleared(news))):
+            for entries in large:
+                self._free(entries)
             if not self._listeners:  # Watchers would get a gap after all the work.
                 news = Changes(link=news.link, changes=None)
         if isinstance(news, Changes):
@@ -246,11 +254,19 @@ class ChangeLog:
 
 
 def _replaced_by(applied: Applied, keys: Iterable[str] | None) -> int:
-    """Return the size of the entries with these *keys*, or of all, before a link."""
+    """Return the size of the entries with these *keys*, or of all cleared, before a link."""
     before = applied.before
     if type(before) is not Map or not applied.machine.is_keyed:
         return 0
-    return sum(map(_size_of_entry, before.values() if keys is None else map(before.get, keys)))
+    if keys is None:
+        return sum(sum(map(_size_of_entry, entries.values())) for entries in _cleared(applied))
+    return sum(map(_size_of_entry, map(flat(before).get, keys)))
+
+
+def _cleared(applied: Applied) -> list[Entries]:
+    """Return the databases that a link has cleared, as they were before it."""
+    flushed = flushed_by(applied.machine, applied.commands, None)
+    return [only(applied.before, number) for number in (flushed.databases if flushed else (0,))]
 
 
 def _size_of_entry(entry: State) -> int:
@@ -259,8 +275,8 @@ def _size_of_entry(entry: State) -> int:
     return len(text) if type(text) is str and len(text) > ROUTINE_CHARACTERS else size_of(entry)
 
 
-def _is_large(state: State) -> bool:
-    return type(state) is Map and len(state) > CHANGES_MAX
+def _large_ones(databases: list[Entries]) -> list[Entries]:
+    return [*filter(None, databases)] if sum(map(len, databases)) > CHANGES_MAX else []
 
 
 def _characters(change: PlacedChange) -> int:

@@ -8,7 +8,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
 from multipaxos.machines.execution import inner, walk
 from multipaxos.machines.keyed import WALKING, KeyedMachine
-from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyspace.databases import entries_of, split_name, untagged
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.versions.conversions import asked_of, told_by
@@ -33,7 +33,7 @@ class LongReads:
     Ongaro, Consensus, 2014, 6.4: a follower asks for the read index). States are immutable, so the
     read holds its state while further links are applied.
 
-    State: the function that cancels each pending read; and the order of the keys during a scan.
+    State: the function that cancels each pending read; and the order of each scanned database.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class LongReads:
         self._clock = clock
         self._change_log = change_log
         self._ends: dict[RequestID, Callable[[], None]] = {}
-        self._order: ScanOrder | None = None
+        self._orders: dict[int, ScanOrder] = {}
         self._letting_go = Timeout()
 
     def takes(self, command: Command) -> bool:
@@ -95,9 +95,9 @@ class LongReads:
         if not isinstance(machine, KeyedMachine):
             # The first register has no keys, and says so.
             return Chosen(link=link, result=apply_safely(replica.machine, state, command)[1])
-        scans = any(one[0] == "SCAN" for one in pipelines.commands_of(command))
-        order = self._keep_order(by_key(state)) if scans else None
-        result = yield from walk(machine, state, asked_of(machine, command), order)
+        scanned = {untagged(one)[1] for one in pipelines.commands_of(command) if one[0] == "SCAN"}
+        orders = {database: self._keep_order(state, database) for database in scanned}
+        result = yield from walk(machine, state, asked_of(machine, command), orders)
         return Chosen(link=link, result=told_by(machine, result))
 
     def close(self) -> None:
@@ -106,20 +106,22 @@ class LongReads:
             self.end(request_id)
         self._let_go()
 
-    def _keep_order(self, state: Any) -> ScanOrder:
+    def _keep_order(self, state: Any, database: int) -> ScanOrder:
         self._letting_go.set(self._clock, ORDER_SECONDS, self._let_go)
-        if self._order is None:
-            self._order = ScanOrder(state)
+        if not self._orders:
             self._change_log.followers = (self._add_keys, *self._change_log.followers)
-        return self._order
+        if database not in self._orders:
+            self._orders[database] = ScanOrder(entries_of(state, database))
+        return self._orders[database]
 
     def _add_keys(self, _news: object, keys: Collection[str] | None) -> None:
-        assert self._order is not None, "it follows the links only while it keeps an order"
-        self._order.add(keys or ())
-        if keys is None or self._order.is_outgrown:
+        named = [*map(split_name, keys or ())]
+        for scanned, order in self._orders.items():
+            order.add([key for database, key in named if database == scanned])
+        if keys is None or any(order.is_outgrown for order in self._orders.values()):
             self._let_go()
 
     def _let_go(self) -> None:
-        log, self._order = self._change_log, None
+        log, self._orders = self._change_log, {}
         log.followers = tuple(each for each in log.followers if each != self._add_keys)
         self._letting_go.cancel()

@@ -4,6 +4,7 @@ What a user may do. The right that a command needs follows from its declaration.
 A read needs the right to read each key that it names, and a write the right to write them. Rights
 are prefixes, so they also cover the keys that a command derives by appending to those. A command
 that names no key needs the right to all keys, unless an argument limits it to a prefix.
+Prefixes apply only in the databases that the user was given. Channels belong to no database.
 """
 
 import re
@@ -19,6 +20,7 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.declaring.declarations import Declaration
 from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyspace.databases import DATABASES, FLUSHALL, TAG, split_name, untagged
 from multipaxos.machines.keyspace.revocation import ANCHORS
 from multipaxos.machines.state_machine import Command, FailedError, StateMachine
 from multipaxos.machines.texts import bytes_of, text_from
@@ -50,7 +52,7 @@ LIMITING: Mapping[str, Callable[[str], str]] = {
 @dataclass(frozen=True, slots=True)
 class Rights:
     """
-    The prefixes that *user* may *read* and *write*, and whether the user is an *admin*.
+    What *user* may *read* and *write*, by prefix, in which *databases*; and if it is an *admin*.
 
     Each method returns a NOPERM error that names the missing right, or None if none is missing.
     """
@@ -59,27 +61,52 @@ class Rights:
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     admin: bool = False
+    databases: tuple[int, ...] = (0,)
 
     @classmethod
     def of(cls, name: str, user: User) -> Self:
         """Return the rights of *user*. Many writes reveal a value, so writing includes reading."""
         write = tuple(map(text_from, user.write))
         write += (f"{ANCHORS}{name}/",) if write else ()
-        return cls(name, (*write, *map(text_from, user.read)), write, user.admin)
+        return cls(name, (*write, *map(text_from, user.read)), write, user.admin, user.databases)
 
     def refusal(self, command: Command, machine: StateMachine) -> str | None:
         """Check a *command* of *machine*, or each command and condition of a pipeline."""
         commands = _parts_of(command, machine)
         shapes = {*zip(map(_name, commands), map(len, commands), strict=True)}
-        if machine.is_built_in and shapes <= _PLAIN:
+        if machine.is_built_in and shapes <= _PLAIN and 0 in self.databases:
             # A shortcut for the usual case: each command has one key, right after its name.
             prefixes = self.read if shapes <= _PLAIN_READS else self.write
-            if all(map(str.startswith, map(_first_argument, commands), repeat(prefixes))):
+            keys = [*map(_first_argument, commands)]
+            if all(map(str.startswith, keys, repeat(prefixes))) and TAG not in "".join(keys):
                 return None
         return next(filter(None, map(self._refusal_of_one, commands, repeat(machine))), None)
 
+    def narrowed(self, command: Command, machine: StateMachine) -> Command:
+        """Return *command*, but let FLUSHALL clear only the database of a user who has one."""
+        if FLUSHALL not in command or len(self.databases) != 1 or not machine.is_built_in:
+            return command
+        if command[0] in pipelines.NAMES:
+            return pipelines.each_in(command, lambda one: self.narrowed(one, machine))
+        is_own = command[0] == FLUSHALL and untagged(command)[1] in self.databases
+        return ("FLUSHDB", *command[1:]) if is_own else command
+
+    def refusal_of_databases(self, databases: Iterable[int]) -> str | None:
+        """Check any use of these *databases*."""
+        lacking = (one for one in databases if one not in self.databases)
+        return next((self._lacks(f"use database {one}") for one in lacking), None)
+
+    def refusal_of_names(self, names: Iterable[str], *, reads: bool) -> str | None:
+        """Check a read or a write of the keys with these stored *names*."""
+        for database, key in map(split_name, names):
+            if fault := self.refusal_of_databases([database]) or self.refusal_of_keys(
+                [key], reads=reads
+            ):
+                return fault
+        return None
+
     def refusal_of_keys(self, keys: Iterable[str], *, reads: bool) -> str | None:
-        """Check a read or a write of *keys*."""
+        """Check a read or a write of *keys* or channels, whatever their database."""
         for key in keys:
             if not key.startswith(self.read if reads else self.write):
                 what = f"the key {_shown(key)}" if key else "all keys"
@@ -102,6 +129,7 @@ class Rights:
         faults = [self.refusal_to_administer()] if other.admin else []
         faults += [self.refusal_of_prefix(prefix, reads=False) for prefix in other.write]
         faults += [self.refusal_of_prefix(prefix, reads=True) for prefix in other.read]
+        faults += [self.refusal_of_databases(other.databases)] if other.read else []
         return next(filter(None, faults), None)
 
     def _refusal_of_one(self, command: Command, machine: StateMachine) -> str | None:
@@ -112,9 +140,13 @@ class Rights:
         declared = COMMANDS.get(command[0]) if machine.is_built_in else None
         keys, reads = machine.keys(command), machine.is_read(command)
         if keys and not (declared and declared.walks):
-            return self.refusal_of_keys(keys, reads=reads)
+            return self.refusal_of_names(keys, reads=reads)
+        command, database = untagged(command)
+        used = DATABASES if declared and command[0] == FLUSHALL else [database]
         prefix = _prefix_of(command, declared) if declared and not keys else EVERY_KEY
-        return self.refusal_of_prefix(prefix, reads=reads)
+        return self.refusal_of_prefix(prefix, reads=reads) or self.refusal_of_databases(
+            () if declared and declared.publishes else used
+        )
 
     def _lacks(self, right: str) -> str:
         return f"NOPERM user {self.user} lacks the right to {right}"
@@ -122,7 +154,9 @@ class Rights:
 
 NO_RIGHTS = Rights("")
 """Those of a client that has not logged in."""
-ALL_RIGHTS = Rights(DEFAULT_USER, read=(EVERY_KEY,), write=(EVERY_KEY,), admin=True)
+ALL_RIGHTS = Rights(
+    DEFAULT_USER, read=(EVERY_KEY,), write=(EVERY_KEY,), admin=True, databases=tuple(DATABASES)
+)
 """Those of the password in ``client_password_file``, and of everybody at an open server."""
 LOGIN = Rights("any user")
 READING_ALL = Rights("a reader of all keys", read=(EVERY_KEY,))

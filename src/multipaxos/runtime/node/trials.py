@@ -14,7 +14,8 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.commands.publishing import PUBLISHING
 from multipaxos.machines.execution import inner, run
 from multipaxos.machines.keyed import COMMANDS, HEAVY, KeyedMachine
-from multipaxos.machines.keyspace.entries import by_key, text_at
+from multipaxos.machines.keyspace.databases import entries_of, untagged
+from multipaxos.machines.keyspace.entries import text_at
 from multipaxos.machines.keyspace.pages import HEAD, Head
 from multipaxos.machines.keyspace.reserve import reserve_for
 from multipaxos.machines.keyspace.work import TooCostlyError
@@ -48,8 +49,9 @@ def is_light(command: Command) -> bool:
 def element_bytes(state: State, commands: Iterable[Command]) -> int:
     """Return the highest average size of elements among the large collections of *commands*."""
     longest = 0
-    for key in {one[1] for one in commands if one[0] in ON_COLLECTIONS and len(one) > 1}:
-        text = text_at(0, by_key(state).get(key))
+    on_keys = (one for one in commands if one[0] in ON_COLLECTIONS and len(one) > 1)
+    for key, database in {(one[1], untagged(one)[1]) for one in on_keys}:
+        text = text_at(0, entries_of(state, database).get(key))
         # A short head that ends with its leaf is not worth parsing.
         if text and (len(text) > LONG_ELEMENT_BYTES or text[-1] == " ") and text.startswith(HEAD):
             head = Head.parse(text)

@@ -4,12 +4,11 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from immutables import Map
-
 from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.succession import first_link_after
 from multipaxos.machines.json_values import freeze
+from multipaxos.machines.keyspace.flat import StateBuilder
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.state_machine import THIRD_VERSION, State, StateMachine
 from multipaxos.runtime.ports import NotStartedError
@@ -80,11 +79,11 @@ def _entries_that_fit(reader: BackupReader) -> Iterator[Line]:
 
 def state_of(entries: Iterable[Line]) -> State:
     """Build the state from a backup's *entries*."""
-    found = Map[str, State]().mutate()
+    found = StateBuilder()
     for key, item in entries:
         if key is None:
             return freeze(item)
-        found[key] = item if type(item) is str else freeze(item)
+        found.put(key, item if type(item) is str else freeze(item))
     return found.finish()
 
 

@@ -51,6 +51,7 @@ class _Client:
     socket: socket.socket
     encoding: resp.Encoding
     login: Login
+    database: int
     is_leaving: bool = False
 
 
@@ -87,7 +88,9 @@ class IoWorker:
     def take_over(self, connection: ClientConnection) -> bool:
         """Serve *connection*, which has nothing under way; False if the system has no room."""
         caller = connection.intake.caller
-        client = _Client(connection, connection.tcp.getHandle(), caller.encoding, caller.login)
+        client = _Client(
+            connection, connection.tcp.getHandle(), caller.encoding, caller.login, caller.database
+        )
         try:
             self._poll.register(client.socket, select.EPOLLIN)
         except OSError:
@@ -148,7 +151,9 @@ class IoWorker:
                 received = b""
             request = _read_alone(received)
             command = (
-                None if request is None else plain_command(request, rules, client.login.rights)
+                None
+                if request is None
+                else plain_command(request, rules, client.login.rights, client.database)
             )
             if command is None or command[0] in LEFT_TO_CONNECTION:
                 self._give_back(client, unread=received)

@@ -11,7 +11,7 @@ collectors work the same way).
 
 import gc
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeAlias
 
@@ -20,6 +20,7 @@ from immutables import Map
 
 from multipaxos.chain.links import Link, Updates
 from multipaxos.machines.json_values import each_value, freeze, is_same, thaw
+from multipaxos.machines.keyspace.flat import StateBuilder, entry_count, flat
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import decode
@@ -82,7 +83,7 @@ class Blocks:
         self.since, self.until = since, until
         (oldest,) = database.execute("SELECT min(number) FROM blocks").fetchone()
         self._oldest = since if oldest is None else oldest
-        entries: Any = Map[str, State]().mutate()
+        entries = StateBuilder()
         count = 0
         missing = "entries of the state are missing"
         with no_garbage_collection():
@@ -90,7 +91,7 @@ class Blocks:
                 self._bytes += len(text)
                 count += read_block(text, entries)
             self.entries = entries.finish()
-        self._bytes_alive = self._bytes * len(self.entries) // max(1, count)
+        self._bytes_alive = self._bytes * entry_count(self.entries) // max(1, count)
 
     def bring_to(
         self, database: sqlite3.Connection, now: Map[str, State], keys: Iterable[str] | None
@@ -106,7 +107,7 @@ class Blocks:
             then, keys, self._left = Map(), None, None
             self.since, self._bytes, self._bytes_alive = self.until, 0, 0
         self.changed_bytes = None
-        items = yield from _differing(then, now, keys)
+        items = yield from _differing(flat(then), flat(now), keys)
         appended = count = 0
         while True:
             size, more = self._append(database, items, STEP_BYTES)
@@ -115,7 +116,9 @@ class Blocks:
                 break
             yield
         # New keys create no garbage.
-        self._bytes_alive += appended * max(0, len(now) - len(then)) // max(1, count)
+        self._bytes_alive += (
+            appended * max(0, entry_count(now) - entry_count(then)) // max(1, count)
+        )
         yield from self._tidy(database, 2 * appended + BLOCK_BYTES)
         self.changed_bytes = appended
 
@@ -124,9 +127,9 @@ class Blocks:
         if self._left is None:
             if self._bytes <= 2 * self._bytes_alive + GARBAGE_BYTES_MIN:
                 return
-            self._left = iter(self.entries)
+            self._left = iter(flat(self.entries))
             self._began_at, self._bytes_before = self.until, self._bytes
-        now = self.entries
+        now = flat(self.entries)
         left = ((key, value) for key in self._left if (value := now.get(key, ABSENT)) is not ABSENT)
         while True:
             step = min(bytes_max, STEP_BYTES)
@@ -181,23 +184,21 @@ def is_mostly_gone(then: State, now: State) -> bool:
     A storage must then let go of them at once. The server frees them in slices, unless they are
     still in use: whoever drops them later would free them all in one step.
     """
-    left = len(now) if isinstance(now, Map) else 0
-    return isinstance(then, Map) and len(then) > 2 * left + ENTRIES_FEW
+    return (count := entry_count(then)) > ENTRIES_FEW and count > 2 * entry_count(now) + ENTRIES_FEW
 
 
 def blocks_of(entries: Map[str, State]) -> Iterator[bytes]:
     """Yield the texts of blocks that hold all *entries*."""
-    items = iter(entries.items())
+    items = iter(flat(entries).items())
     while (block := _compose(items)).set:
         yield as_json(block)
 
 
-def read_block(text: bytes, entries: Any) -> int:
-    """Apply the block in *text* to the mutable *entries*; return how many keys it names."""
+def read_block(text: bytes, entries: StateBuilder) -> int:
+    """Apply the block in *text* to *entries*; return how many keys it names."""
     block = decode(text, _decoder)
     entries.update(each_value(freeze, block.set))
-    for key in block.gone:
-        entries.pop(key, None)
+    entries.remove(block.gone)
     return len(block.set) + len(block.gone)
 
 
@@ -237,7 +238,7 @@ def _compose(items: Iterator[_Item]) -> _Block:
 
 
 def _differing(
-    then: Map[str, State], now: Map[str, State], keys: Iterable[str] | None
+    then: Mapping[str, State], now: Mapping[str, State], keys: Iterable[str] | None
 ) -> Steps[Iterator[_Item]]:
     """Return the entries that differ; check only *keys*, unless the counts show other changes."""
     if keys is not None:
@@ -254,7 +255,7 @@ def _differing(
     return _all_differing(then, now) if then else iter(now.items())
 
 
-def _all_differing(then: Map[str, State], now: Map[str, State]) -> Iterator[_Item]:
+def _all_differing(then: Mapping[str, State], now: Mapping[str, State]) -> Iterator[_Item]:
     added = 0
     for key, after in now.items():
         before = then.get(key, ABSENT)

@@ -8,10 +8,8 @@ A checkpoint comes first: one ``header``, any ``history`` and ``entries``, one `
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import msgspec
-from immutables import Map
 from msgspec import Raw
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
@@ -24,7 +22,8 @@ from multipaxos.chain.links import (
     tag_of,
     votes_beyond,
 )
-from multipaxos.machines.state_machine import State, StateMachine
+from multipaxos.machines.keyspace.flat import StateBuilder
+from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import (
     decode,
     decode_link,
@@ -216,7 +215,7 @@ def _link_in(raw: Raw, accepted: bytes, early: Sequence[EarlyVote]) -> bytes:
 
 
 def _read_checkpoint(records: Iterator[Record], header: Header, history: KeptLinks) -> Snapshot:
-    entries: Any = Map[str, State]().mutate()
+    entries = StateBuilder()
     for kind, text in records:
         if kind == HISTORY:
             for number, link in decode(text, _histories):

@@ -17,7 +17,8 @@ from typing_extensions import override
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
-from multipaxos.machines.keyspace.pages import ROLL, changed_pages
+from multipaxos.machines.keyspace.flat import changed_pages, entry_count
+from multipaxos.machines.keyspace.pages import OTHERS, ROLL
 from multipaxos.runtime.codec import (
     decode_link,
     decode_snapshot,
@@ -316,7 +317,7 @@ class SqliteStorage(FileStorage):
         if is_needed or is_due or is_mostly_gone(self._blocks.entries, value):
             steps = self._put_checkpoint(database, state, are_links_known=are_links_known)
         # A short command may change many pages. Earlier releases expect whole checkpoints.
-        has_pages = steps is not None and isinstance(value, Map) and ROLL in value
+        has_pages = steps is not None and _may_have_pages(value)
         may_pause = not is_needed and (has_pages or self._steps is not None)
         self._steps = steps
         for _ in steps or ():
@@ -336,7 +337,9 @@ class SqliteStorage(FileStorage):
         are_named = are_links_known and self._has_entries and not self._checkpoint.is_outdated
         self._checkpoint.begin_next()
         if entries is not None:
-            keys = keys_named(links, self.machine, at_most=len(entries)) if are_named else None
+            keys = (
+                keys_named(links, self.machine, at_most=entry_count(entries)) if are_named else None
+            )
             pages = changed_pages(self._blocks.entries, entries, keys or ())
             named = None if keys is None else chain(keys, pages)
             yield from self._blocks.bring_to(database, entries, named)
@@ -351,7 +354,7 @@ class SqliteStorage(FileStorage):
             "INSERT OR REPLACE INTO snapshot VALUES (1, ?, ?, ?, ?, ?, ?)",
             (*facts, text, seal(("snapshot", *facts), text)),
         )
-        changed = (self._blocks.changed_bytes or 0) if entries and ROLL in entries else 0
+        changed = (self._blocks.changed_bytes or 0) if _may_have_pages(entries) else 0
         self._checkpoint.renew(state.instance, max(len(text), changed // PAGE_BYTES_PER_LINK_BYTE))
 
     def _make_durable(self, database: sqlite3.Connection) -> None:
@@ -410,3 +413,7 @@ def _only_row(database: sqlite3.Connection, query: str) -> tuple[Any, ...]:
     if len(rows) != 1:
         raise DamagedError("a part of the state is missing")
     return rows[0]
+
+
+def _may_have_pages(state: object) -> bool:
+    return isinstance(state, Map) and (ROLL in state or OTHERS in state)

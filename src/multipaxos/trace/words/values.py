@@ -5,6 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from multipaxos.machines import pipelines
+from multipaxos.machines.keyspace.databases import split_name, untagged
 from multipaxos.machines.texts import PACKED, as_text, is_packed, length_of
 
 NAME_LENGTH_MAX = 24
@@ -54,7 +55,9 @@ def quoted(value: object, *, length_max: int | None = VALUE_LENGTH_MAX) -> str:
     """Return *value* escaped and in quotes, or ``no value`` for None."""
     if value is None:
         return "no value"
-    text = str(value)
+    database, text = split_name(str(value))
+    if database:
+        return f"{quoted(text, length_max=length_max)} in database {database}"
     length = length_of(text) if is_packed(text) else len(text)
     if is_packed(text):
         # To unpack all of a long value would slow down a server that prints it.
@@ -134,6 +137,8 @@ def _describe_command(command: Sequence[Any], length_max: int | None) -> str:
     change = describe_change(command)
     if change is not None:
         return change
+    if command and (database := untagged((str(command[-1]),))[1]):
+        return f"{_describe_command(command[:-1], length_max)} in database {database}"
     match command:
         case ["SET", value]:
             return quoted(value, length_max=length_max)

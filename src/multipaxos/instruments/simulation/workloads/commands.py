@@ -15,7 +15,7 @@ from multipaxos.machines.execution import inner
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import Command, StateMachine
 
-_NOT_DRAWN = ("SETEX", "PSETEX", "RENAMENX")
+_NOT_DRAWN = ("MOVE", "SETEX", "PSETEX", "RENAMENX")
 STRINGS = [name for name in strings.COMMANDS | all_keys.COMMANDS if name not in _NOT_DRAWN]
 """The commands of version 6 that need no time."""
 RECENT = 3

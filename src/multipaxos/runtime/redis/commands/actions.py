@@ -31,10 +31,11 @@ class ConnectionState(NamedTuple):
     local addresses. *login* says who the client is; it was *first_login* before any password.
     Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
     *is_spoilt*. If some of them change this state, as HELLO does, *at_exec* is what it will be.
-    *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
+    *watched* maps stored names to the conditions that they are unchanged; None once one is not.
     *transaction_bytes* is the size of the conditions and the queue. The client is subscribed to so
     many *channels*, *patterns* and *shard_channels*. If *is_packed* is true, it takes packed values
     in JSON; if it *wants codes*, errors with codes.
+    Its commands go to the selected *database*.
     """
 
     number: int = 0
@@ -56,6 +57,7 @@ class ConnectionState(NamedTuple):
     library_version: str = ""
     is_packed: bool = False
     wants_codes: bool = False
+    database: int = 0
 
     @property
     def is_trusted(self) -> bool:
@@ -198,7 +200,7 @@ class ReadStale:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Watch:
     """
-    Dedicate the connection to streaming the changes after *position*.
+    Dedicate the connection to streaming the changes in *database* after *position*.
 
     The watch covers *key*, all keys that start with *prefix*, or everything. A prefix includes the
     changes without a key, unless the watch *hides* them. *is_packed* is that of the connection.
@@ -207,6 +209,7 @@ class Watch:
     position: Position
     key: str | None
     prefix: str = ""
+    database: int = 0
     hides_keyless: bool = False
     is_packed: bool = False
 
@@ -237,7 +240,7 @@ class Ask(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchKeys:
-    """Watch *keys* for a transaction by recording their fingerprints."""
+    """Watch *keys*, which are stored names, for a transaction by recording their fingerprints."""
 
     keys: tuple[str, ...]
 

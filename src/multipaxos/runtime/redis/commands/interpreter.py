@@ -10,8 +10,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from multipaxos.machines.commands.waits import wait_of
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
-from multipaxos.machines.execution import command_from
+from multipaxos.machines.execution import command_from, in_database
 from multipaxos.machines.keyed import WALKING
+from multipaxos.machines.keyspace.databases import TAGS, split_name
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.machines.texts import spelled, text_of, value_of
@@ -152,7 +153,9 @@ def interpret(request: Sequence[bytes], *, caller: ConnectionState, rules: Rules
     *caller* describes the client, and *rules* the available commands.
     """
     rights = caller.login.rights
-    command = None if caller.is_only_listening else plain_command(request, rules, rights)
+    command = (
+        None if caller.is_only_listening else plain_command(request, rules, rights, caller.database)
+    )
     if command is not None and caller.at_exec is None:
         propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
         return propose if caller.queued is None else queue(propose, caller)
@@ -166,7 +169,9 @@ def interpret(request: Sequence[bytes], *, caller: ConnectionState, rules: Rules
     return queue(action, caller) if is_queued else action
 
 
-def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Command | None:
+def plain_command(
+    request: Sequence[bytes], rules: Rules, rights: Rights, database: int
+) -> Command | None:
     """Return the machine's command in *request* if *rights* allow it; None for a closer look."""
     name, words, has_value, reads = rules.names.get(request[0], _UNKNOWN)
     if not name or name in TABLE:
@@ -183,13 +188,18 @@ def plain_command(request: Sequence[bytes], rules: Rules, rights: Rights) -> Com
     else:
         command = command_from(rules.machine, name, request[1:])
     if len(command) == words and len(command[1]) <= KEY_CHARACTERS_MAX:
-        return command if command[1].startswith(rights.read if reads else rights.write) else None
+        if rights is ALL_RIGHTS or (
+            database in rights.databases
+            and command[1].startswith(rights.read if reads else rights.write)
+        ):
+            return (*command, TAGS[database]) if database else command
+        return None
     machine = rules.machine
     command = machine.bounded(command, rules.value_bytes_max)
-    is_refused = machine.refusal(command) or (
-        rights is not ALL_RIGHTS and rights.refusal(command, machine)
-    )
-    return None if is_refused else command
+    if machine.refusal(command):
+        return None
+    command = in_database(machine, command, database)
+    return None if rights is not ALL_RIGHTS and rights.refusal(command, machine) else command
 
 
 def _interpret(
@@ -208,7 +218,7 @@ def _interpret(
     is_of_state = known in YIELDING and known in machine.forms and not machine.is_built_in
     if known in TABLE and not is_of_state:
         return TABLE.interpret(Request(known, arguments, caller, rules))
-    command = own_commands.machine_command(name, arguments, rules)
+    command = own_commands.machine_command(name, arguments, rules, caller.database)
     propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
     waits = known in rules.blocking and caller.queued is None and wait_of(command)
     return Block(propose) if waits else propose
@@ -271,7 +281,7 @@ def _command_getkeys(request: Request) -> Action:
     if not machine.forms[known].fits(len(arguments)):
         raise RefusedError("ERR Invalid number of arguments specified for command")
     keys = machine.keys((known, *map(text_of, arguments)))
-    return resp.array([resp.bulk(key) for key in keys])
+    return resp.array([resp.bulk(key) for key in dict.fromkeys(split_name(one)[1] for one in keys)])
 
 
 @TABLE.serves("COMMAND COUNT", needs=LOGIN)

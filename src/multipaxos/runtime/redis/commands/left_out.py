@@ -1,8 +1,5 @@
 """What Redis has and this server has not. The error for such a command says which feature it is."""
 
-ONE_DATABASE = "there is only database 0"
-NO_SUCH_DATABASE = f"ERR DB index is out of range ({ONE_DATABASE})"
-
 _COMMANDS = {
     "there are no geo indexes here": (
         "GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER "
@@ -20,7 +17,7 @@ _COMMANDS = {
     "there are no Redis encodings here": "DUMP MIGRATE OBJECT RESTORE",
     "every write is on a majority's disks before its reply": "BGSAVE SAVE WAIT WAITAOF",
     "users are kept in a file here": "ACL",
-    ONE_DATABASE: "MOVE SWAPDB",
+    "databases cannot be swapped here: use MOVE": "SWAPDB",
 }
 _REASONS = {name: f"({why})" for why, names in _COMMANDS.items() for name in names.split()}
 

@@ -11,7 +11,7 @@ from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import ConfigError, parse_address
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.execution import TOO_COSTLY, Pipelined, command_from, inner
+from multipaxos.machines.execution import TOO_COSTLY, Pipelined, command_from, in_database, inner
 from multipaxos.machines.keyed import COMMANDS as DECLARED
 from multipaxos.machines.keyed import DRAWN
 from multipaxos.machines.pipelines import (
@@ -60,11 +60,13 @@ COMMANDS.serves("MULTIPAXOS HISTORY count", "MULTIPAXOS BACKUP [STALE|NEXT]", ne
 COMMANDS.serves("MULTIPAXOS RECOVER chain", "MULTIPAXOS HANDOVER uid", needs=ADMIN)(ask)
 
 
-def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Command:
-    """Return a validated state machine command, or raise RefusedError."""
+def machine_command(
+    name: bytes, arguments: Sequence[bytes], rules: Rules, database: int = 0
+) -> Command:
+    """Return a validated state machine command for *database*, or raise RefusedError."""
     known = shown(name).upper()
     if known == MULTIPAXOS and shown(b"".join(arguments[:1])).upper() == TOGETHER:
-        return shared_pipeline(arguments[1:], rules)
+        return in_database(rules.machine, shared_pipeline(arguments[1:], rules), database)
     if known == MULTIPAXOS:
         return _change_command(arguments, rules)
     machine = rules.machine
@@ -78,7 +80,7 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
         raise RefusedError("ERR only a server can propose the effects of a script")
     command = _completed(command, machine)
     require(machine.refusal(command))
-    return machine.bounded(command, rules.value_bytes_max)
+    return in_database(machine, machine.bounded(command, rules.value_bytes_max), database)
 
 
 def _completed(command: Command, machine: StateMachine) -> Command:
@@ -130,7 +132,7 @@ def _propose(request: Request) -> Action:
     return Propose(
         request_id=RequestID(shown(client), integer(sequence, "sequence", INTEGER_MAX)),
         since=integer(since, "since", INTEGER_MAX, minimum=0),
-        command=machine_command(name, arguments, request.rules),
+        command=machine_command(name, arguments, request.rules, request.caller.database),
         encoding=None,
         is_packed=request.caller.is_packed,
     )
@@ -149,7 +151,7 @@ def _give_codes(request: Request) -> Action:
 @COMMANDS.serves("MULTIPAXOS STALE command [argument ...]", needs=LOGIN)
 def _read_stale(request: Request) -> Action:
     name, *arguments = request.arguments
-    command = machine_command(name, arguments, request.rules)
+    command = machine_command(name, arguments, request.rules, request.caller.database)
     if not request.rules.machine.is_read(command):
         raise RefusedError(f"ERR '{command[0].lower()}' is not a read, so it cannot be stale")
     return ReadStale(command=command)
@@ -163,7 +165,12 @@ def _watch(request: Request) -> Action:
         integer(place, "index", INTEGER_MAX, minimum=0),
     )
     texts = values(words, request.rules.value_bytes_max)
-    watch = partial(Watch, position=position, is_packed=request.caller.is_packed)
+    watch = partial(
+        Watch,
+        position=position,
+        database=request.caller.database,
+        is_packed=request.caller.is_packed,
+    )
     match texts:
         case (word, prefix) if word.upper() == "PREFIX":
             return watch(key=None, prefix=prefix)

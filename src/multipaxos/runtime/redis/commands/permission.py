@@ -15,8 +15,8 @@ from typing import assert_never
 from multipaxos.chain.links import RequestID
 from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines import pipelines
+from multipaxos.machines.keyspace.databases import stored_name
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.machines.texts import text_of
 from multipaxos.runtime.node.rights import ALL_RIGHTS, EVERY_KEY, LIMITING, Rights
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -56,16 +56,17 @@ def permitted(  # noqa: C901 - a case for each action
         case ReadStale(command=command) | Block(Propose(command=command)):
             require(rights.refusal(command, machine))
         case WatchKeys(keys=keys):
-            require(rights.refusal_of_keys(keys, reads=True))
+            require(rights.refusal_of_names(keys, reads=True))
         case Watch(key=str(key)):
-            require(rights.refusal_of_keys([key], reads=True))
+            require(rights.refusal_of_names([stored_name(action.database, key)], reads=True))
         case Watch(prefix=prefix):
+            require(rights.refusal_of_databases([action.database]))
             require(rights.refusal_of_prefix(prefix, reads=True))
             return replace(action, hides_keyless=EVERY_KEY not in rights.read)
         case Evaluate(step=step):
             # The executor checks each command that the script calls.
-            declared = step.arguments[: step.key_count] if isinstance(step, Call) else ()
-            require(rights.refusal_of_keys(map(text_of, declared), reads=True))
+            declared = step.names() if isinstance(step, Call) else ()
+            require(rights.refusal_of_names(declared, reads=True))
         case Subscribe(names=names, kind=kind, ends=False):
             _listening(names, rights, "pattern" if kind is NameKind.PATTERN else "channel")
         case Ask("PUBSUB|NUMSUB" | "PUBSUB|SHARDNUMSUB", names):
@@ -86,6 +87,7 @@ def _listening(names: Iterable[str], rights: Rights, kind: str) -> None:
 
 def _proposal(propose: Propose, rights: Rights, machine: StateMachine) -> Propose:
     request_id, command, encoding, since, is_packed = propose
+    command = rights.narrowed(command, machine)
     refusal = rights.refusal(command, machine)
     if refusal is not None and command[0] in (pipelines.PIPELINE, pipelines.READS):
         # Callers of one program share this request. Those that are left out ask again alone.

@@ -4,9 +4,12 @@ import re
 import time
 
 from multipaxos.configuration.users import DEFAULT_USER
-from multipaxos.machines.declaring.syntax import NO_INTEGER, integer
+from multipaxos.machines.declaring.syntax import database_number, integer
+from multipaxos.machines.keyspace.databases import DATABASES
+from multipaxos.machines.pipelines import knows_databases
+from multipaxos.machines.state_machine import FailedError
 from multipaxos.runtime.node.logins import NO_PROOF
-from multipaxos.runtime.node.rights import ADMIN, LOGIN
+from multipaxos.runtime.node.rights import ADMIN, LOGIN, Rights
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -16,14 +19,19 @@ from multipaxos.runtime.redis.commands.actions import (
     LogIn,
     Quit,
     RefusedError,
+    Rules,
 )
-from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
-from multipaxos.runtime.redis.commands.left_out import NO_SUCH_DATABASE
+from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, require, shown
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
 """The Redis version whose syntax and messages these commands follow."""
 NAME_BYTES_MAX = 1024
+
+NO_DATABASES_YET = (
+    "there is only database 0 until the upgrade is finished: upgrade all servers, then run "
+    "'multipaxos upgrade finish'"
+)
 
 OPEN_TO_STRANGERS = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
 """The commands allowed before authentication."""
@@ -66,12 +74,24 @@ def _quit(_: Request) -> Action:
     return Quit(reply=resp.OK)
 
 
-@COMMANDS.serves("SELECT 0", needs=LOGIN)
+@COMMANDS.serves("SELECT database", needs=LOGIN)
 def _select(request: Request) -> Action:
-    database = integer(shown(request.arguments[0]))
-    if database != 0:
-        raise RefusedError(NO_INTEGER.text if database is None else NO_SUCH_DATABASE)
-    return resp.OK
+    database = selected(request.arguments[0], request.rules, request.caller.login.rights)
+    return Become(caller=request.caller._replace(database=database), reply=resp.OK)
+
+
+def selected(word: bytes, rules: Rules, rights: Rights) -> int:
+    """Return the database that SELECT *word* means, or raise RefusedError."""
+    try:
+        database = database_number(shown(word), _databases(rules))
+    except FailedError as error:
+        raise RefusedError(str(error)) from error
+    require(rights.refusal_of_databases([database]) if database else None)  # All begin in 0.
+    return database
+
+
+def _databases(rules: Rules) -> range:
+    return DATABASES if knows_databases(rules.machine) else range(1)
 
 
 # ----------------------------------------------------------------------------------- authentication
@@ -175,7 +195,7 @@ def client_line(own: ConnectionState) -> str:
         "laddr": own.own,
         "name": own.name,
         "flags": "P" if own.subscriptions else "N",
-        "db": 0,
+        "db": own.database,
         "sub": own.channels,
         "psub": own.patterns,
         "ssub": own.shard_channels,
@@ -210,7 +230,7 @@ def _client_setinfo(request: Request) -> Action:
 def _config_get(request: Request) -> Action:
     parameters = {
         "appendonly": "yes",  # Acknowledged writes are on disk.
-        "databases": "1",
+        "databases": str(len(_databases(request.rules))),
         "maxclients": str(request.rules.connections_max),
         "replica-read-only": "no",  # A replica forwards writes to the master.
         "proto-max-bulk-len": str(limits_for(request.rules.value_bytes_max).argument_bytes_max),

@@ -37,7 +37,13 @@ def _call(digest: str, request: Request) -> Call:
         raise RefusedError("ERR Number of keys can't be negative")
     if key_count > len(arguments):
         raise RefusedError("ERR Number of keys can't be greater than number of args")
-    return Call(digest, key_count, arguments, is_read_only=request.name.endswith("_RO"))
+    return Call(
+        digest,
+        key_count,
+        arguments,
+        is_read_only=request.name.endswith("_RO"),
+        database=request.caller.database,
+    )
 
 
 def _source(request: Request) -> bytes:

@@ -1,11 +1,12 @@
 """What a server asks of the one that runs its scripts, what it gets back, and the limits."""
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Any, NamedTuple, Self, TypeAlias
 
 from msgspec import Struct, json, msgpack
 
+from multipaxos.machines.keyspace.databases import split_name, stored_name, tagged
 from multipaxos.machines.pipelines import SCRIPT
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of, value_of
@@ -69,6 +70,13 @@ class Call(Part):
     key_count: int
     arguments: list[bytes]
     is_read_only: bool = False
+    database: int = 0
+
+    def names(self) -> list[str]:
+        """Return the stored names of its keys."""
+        return [
+            stored_name(self.database, text_of(key)) for key in self.arguments[: self.key_count]
+        ]
 
 
 class Compile(Part):
@@ -120,7 +128,7 @@ class Task(Part):
         """Yield the keys that its scripts are given."""
         for step in self.steps:
             if isinstance(step, Call):
-                yield from map(text_of, step.arguments[: step.key_count])
+                yield from step.names()
 
 
 _TASKS, _LOGS = msgpack.Decoder(Task), json.Decoder(list[Command])
@@ -136,11 +144,19 @@ def task_in(request: Command) -> Task:
     return _TASKS.decode(bytes_of(request[1]))
 
 
+def log_entries(name: str, names: Iterable[str], database: int) -> list[Command]:
+    """Return what logs keep of a write: in each database, its *name*, its keys and the tag."""
+    keys: dict[int, list[str]] = {}
+    for number, key in map(split_name, names):
+        keys.setdefault(number, []).append(key)
+    return [tagged((name, *some), number) for number, some in (keys or {database: []}).items()]
+
+
 class Report(NamedTuple):
     """
     The *replies* to a task's steps; None if its conditions failed, or if there is a *refusal*.
 
-    Each of its *logged* writes is a command's name, followed by its keys.
+    Its *logged* writes are :func:`log_entries`.
     """
 
     replies: list[bytes] | None

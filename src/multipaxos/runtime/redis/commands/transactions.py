@@ -10,6 +10,7 @@ value, however briefly.
 from dataclasses import replace
 
 from multipaxos.machines import pipelines
+from multipaxos.machines.keyspace.databases import stored_name
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec.parts import as_json
@@ -66,12 +67,15 @@ def queue(action: Action, caller: ConnectionState) -> Action:
     if size > COMMAND_BYTES_MAX:
         fault = TOO_MUCH_QUEUED
     if fault is not None or caller.is_spoilt:
-        # EXEC will do nothing, so nothing is kept.
-        spoilt = caller.without_transaction()._replace(queued=(), is_spoilt=True)
-        return Become(caller=spoilt, reply=fault or QUEUED)
+        return Become(caller=spoilt(caller), reply=fault or QUEUED)
     assert caller.queued is not None, "a transaction has begun"
     queued: Queued = (caller.queued, action)
     return Become(caller=caller._replace(queued=queued, transaction_bytes=size), reply=QUEUED)
+
+
+def spoilt(caller: ConnectionState) -> ConnectionState:
+    """Return *caller* in a transaction whose EXEC will do nothing, so that nothing is kept."""
+    return caller.without_transaction()._replace(queued=(), is_spoilt=True)
 
 
 def _fault_of(action: Action) -> resp.Reply | None:
@@ -159,7 +163,8 @@ def _watch(request: Request) -> Action:
         raise RefusedError("ERR WATCH inside MULTI is not allowed")
     if not pipelines.knows_transactions(request.rules.machine):
         raise RefusedError("ERR this state machine has no keys to watch")
-    keys = values(request.arguments, request.rules.value_bytes_max)
+    named = values(request.arguments, request.rules.value_bytes_max)
+    keys = tuple([stored_name(request.caller.database, key) for key in named])
     watched = request.caller.watched or ()
     if len(watched) + len({key for key in keys if key not in watched}) > WATCHED_KEYS_MAX:
         raise RefusedError(f"REFUSED a connection watches at most {WATCHED_KEYS_MAX} keys")

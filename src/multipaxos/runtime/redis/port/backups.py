@@ -10,11 +10,15 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.declaring.syntax import SYNTAX
-from multipaxos.machines.keyspace.pages import key_count
+from multipaxos.machines.keyspace.databases import databases_in, key_counts
+from multipaxos.machines.keyspace.flat import entry_count, flat
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.long_reads import LOOK
+from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import RefusedError
+from multipaxos.runtime.redis.commands.command_table import require
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.replies import not_done
@@ -84,7 +88,10 @@ class BackupSender:
         # Others may have begun theirs while this client waited.
         if self._parts is None and len(self._port.backups) >= BACKUPS_MAX:
             return TOO_MANY_BACKUPS
-        self._parts = _parts_after(outcome.link, self._port.service.replica, is_stale=is_stale)
+        rights = self._intake.caller.login.rights
+        self._parts = _parts_after(
+            outcome.link, self._port.service.replica, rights, is_stale=is_stale
+        )
         self._port.backups.add(self)
         self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
         return resp.integer(outcome.link)
@@ -100,7 +107,11 @@ class BackupSender:
         """Return the file's next lines: empty at the end, and nil while the server is behind."""
         if self._parts is None:
             return resp.error("ERR no backup was begun on this connection")
-        part = next(self._parts, b"")
+        try:
+            part = next(self._parts, b"")
+        except RefusedError as error:
+            self.drop()
+            return resp.error(str(error))
         self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
         if part == b"":
             self.drop()
@@ -108,11 +119,12 @@ class BackupSender:
 
 
 def _parts_after(
-    link: int, replica: BaseReplicatedValue, *, is_stale: bool
+    link: int, replica: BaseReplicatedValue, rights: Rights, *, is_stale: bool
 ) -> Iterator[bytes | None]:
     """Yield None until *replica* has reached *link*, and then a backup of its state."""
     while replica.instance <= link:
         yield None
+    require(rights.refusal_of_databases(databases_in(replica.snapshot.value)))
     yield from parts_of(replica, is_stale=is_stale)
 
 
@@ -122,10 +134,10 @@ def parts_of(
     """Yield a backup of *replica*'s current state in parts, without the final line."""
     snapshot, charter = replica.snapshot, replica.snapshot.charter
     state = snapshot.value
-    entries = iter(state.items()) if isinstance(state, Map) else iter([(None, state)])
+    entries = iter(flat(state).items()) if isinstance(state, Map) else iter([(None, state)])
     taken_at = datetime.fromtimestamp(wall_milliseconds() // 1000, UTC)
     rules = Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
-    pages = len(state) - key_count(state) if isinstance(state, Map) else 0
+    pages = entry_count(state) - sum(key_counts(state).values())
     notes = {POSSIBLY_BEHIND: int(is_stale), PAGES: pages}
     yield header_line(
         Header(
@@ -138,7 +150,7 @@ def parts_of(
             version=replica.machine.version,
             rules=asdict(rules) | {name: value for name, value in notes.items() if value},
             time=replica.time_to_read_at(),
-            entries=len(state) if isinstance(state, Map) else 1,
+            entries=entry_count(state) if isinstance(state, Map) else 1,
         )
     )
     while part := _cut(entries, part_characters):

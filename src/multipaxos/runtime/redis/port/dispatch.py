@@ -8,9 +8,10 @@ from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.machines.commands.waits import wait_of
 from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.machines.keyspace.pages import STREAM
+from multipaxos.machines.pipelines import knows_databases
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.logins import Attempt, Login
-from multipaxos.runtime.node.long_reads import MAY_WALK
+from multipaxos.runtime.node.long_reads import LOOK, MAY_WALK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -27,6 +28,8 @@ from multipaxos.runtime.redis.commands.actions import (
     Watch,
     WatchKeys,
 )
+from multipaxos.runtime.redis.commands.redis_commands import NO_DATABASES_YET
+from multipaxos.runtime.redis.commands.transactions import spoilt
 from multipaxos.runtime.redis.port.backups import BackupSender
 from multipaxos.runtime.redis.port.channels import Subscriber
 from multipaxos.runtime.redis.port.evaluation import evaluate
@@ -39,7 +42,7 @@ from multipaxos.runtime.redis.port.execution import (
 )
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
-from multipaxos.runtime.redis.port.replies import answer, reply_at_once, stale_reply
+from multipaxos.runtime.redis.port.replies import answer, not_done, reply_at_once, stale_reply
 from multipaxos.runtime.redis.port.waiters import Waiter
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
 
@@ -126,6 +129,10 @@ class Dispatcher:
 
     def _become(self, action: Become) -> None:
         caller, reply = action.caller, action.reply
+        if (caller.at_exec or caller).database and not self._has_databases():
+            # This server may have yet to learn of the upgrade, or of the first link.
+            self._proposals.submit(LOOK, partial(self._select_if_upgraded, action))
+            return
         if isinstance(reply, Ask):
             reply = answer(reply, self._port, caller)
         if caller.queued is not None and len(self._intake):
@@ -136,6 +143,19 @@ class Dispatcher:
                 self._subscriber.stop()
             self._output.send(reply)
         self._intake.become(caller)
+
+    def _has_databases(self) -> bool:
+        return knows_databases(self._port.service.replica.machine)
+
+    def _select_if_upgraded(self, action: Become, outcome: Outcome) -> resp.Reply:
+        if self._has_databases():
+            self._intake.put_back([action])
+            return b""
+        if self._intake.caller.queued is not None:
+            self._intake.become(spoilt(self._intake.caller))
+        return not_done(
+            Refused(reason=NO_DATABASES_YET) if isinstance(outcome, Chosen) else outcome
+        )
 
     def _subscribe(self, action: Subscribe) -> None:
         def changed(reply: resp.Reply) -> None:

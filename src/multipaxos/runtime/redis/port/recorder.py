@@ -13,12 +13,14 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.commands.publishing import touched_by
 from multipaxos.machines.keyed import CLEARING
+from multipaxos.machines.keyspace.databases import untagged
 from multipaxos.machines.pipelines import NAMES, TRANSACTION, commands_of
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.escapes import readable
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.redis.commands.actions import ConnectionState
+from multipaxos.runtime.redis.commands.script_tasks import log_entries
 
 ACTS = CLEARING | {MULTIPAXOS}
 """The commands of the chain that count as administrative."""
@@ -57,9 +59,7 @@ class Recorder:
     def acts_in(self, caller: ConnectionState, commands: Sequence[Command]) -> None:
         """Log those *commands* that are administrative acts."""
         if not ACTS.isdisjoint(map(itemgetter(0), commands)):
-            # A user's machine may have a command of the same name, with values as its arguments.
-            acts = (one if one[0] == MULTIPAXOS else one[:1] for one in commands if one[0] in ACTS)
-            for words in dict.fromkeys(acts):
+            for words in dict.fromkeys(_words_of(one) for one in commands if one[0] in ACTS):
                 self.act(caller, words)
 
     def ended(self, requests: Iterable[tuple[ConnectionState, Command]], outcome: Outcome) -> None:
@@ -71,13 +71,14 @@ class Recorder:
                 if command[0] == MULTIPAXOS:
                     writes.append((caller, (" ".join(command[:3]),)))
                 elif command[0] in machine.forms and not machine.is_read(command):
-                    writes.append((caller, (command[0], *touched_by(machine, command))))
+                    names, database = touched_by(machine, command), untagged(command)[1]
+                    writes += [(caller, one) for one in log_entries(command[0], names, database)]
         self._audit(writes, outcome)
 
     def script_wrote(
         self, caller: ConnectionState, writes: Sequence[Command], outcome: Outcome
     ) -> None:
-        """Record the *writes* of a script, each a command's name followed by its keys."""
+        """Record the *writes* of a script, which are log entries."""
         self.acts_in(caller, writes)
         if self.is_auditing:
             self._audit([(caller, write) for write in writes], outcome)
@@ -93,10 +94,12 @@ class Recorder:
                 "user": caller.login.user,
                 "address": caller.peer,
                 "command": name,
+                "database": database,
                 "keys": [readable(bytes_of(key)) for key in keys],
                 "link": outcome.link if isinstance(outcome, Chosen) else None,
             }
-            for caller, (name, *keys) in writes
+            for caller, write in writes
+            for (name, *keys), database in [untagged(write)]
         ]
         try:
             self._append("".join(f"{json.dumps(one)}\n" for one in lines))
@@ -117,6 +120,14 @@ class Recorder:
                 if (written := file.write(text.encode()) or 0) < len(text):  # It is ASCII.
                     file.truncate(file.tell() - written)
                     raise OSError(ENOSPC, os.strerror(ENOSPC))
+
+
+def _words_of(act: Command) -> Command:
+    if act[0] == MULTIPAXOS:
+        return act
+    # A user's machine may have a command of the same name, with values as its arguments.
+    _, database = untagged(act)
+    return (act[0], f"in database {database}") if database else act[:1]
 
 
 def _open_private(path: str, flags: int) -> int:

@@ -7,6 +7,7 @@ HELLO, ROLE and INFO describe the server in Redis' terms.
 import json
 import os
 import sys
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from operator import attrgetter
 from typing import TypeAlias
@@ -16,7 +17,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.configuration.address import Address
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.declaring import syntax
-from multipaxos.machines.keyspace.pages import key_count
+from multipaxos.machines.keyspace.databases import TAGS, key_counts
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node import contact
@@ -34,7 +35,7 @@ from multipaxos.runtime.redis.commands.actions import (
     ReadStale,
     RefusedError,
 )
-from multipaxos.runtime.redis.commands.command_table import integer
+from multipaxos.runtime.redis.commands.command_table import integer, require
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.sentinel import sentinel_reply
@@ -87,7 +88,10 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
             refusal = service.hand_over(asked.words[0])
             return resp.OK if refusal is None else resp.error(f"REFUSED {refusal}")
         case "MULTIPAXOS|HISTORY":
-            return resp.bulk(service.history(integer(words[0], "count", HISTORY_COUNT_MAX)))
+            links = service.history(integer(words[0], "count", HISTORY_COUNT_MAX))
+            shown = (at for at, tag in enumerate(TAGS) if json.dumps(tag)[:-1] in links)
+            require(caller.login.rights.refusal_of_databases(shown))
+            return resp.bulk(links)
         case "INFO":
             return caller.encoding.verbatim(info_text(info_of(port), words))
         case "HELLO":
@@ -113,7 +117,7 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
 
 def _status_for(rights: Rights, whole: str) -> str:
     """Return the *whole* status, without its summary of the state unless all may be read."""
-    if EVERY_KEY in rights.read:
+    if EVERY_KEY in rights.read and 0 in rights.databases:
         return whole
     return json.dumps(json.loads(whole) | {"value": "(hidden)", "has_keys": True})
 
@@ -166,8 +170,8 @@ def info_of(port: PortContext) -> Info:
     """Return the sections of INFO: on the server, its clients and their requests."""
     server, cached_scripts = port.service, len(port.scripts.cache)
     replica, role = server.replica, server.role()
-    keys = key_count(replica.snapshot.value)
-    expires = replica.expiring_keys if isinstance(replica, Expiring) else 0
+    keys = key_counts(replica.snapshot.value)
+    expires = replica.expiring_keys if isinstance(replica, Expiring) else Counter[int]()
     blocked = sum(each.proposals.pending is not None for each in port.connections)
     blocked += len(port.waiters) + (0 if port.io_worker is None else len(port.io_worker.waiting))
     blocking_keys, keys_of_groups = port.waiters.count_keys()
@@ -184,7 +188,7 @@ def info_of(port: PortContext) -> Info:
         "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
         "Replication": _replication(role),
         "Cluster": {"cluster_enabled": 0},
-        "Keyspace": {"db0": f"keys={keys},expires={expires},avg_ttl=0"} if keys else {},
+        "Keyspace": {f"db{n}": f"keys={keys[n]},expires={expires[n]},avg_ttl=0" for n in keys},
         "Multipaxos": {
             "cluster": replica.membership.cluster,
             "uid": replica.uid,

@@ -18,6 +18,7 @@ from itertools import islice
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.commands.waits import Wait, Want, looks_for, pinned, wait_of
 from multipaxos.machines.keyspace.codings import TODAY
+from multipaxos.machines.keyspace.databases import entries_of, split_name
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import pack
@@ -190,8 +191,9 @@ class Waiters:
 
     def _at(self, key: str) -> tuple[Keyspace, str]:
         """Return this server's keyspace, and the name of *key* in it."""
-        replica = self._server.replica
-        return Keyspace(replica.snapshot.value, replica.time_to_read_at(), TODAY), key
+        replica, (database, key) = self._server.replica, split_name(key)
+        entries = entries_of(replica.snapshot.value, database)
+        return Keyspace(entries, replica.time_to_read_at(), TODAY), key
 
     def _call(self, waiter: Waiter) -> None:
         """Let *waiter* pop out of turn."""

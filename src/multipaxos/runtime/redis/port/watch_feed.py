@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from multipaxos.machines.json_values import thaw
+from multipaxos.machines.keyspace.databases import split_name, stored_name
 from multipaxos.machines.keyspace.work import ESCAPE_WORK
 from multipaxos.machines.texts import is_plain
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
@@ -59,6 +60,8 @@ class WatchFeed:
         self._number = self.log.number_after(self.watch.position)
         self._has_all = self._is_paused = self._is_over = False
         self._beat = Timeout()
+        key = self.watch.key
+        self._name = None if key is None else stored_name(self.watch.database, key)
 
     def start(self) -> None:
         """Send the backlog, then follow new changes."""
@@ -68,7 +71,7 @@ class WatchFeed:
     def stop(self) -> None:
         """End the watch."""
         self._is_over = True
-        self.log.wake(self, None, self.watch.key)
+        self.log.wake(self, None, self._name)
         self._beat.cancel()
 
     def pause(self) -> None:
@@ -92,7 +95,7 @@ class WatchFeed:
     def _lag_from(self, number: int) -> None:
         if self._has_all:
             self._number, self._has_all = number, False
-            self.log.wake(self, None, self.watch.key)  # Further links cost nothing until its turn.
+            self.log.wake(self, None, self._name)  # Further links cost nothing until its turn.
 
     def _tell(self, *, is_in_link: bool = False) -> None:
         if self._has_all or not self._may_write():
@@ -107,7 +110,7 @@ class WatchFeed:
         if self._may_write():
             self._has_all = self._number == self.log.next_number
             if self._has_all:
-                self.log.wake(self, self._hear, self.watch.key)
+                self.log.wake(self, self._hear, self._name)
             else:
                 self.soon(self._tell)
 
@@ -118,7 +121,7 @@ class WatchFeed:
         for change in self.log.since(self._number):
             # On a lagging server, the watcher's position may still be ahead of the log.
             is_wanted = (
-                is_watched(change.key, key, prefix)
+                is_watched(change.key, key, prefix, self.watch.database)
                 and change.position > self.watch.position
                 and not (change.key is None and self.watch.hides_keyless)
             )
@@ -159,7 +162,7 @@ class WatchFeed:
         """Encode *change*, and keep a short result: thousands of clients may watch one key."""
         value = resp.as_json(thaw(change.value), is_packed=self.watch.is_packed)
         place = map(resp.integer, change.position)
-        key = self.encoding.bulk(change.key)
+        key = self.encoding.bulk(change.key and split_name(change.key)[1])
         push = resp.array([resp.bulk("change"), *place, key, resp.bulk(value)])
         if len(push) < BYTES_TOGETHER:
             change.pushes[self.encoding.version, self.watch.is_packed] = push

@@ -5,9 +5,10 @@ import time
 from multipaxos.machines.commands.publishing import SPUBLISH, is_message, touched_by
 from multipaxos.machines.declaring.reply_shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import holds
+from multipaxos.machines.execution import holds, in_database
 from multipaxos.machines.keyed import CLEARING, COMMANDS
-from multipaxos.machines.pipelines import knows_fingerprints
+from multipaxos.machines.keyspace.databases import untagged
+from multipaxos.machines.pipelines import knows_databases, knows_fingerprints
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import spelled, value_of
 from multipaxos.machines.texts.patterns import matcher, work_to_compile, work_to_match
@@ -19,8 +20,9 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
 from multipaxos.runtime.redis.commands.command_table import shown
 from multipaxos.runtime.redis.commands.interpreter import TABLE, plain_command
-from multipaxos.runtime.redis.commands.left_out import NO_SUCH_DATABASE, reason_for
+from multipaxos.runtime.redis.commands.left_out import reason_for
 from multipaxos.runtime.redis.commands.own_commands import machine_command
+from multipaxos.runtime.redis.commands.redis_commands import NO_DATABASES_YET, selected
 from multipaxos.runtime.redis.commands.script_sources import NO_WRITES, flags_of
 from multipaxos.runtime.redis.commands.script_tasks import (
     COMMANDS_MAX,
@@ -33,6 +35,7 @@ from multipaxos.runtime.redis.commands.script_tasks import (
     ScriptStep,
     Stop,
     Task,
+    log_entries,
 )
 from multipaxos.runtime.redis.scripting.runs import Run
 from multipaxos.runtime.redis.scripting.sandbox import (
@@ -63,7 +66,7 @@ class Executor:
 
     State: the *sandbox*; the current *run* and its time of day; the processor time at which it
     *began*, and when to *look* at that again; how many *commands* it has called, and the
-    *characters* of its writes; and whether the current script is read-only.
+    *characters* of its writes; and the current script's *database*, and whether it is read-only.
     """
 
     def __init__(self, value_bytes_max: int) -> None:
@@ -81,7 +84,7 @@ class Executor:
         self._run: Run
         self._is_read_only = False
         self._began = self._look_at = 0.0
-        self._wall_microseconds = self._commands = self._characters = 0
+        self._wall_microseconds = self._database = self._commands = self._characters = 0
 
     def execute(self, run: Run) -> None:
         """Give *run* its replies, or a reason to stop."""
@@ -113,6 +116,7 @@ class Executor:
         if not isinstance(step, Call):
             return resp.bulk(step.digest)
         self._is_read_only = step.is_read_only or NO_WRITES in flags_of(source)
+        self._database = step.database
         keys, arguments = step.arguments[: step.key_count], step.arguments[step.key_count :]
         reply = self._sandbox.run(step.digest, keys, arguments, version)
         self._count(len(reply))
@@ -175,7 +179,7 @@ class Executor:
         rules, declared, whole = self._rules, self._as_given.get(words[0]), b"".join(words)
         is_plain = whole.isascii() and 0 not in whole and self._run.task.rights is None
         if declared is None or not is_plain or not declared.form.fits(len(words) - 1):
-            return plain_command(words, rules, ALL_RIGHTS)
+            return plain_command(words, rules, ALL_RIGHTS, 0)
         command = (words[0].decode().upper(), *map(bytes.decode, words[1:]))
         if declared.syntax.is_dated_first:
             command = self._dated(command)
@@ -184,9 +188,13 @@ class Executor:
     def _checked(self, command: Command) -> Result:
         if self._is_read_only and not self._rules.machine.is_read(command):
             return READ_ONLY
-        rights = self._run.task.rights
-        if rights is not None and (refusal := rights.refusal(command, self._rules.machine)):
-            return Failure(refusal)
+        rights, machine = self._run.task.rights, self._rules.machine
+        if self._database:
+            command = in_database(machine, command, self._database)
+        if rights is not None:
+            command = rights.narrowed(command, machine)
+            if refusal := rights.refusal(command, machine):
+                return Failure(refusal)
         return self._apply(command)
 
     def _apply(self, command: Command) -> Result:
@@ -196,7 +204,8 @@ class Executor:
         if len(keys.writes) > count:
             self._count(sum(map(len, command)))
             if run.task.is_audited or command[0] in CLEARING:
-                run.logged.append((command[0], *touched_by(machine, command)))
+                names, database = touched_by(machine, command), untagged(command)[1]
+                run.logged += log_entries(command[0], names, database)
         is_long = type(result) is tuple and characters_of(result) > MEMORY_BYTES_MAX
         if is_long or keys.growth > MEMORY_BYTES_MAX:
             raise StoppedError(Stop.MEMORY)
@@ -209,6 +218,17 @@ class Executor:
             command if knows_fingerprints(self._run.workspace.machine) else with_durations(command)
         )
 
+    def _select(self, number: bytes) -> Result:
+        """As in Redis, switch the database of the script, and not that of its caller."""
+        try:
+            database = selected(number, self._rules, self._run.task.rights or ALL_RIGHTS)
+        except RefusedError as error:
+            return Failure(str(error))
+        if database and not knows_databases(self._run.workspace.machine):
+            return Failure(f"ERR {NO_DATABASES_YET}")
+        self._database = database
+        return True
+
     def _result_without_state(self, name: str, arguments: list[bytes]) -> Result:
         match name, arguments:
             case "PING", []:
@@ -216,7 +236,7 @@ class Executor:
             case "PING" | "ECHO", [message]:
                 return value_of(message)
             case "SELECT", [number]:
-                return number == b"0" or Failure(NO_SUCH_DATABASE)
+                return self._select(number)
             case "TIME", []:
                 # Time stands still while a script runs.
                 return tuple(map(str, divmod(self._wall_microseconds, 10**6)))

@@ -19,6 +19,7 @@ from multipaxos.runtime.redis.commands.script_tasks import (
     Apply,
     Report,
     Stop,
+    log_entries,
     request_for,
 )
 from multipaxos.runtime.redis.scripting.jobs import Job, take_together, task_of
@@ -155,5 +156,5 @@ class Scripts:
             refusal = report.refusal
             outcome = Refused(reason=refusal) if refusal else Chosen(link=outcome.link, result=None)
         elif job.may_have_run(outcome):
-            job.on_writes([("EVAL", *job.task.keys())], outcome)
+            job.on_writes(log_entries("EVAL", job.task.keys(), 0), outcome)
         job.finish(outcome)
