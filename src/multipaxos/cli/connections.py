@@ -12,7 +12,7 @@ import click
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import F, FilePath, Parsed, option
 from multipaxos.client import BadArgumentError
-from multipaxos.client.addresses import Addresses, read_addresses
+from multipaxos.client.addresses import Addresses, check_database, read_addresses
 from multipaxos.client.blocking import Connect
 from multipaxos.configuration.config import (
     Config,
@@ -126,6 +126,8 @@ def _opener(files: TlsFiles) -> Connect:
 def read_via(via: str) -> Addresses:
     """Take apart the value of ``--via``, or raise BadInputError."""
     try:
-        return read_addresses(via)
+        addresses = read_addresses(via)
+        check_database(addresses.database or 0)
     except BadArgumentError as error:
         raise BadInputError(f"In --via, {error}.") from error
+    return addresses

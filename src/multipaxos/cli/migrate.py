@@ -139,8 +139,6 @@ def _check(migration: Migration, report: "Report") -> Tally:
 
 def _side(role: str, url: str, files: dict[str, Path | None]) -> tuple[Store, int | None]:
     """Return the store that *url* names, and its database if it names one."""
-    located = re.fullmatch(r"(.*://.*?)(?:/(\d{1,9})?)?", url, re.DOTALL)
-    url, number = located.groups() if located else (url, None)
     password_file, ca_file, certificate_file = (
         files[f"{role}_{name.replace('-', '_')}"] for name in FILES
     )
@@ -161,7 +159,7 @@ def _side(role: str, url: str, files: dict[str, Path | None]) -> tuple[Store, in
             connect = RenewedContext(tls).open_socket
     words = filter(None, (addresses.user, password)) if password else ()
     login = [word.encode(errors="surrogateescape") for word in words]
-    return Store(role, endpoints, connect, login), None if number is None else int(number)
+    return Store(role, endpoints, connect, login), addresses.database
 
 
 class Report:

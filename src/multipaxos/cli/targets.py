@@ -31,6 +31,7 @@ from multipaxos.client import (
     Value,
     connect,
 )
+from multipaxos.client.addresses import Addresses
 from multipaxos.client.servers import shown
 from multipaxos.configuration.address import parse_address
 from multipaxos.configuration.config import Config
@@ -62,6 +63,7 @@ class Targets:
     servers: Mapping[str, Server]
     timeout_seconds: float
     as_json: bool = False
+    database: int = 0
 
     @classmethod
     def of(
@@ -73,9 +75,15 @@ class Targets:
         as_json: bool = False,
     ) -> Self:
         """Return the servers in the comma-separated list *via*; by default, all of *config*."""
-        names = tuple(config.servers) if via is None else read_via(via).servers
-        servers = {name: _find_server(config, name) for name in names}
-        return cls(config=config, servers=servers, timeout_seconds=timeout_seconds, as_json=as_json)
+        given = Addresses(servers=tuple(config.servers)) if via is None else read_via(via)
+        servers = {name: _find_server(config, name) for name in given.servers}
+        return cls(
+            config=config,
+            servers=servers,
+            timeout_seconds=timeout_seconds,
+            as_json=as_json,
+            database=given.database or 0,
+        )
 
     def only(self, via: str) -> Self:
         """Return the same targets, but with the servers in the comma-separated list *via*."""
@@ -102,6 +110,7 @@ class Targets:
             [server.endpoint for server in servers or self.servers.values()],
             user=self.config.client_user,
             password=self.config.client_password,
+            database=self.database,
             identities=self.identities,
             connect=opener(self.config),
         )
@@ -119,6 +128,7 @@ class Targets:
             timeout_seconds=self.timeout_seconds,
             user=self.config.client_user,
             password=self.config.client_password,
+            database=self.database,
             identities=self.identities,
             open_socket=opener(self.config),
         )
@@ -213,7 +223,7 @@ via_option = click.option(
     metavar="SERVERS",
     help="The servers to ask, in this order: names, as in A,B, or addresses, as HOST:PORT. An "
     "address is not checked: the command goes to whichever cluster answers there. Use "
-    "rediss://HOST:PORT for TLS.",
+    "rediss://HOST:PORT for TLS. Add /N for database N.",
 )
 
 

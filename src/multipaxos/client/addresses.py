@@ -14,6 +14,7 @@ from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.servers import Endpoint
 from multipaxos.configuration.address import ConfigError, parse_address
 from multipaxos.configuration.users import DEFAULT_USER, is_user_name
+from multipaxos.machines.keyspace.databases import DATABASES
 
 T = TypeVar("T")
 
@@ -22,21 +23,22 @@ URL_PORT_DEFAULT = 6379
 
 _SCHEME = r"[A-Za-z][A-Za-z0-9+.-]*://"
 _LOCATION = re.compile(
-    r"(?P<host>\[[^\]]*\]|[^:/]+)(?::(?P<port>[0-9]+))?(?:/(?P<database>[0-9]*)/?)?"
+    r"(?P<host>\[[^\]]*\]|[^:/]+)(?::(?P<port>[0-9]+))?(?:/(?P<database>[0-9]{,9})/?)?"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Addresses:
     """
-    A list of addresses, taken apart. One URL's scheme, user and password apply to all servers.
+    A list of addresses, taken apart. One URL's scheme, login and database apply to all servers.
 
-    *servers* holds each entry, reduced to ``host:port`` if it was a URL. *uses_tls*, *user* and
-    *password* hold what the URLs say, or None if they do not say.
+    *servers* holds each entry, reduced to ``host:port`` if it was a URL. The other fields
+    hold what the URLs say, or None if they do not say.
     """
 
     servers: tuple[str, ...]
     uses_tls: bool | None = None
+    database: int | None = None
     user: str | None = field(default=None, repr=False)
     password: str | None = field(default=None, repr=False)
 
@@ -55,7 +57,7 @@ def read_addresses(addresses: str | Sequence[str]) -> Addresses:
     Raises BadArgumentError if a URL is invalid, or if two of them contradict each other.
 
     >>> read_addresses("rediss://10.0.0.1:7001/0, [::1]:7002")
-    Addresses(servers=('10.0.0.1:7001', '[::1]:7002'), uses_tls=True)
+    Addresses(servers=('10.0.0.1:7001', '[::1]:7002'), uses_tls=True, database=0)
     """
     entries = [_read_entry(text.strip()) for text in _split(addresses)]
     return Addresses(
@@ -65,12 +67,22 @@ def read_addresses(addresses: str | Sequence[str]) -> Addresses:
             "some addresses begin with redis:// and others with rediss://: use TLS for all servers "
             "or for none",
         ),
+        database=_only(
+            (entry.database for entry in entries), "the addresses name different databases"
+        ),
         user=_only((entry.user for entry in entries), "the addresses have different users"),
         password=_only(
             (entry.password for entry in entries),
             "the addresses have different passwords, but a client has only one",
         ),
     )
+
+
+def check_database(database: int) -> int:
+    """Return *database*; BadArgumentError unless a cluster has it."""
+    if type(database) is not int or database not in DATABASES:
+        raise BadArgumentError(f"database must be a number from 0 to 15, not {database!r}")
+    return database
 
 
 def _split(addresses: object) -> list[str]:
@@ -95,7 +107,10 @@ def _split(addresses: object) -> list[str]:
 
 def _read_entry(text: str) -> Addresses:
     if not re.search("://|[@?]", text):
-        return Addresses(servers=(text,))
+        # In redis://a:7001,b:7001/2 the database follows the last server.
+        ending = re.fullmatch(r"(.+)/([0-9]{,9})", text)
+        server, number = ending.groups() if ending else (text, "")
+        return Addresses(servers=(server,), database=int(number) if number else None)
     scheme, _, rest = text.partition("://")
     if scheme.lower() not in {"redis", "rediss"}:
         raise BadArgumentError("addresses that are URLs must begin with redis:// or rediss://")
@@ -108,24 +123,25 @@ def _read_entry(text: str) -> Addresses:
             "addresses with a login must look like redis://USER:PASSWORD@HOST:PORT, where USER may "
             "be empty"
         )
+    server, database = _read_location(location)
     return Addresses(
-        servers=(_read_location(location),),
+        servers=(server,),
+        database=database,
         uses_tls=scheme.lower() == "rediss",
         user=None if user in {"", DEFAULT_USER} else unquote(user),
         password=unquote(password) or None,
     )
 
 
-def _read_location(location: str) -> str:
-    """Return ``host:port`` from the part of a URL that follows the password."""
+def _read_location(location: str) -> tuple[str, int | None]:
+    """Return ``host:port`` and the database from the part of a URL that follows the password."""
     if "?" in location:
         raise BadArgumentError("addresses take no options: leave out the ? and what follows it")
     match = _LOCATION.fullmatch(location)
     if match is None:
         raise BadArgumentError("addresses that are URLs must look like redis://HOST:PORT/0")
-    if (match["database"] or "").strip("0"):
-        raise BadArgumentError("addresses can only name database 0, because there is no other")
-    return f"{match['host']}:{match['port'] or URL_PORT_DEFAULT}"
+    database = int(match["database"]) if match["database"] else None
+    return f"{match['host']}:{match['port'] or URL_PORT_DEFAULT}", database
 
 
 def _only(values: Iterable[T | None], conflict: str) -> T | None:

@@ -11,6 +11,7 @@ from typing import Any, Self
 import hiredis
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused
+from multipaxos.client.addresses import check_database
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError, RefusedError
@@ -55,6 +56,7 @@ class Client:
         sequence: int = 0,
         user: str | None = None,
         password: str | None = None,
+        database: int = 0,
         identities: Mapping[Endpoint, Identity] | None = None,
         connect: Connect = socket.create_connection,
     ) -> None:
@@ -75,6 +77,7 @@ class Client:
             sequence=sequence,
             user=user,
             password=password,
+            database=check_database(database),
         )
 
     @property

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
-from multipaxos.client.addresses import read_addresses
+from multipaxos.client.addresses import check_database, read_addresses
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Identity, Servers, check_name
@@ -30,6 +30,7 @@ def pool_for(
     name: str,
     password: str | None,
     user: str | None = None,
+    database: int | None = None,
     tls_files: tuple[File, File, File],
     identities: Mapping[Endpoint, Identity] | None = None,
     opens_itself: bool = False,
@@ -43,6 +44,7 @@ def pool_for(
         given = read_addresses(where)  # type: ignore[arg-type]
         endpoints, own_password, uses_tls = given.endpoints(), given.password, given.uses_tls
         user = user or given.user
+        database = given.database if database is None else database
     else:
         expected = {
             server.client.endpoint: Identity(config.cluster, uid)
@@ -62,6 +64,7 @@ def pool_for(
         servers=Servers(endpoints, identities),
         password=own_password if password is None else password,
         user=user,
+        database=check_database(0 if database is None else database),
         make_shell=lambda: make_shell(tls),
     )
 

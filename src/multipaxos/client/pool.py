@@ -50,6 +50,7 @@ class Pool:
     password: str | None = field(repr=False)
     make_shell: Callable[[], Shell]
     user: str | None = None
+    database: int = 0
     seconds: Callable[[], float] = boot_seconds
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     waiters: list[_Waiter] = field(default_factory=list)
@@ -145,7 +146,13 @@ class Pool:
         """Return a session under a new name."""
         name, shell = new_name(self.name), self.make_shell()
         return ClientSession(
-            name, self.servers, shell, Random(), user=self.user, password=self.password
+            name,
+            self.servers,
+            shell,
+            Random(),
+            user=self.user,
+            password=self.password,
+            database=self.database,
         )
 
     def drop(self, session: ClientSession) -> None:

@@ -8,6 +8,7 @@ from multipaxos.client.errors import (
     NotReachableError,
     OtherServerError,
     ProtocolError,
+    RefusedError,
 )
 from multipaxos.client.servers import Endpoint, Servers, shown
 from multipaxos.client.wire import outcome_of
@@ -37,7 +38,10 @@ class RequestState:
     def is_hopeless(self, server: Endpoint, error: ClientError, servers: Servers) -> bool:
         """Record an *error* that kept the request from *server*; tell whether to stop trying."""
         # The caller must hear of these, unless a request may already be on its way.
-        if isinstance(error, AuthenticationError | ClosedError) and not self.may_be_taken:
+        if (
+            isinstance(error, AuthenticationError | RefusedError | ClosedError)
+            and not self.may_be_taken
+        ):
             raise error
         if isinstance(error, ClosedError):
             return True

@@ -20,6 +20,7 @@ from multipaxos.client.errors import (
     NotReachableError,
     OtherServerError,
     ProtocolError,
+    RefusedError,
 )
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.request_state import RequestState
@@ -94,6 +95,7 @@ class ClientSession:
     sequence: int = 0
     user: str | None = None
     password: str | None = field(default=None, repr=False)
+    database: int = 0
 
     def __post_init__(self) -> None:
         """Start without a connection."""
@@ -337,6 +339,7 @@ class ClientSession:
         packed += pack("MULTIPAXOS", "HELLO", *(self.servers.identity_of(server) or ()))
         if is_new:
             packed += pack("MULTIPAXOS", "CODES")
+            packed += pack("SELECT", self.database) if self.database else b""
         self.server = None
         await self.shell.send(packed, deadline)
         await self._await_authentication(len(passwords), deadline)
@@ -344,6 +347,8 @@ class ClientSession:
         link = self._link_in_progress(server, reply)
         if is_new:
             await self.shell.receive(deadline)  # An older server refuses, and sends only words.
+            if self.database:
+                _check_selection(await self.shell.receive(deadline))
         self.server = server
         self._heard_at = self.seconds()
         return link
@@ -376,6 +381,12 @@ class ClientSession:
         if isinstance(outcome, Chosen):
             self.progress.hear(outcome.link + 1, server)
         return outcome
+
+
+def _check_selection(reply: Any) -> None:
+    if isinstance(reply, hiredis.ReplyError):
+        is_final = str(reply).startswith(("ERR ", "NOPERM "))
+        raise RefusedError(str(reply)) if is_final else NotReachableError(str(reply))
 
 
 def _check_admission(reply: Any) -> None:

@@ -30,6 +30,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     timeout_seconds: float = TIMEOUT_SECONDS,
     user: str | None = None,
     password: str | None = None,
+    database: int | None = None,
     name: str = "client",
     identities: Mapping[Endpoint, Identity] | None = None,
     tls_ca_file: File = None,
@@ -41,7 +42,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     Connect to the servers at *addresses*, and return their replicated value.
 
     *addresses* are texts ``host:port`` or Redis URLs, or one text with commas between them; they
-    are tried in this order. A *user* and a *password* take precedence over a URL's. In their place,
+    are tried in this order. *user*, *password* and *database* override a URL's. In their place,
     you can give the servers' configuration: a Config, or the path of a ``.toml`` file.
     Every call ends within *timeout_seconds*. In the servers' traces, the client's names begin with
     *name*. If *identities* name the server expected at an endpoint, any other server there gets no
@@ -67,6 +68,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
         name=name,
         user=user,
         password=password,
+        database=database,
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
         opens_itself=open_socket is not socket.create_connection,

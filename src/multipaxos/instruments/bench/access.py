@@ -19,22 +19,25 @@ GREETING_SECONDS = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The *user* and *password*, if any, and the files for TLS if the servers use it."""
+    """The *user* and *password*, if any, the *database*, and any files for TLS."""
 
     tls: TlsFiles | None = None
     user: str | None = None
     password: str | None = None
+    database: int = 0
 
     def enter(self, opened: socket.socket, host: str) -> socket.socket:
         """Start TLS and authenticate on *opened* as needed; return the socket. Raises OSError."""
-        if self.tls is None and self.password is None:
+        if self.tls is None and self.password is None and not self.database:
             return opened
         opened.settimeout(GREETING_SECONDS)
         try:
             if self.tls is not None:
                 opened = _context(self.tls).wrap_socket(opened, server_hostname=host)
             if self.password is not None:
-                _authenticate(opened, *filter(None, [self.user]), self.password)
+                _ask(opened, "AUTH", *filter(None, [self.user]), self.password)
+            if self.database:
+                _ask(opened, "SELECT", str(self.database))
         except (OSError, ConfigError) as error:
             opened.close()
             raise OSError(0, reason_of(error)) from error
@@ -45,8 +48,8 @@ NO_CREDENTIALS = Access()
 """For servers without TLS or a password."""
 
 
-def _authenticate(opened: socket.socket, *login: str) -> None:
-    opened.sendall(pack("AUTH", *login))
+def _ask(opened: socket.socket, *command: str) -> None:
+    opened.sendall(pack(*command))
     reply = opened.recv(1024)
     if reply != b"+OK\r\n":
         raise OSError(0, f"it answers {reply.decode(errors='replace').strip()}")

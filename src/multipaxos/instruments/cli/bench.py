@@ -217,7 +217,10 @@ def _access(via: Addresses | None) -> Access:
     own = client_config(None)
     tls = own.tls or (TlsFiles() if via.uses_tls else None)
     return Access(
-        tls=tls, user=own.client_user or via.user, password=own.client_password or via.password
+        tls=tls,
+        user=own.client_user or via.user,
+        password=own.client_password or via.password,
+        database=via.database or 0,
     )
 
 

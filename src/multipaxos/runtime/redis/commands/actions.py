@@ -210,6 +210,8 @@ class Watch:
     key: str | None
     prefix: str = ""
     database: int = 0
+    is_of_register: bool = False
+    """Whether the empty key stands for the value without a key."""
     hides_keyless: bool = False
     is_packed: bool = False
 

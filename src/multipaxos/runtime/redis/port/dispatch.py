@@ -153,9 +153,9 @@ class Dispatcher:
             return b""
         if self._intake.caller.queued is not None:
             self._intake.become(spoilt(self._intake.caller))
-        return not_done(
-            Refused(reason=NO_DATABASES_YET) if isinstance(outcome, Chosen) else outcome
-        )
+        if isinstance(outcome, Chosen):
+            return resp.error(f"ERR {NO_DATABASES_YET}")
+        return not_done(outcome)
 
     def _subscribe(self, action: Subscribe) -> None:
         def changed(reply: resp.Reply) -> None:

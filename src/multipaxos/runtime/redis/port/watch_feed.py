@@ -162,7 +162,8 @@ class WatchFeed:
         """Encode *change*, and keep a short result: thousands of clients may watch one key."""
         value = resp.as_json(thaw(change.value), is_packed=self.watch.is_packed)
         place = map(resp.integer, change.position)
-        key = self.encoding.bulk(change.key and split_name(change.key)[1])
+        bare = change.key and split_name(change.key)[1]
+        key = self.encoding.bulk(bare or None if self.watch.is_of_register else bare)
         push = resp.array([resp.bulk("change"), *place, key, resp.bulk(value)])
         if len(push) < BYTES_TOGETHER:
             change.pushes[self.encoding.version, self.watch.is_packed] = push

@@ -1,0 +1,289 @@
+"""Databases 0 to 15, where they meet connections, expiry, the quota and older members."""
+
+from random import Random
+from typing import Any
+
+import pytest
+from immutables import Map
+from tests.scripting.servers import Client, Cluster
+
+from multipaxos.machines import workspace
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.keyspace import page_store, work
+from multipaxos.machines.keyspace.databases import entries_of, stored_name, tagged
+from multipaxos.machines.keyspace.flat import StateBuilder, changed_pages, entry_count, flat
+from multipaxos.machines.keyspace.quota import MIB, size_of, tally_of
+from multipaxos.machines.pipelines import pack
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.versions.conversions import is_too_late
+from multipaxos.runtime.node import change_log
+
+PAGES = [letter * 3000 for letter in "abcde"]
+"""Each of these elements fills a page."""
+HELD = '{"holder": "ann", "hold": "5f"}'
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    """Return three servers with a master."""
+    return Cluster()
+
+
+def client_in(cluster: Cluster, database: int) -> Client:
+    """Return a connection to a follower that has selected *database*."""
+    client = cluster.connect(cluster.follower)
+    assert client.ask("SELECT", database) == "OK"
+    return client
+
+
+def ask(client: Client, commands: str) -> list[Any]:
+    """Send *commands*, which semicolons separate, as a pipeline."""
+    return client.ask_all(*(one.split() for one in commands.split(";")))
+
+
+def state_of(cluster: Cluster) -> Any:
+    """Return the state, once all servers have it."""
+    cluster.run(1)
+    first, *others = (server.replica.snapshot for server in cluster.servers.values())
+    assert all((one.value, one.digest) == (first.value, first.digest) for one in others)
+    assert first.tally() == tally_of(first.value)
+    return first.value
+
+
+# -------------------------------------------------------------------------------------- connections
+
+
+def test_a_connection_stays_in_its_database_until_it_leaves(cluster: Cluster) -> None:
+    """A SELECT that fails, or is discarded, changes nothing. RESET goes back to 0."""
+    client = client_in(cluster, 15)
+
+    replies = ask(client, "SET k 1; SELECT 16; SELECT x; MULTI; SELECT 1; DISCARD; GET k")
+
+    assert (replies[1], replies[-1]) == ("-ERR DB index is out of range", "1")
+    assert " db=15 " in client.ask("CLIENT", "INFO")
+    assert ask(client, "RESET; GET k") == ["RESET", None]
+
+
+def test_select_outlasts_a_transaction_but_not_a_script(cluster: Cluster) -> None:
+    """As in Redis."""
+    client = client_in(cluster, 1)
+    script = "redis.call('select', 1) return {redis.call('incr', 'k'), redis.pcall('select', 16)}"
+
+    ask(client, "MULTI; SET k 10; SELECT 2; SET k 20; EXEC")
+
+    assert client.eval(script) == [11, "-ERR DB index is out of range"]
+    assert client.eval("return redis.call('get', 'k')") == client.ask("GET", "k") == "20"
+
+
+@pytest.mark.parametrize(
+    ("database", "write", "runs"),
+    [(0, "SET k 2", True), (2, "FLUSHDB", True), (1, "SET k 2", False), (0, "FLUSHALL", False)],
+)
+def test_a_key_is_watched_in_the_database_of_its_watch(
+    cluster: Cluster, database: int, write: str, *, runs: bool
+) -> None:
+    """Wherever the transaction runs."""
+    client = client_in(cluster, 1)
+    ask(client, "SET k 1; WATCH k; SELECT 2")
+
+    ask(client_in(cluster, database), write)
+
+    assert ask(client, "MULTI; INCR k; EXEC")[-1] == ([1] if runs else None)
+
+
+def test_a_waiter_takes_only_from_its_database(cluster: Cluster) -> None:
+    """A list that is moved there wakes it. Messages know no databases."""
+    waiter, listener, other = (client_in(cluster, number) for number in (1, 2, 3))
+    listener.ask("SUBSCRIBE", "news")
+    waiter.send(["BLPOP", "q", 0])
+
+    ask(other, "RPUSH q job; PUBLISH news hello")
+    cluster.run(1)
+    assert (waiter.replies, listener.replies[-1]) == (["OK"], ["message", "news", "hello"])
+    other.ask("MOVE", "q", 1)
+
+    assert (state_of(cluster), waiter.replies[-1]) == (None, ["q", "job"])
+
+
+def test_scans_of_two_databases_find_their_own_keys(cluster: Cluster) -> None:
+    """Also those that were set after an earlier scan."""
+    one, two = client_in(cluster, 1), client_in(cluster, 2)
+    ask(one, "SET a 1; SCAN 0")
+    ask(two, "SET b 1; SCAN 0; SET c 1; MOVE c 1")
+
+    assert (one.ask("SCAN", 0), two.ask("SCAN", 0)) == (["0", ["a", "c"]], ["0", ["b"]])
+
+
+def test_a_watcher_sees_only_its_database(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """FLUSHDB of a small database is no gap for it, however large the others are."""
+    monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
+    watchers, writer = [client_in(cluster, 1), client_in(cluster, 1)], client_in(cluster, 0)
+    writer.ask("MSET", *range(60))
+    for watcher, words in zip(watchers, ([], ["k"]), strict=True):
+        watcher.ask(
+            "MULTIPAXOS", "WATCH", cluster.servers[cluster.follower].instance - 1, 99, *words
+        )
+
+    ask(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB; SET bare")
+
+    every, one = ([push[3:] for push in w.replies[1:] if push[0] != "beat"] for w in watchers)
+    assert (one, every) == ([["k", '"1"'], ["k", "null"]], [*one, [None, '"bare"']])
+
+
+# ------------------------------------------------------------------------------------------ scripts
+
+
+def test_a_slow_script_runs_again_only_for_its_own_keys(cluster: Cluster) -> None:
+    """A key of the same name in another database is another key."""
+    runner, threads = client_in(cluster, 1), cluster.servers[cluster.master].threads
+    for database, runs, seen in ((0, 1, None), (1, 3, "new")):
+        runner.send(["EVAL", "return redis.call('get', 'k') -- slow", 0])
+        cluster.run(0.1)
+        client_in(cluster, database).ask("SET", "k", "new")
+        cluster.run(2)
+
+        assert (threads.runs, runner.replies[-1]) == (runs, seen)
+
+
+def test_many_writes_of_a_script_are_joined_within_their_databases(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The followers get the same lists as the master."""
+    monkeypatch.setattr(workspace, "WRITES_MAX", 2)
+    client = client_in(cluster, 1)
+
+    client.eval("for n = 1, 6 do redis.call('select', n % 3) redis.call('rpush', 'q', n) end")
+
+    assert entry_count(state_of(cluster)) == 4
+    assert client.ask("LRANGE", "q", 0, -1) == ["1", "4"]
+
+
+# ---------------------------------------------------------------------------- expiry, and the quota
+
+
+def test_all_that_expires_or_is_deleted_goes_without_further_writes(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The longest key, a tied one, its copy in another database, and the pages of a list."""
+    monkeypatch.setattr(page_store, "FREED_TOGETHER", 1)
+    client = client_in(cluster, 3)
+    client.ask("RPUSH", "list", *PAGES)
+    ask(client, f"SET {'k' * 4096} 1 PX 300; SET anchor 1 PX 300; SET tied 1; TIE tied anchor 1")
+
+    replies = ask(client, "COPY tied tied DB 4; DEL list; SELECT 4; PTTL tied")
+
+    assert 0 < replies[-1] <= 300
+    assert state_of(cluster) is None
+
+
+def test_flushdb_leaves_the_expiries_and_locks_of_other_databases(cluster: Cluster) -> None:
+    """Its own locks are revoked, and expire."""
+    replica: Any = cluster.servers[cluster.master].replica
+    clients = [client_in(cluster, number) for number in range(3)]
+    for client in clients:
+        client.ask_all(
+            ["SET", "lock", HELD], ["SET", "k", 1, "PX", 500], ["TIE", "lock", "k", HELD]
+        )
+
+    ask(clients[0], "MULTI; FLUSHDB; SELECT 1; FLUSHDB; SELECT 3; SET k 1 PX 500; SELECT 0; EXEC")
+
+    assert ["lost" in client.ask("GET", "lock") for client in clients] == [True, True, False]
+    assert replica.expiring_keys == {0: 1, 1: 1, 2: 2, 3: 1}
+    assert state_of(cluster) is None
+
+
+def test_databases_share_the_quota_and_its_reserve() -> None:
+    """A full cache stops producers elsewhere, but not workers. A key can still be moved."""
+    cluster = Cluster(has_master=False, uids="A")
+    cluster.set_rules(quota_mib=1)
+    cache, queue = client_in(cluster, 1), client_in(cluster, 2)
+    ask(queue, "RPUSH q a b")
+    cache.ask("SET", "full", "x" * (MIB - size_of(state_of(cluster)) - 132))
+
+    assert queue.ask("RPUSH", "q", "c").startswith("-OOM")
+    assert ask(queue, "RPOPLPUSH q taken; MOVE q 3") == ["b", 1]
+    cache.ask("FLUSHDB")
+    assert queue.ask("RPUSH", "q", "c") == 1
+
+
+def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its pages are copied, which is work like any other."""
+    state, _ = Dictionary().apply(Map(), ("RPUSH", "list", *PAGES))
+    monkeypatch.setattr(work, "CHARGE_MAX", 2 * work.PAGE_WORK)
+
+    after, result = Dictionary().apply(state, ("MOVE", "list", "1"))
+
+    assert (after, "too many elements" in str(result)) == (state, True)
+
+
+# ------------------------------------------------------------------------------------ older members
+
+
+def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
+    """An older member would take the database for an argument, and the way back would close."""
+    cluster = Cluster(has_master=False, holds_version=True)
+    cluster.set_rules(machine_version=6)
+    client = client_in(cluster, 0)
+
+    replies = ask(
+        client, "SET k 1; SELECT 1; MOVE k 1; COPY k c DB 1; MULTI; SELECT 1; DEL k; EXEC"
+    )
+
+    refusals = replies[1], replies[2], replies[5], client.eval("redis.call('select', 1)")
+    assert all("'multipaxos upgrade finish'" in refusal for refusal in refusals)
+    assert (replies[-1][:10], state_of(cluster)) == ("-EXECABORT", Map(k="1"))
+
+
+def test_a_server_that_has_missed_the_upgrade_asks_before_it_refuses() -> None:
+    """And a request that is under way at a change of the rules is not taken for an old one."""
+    cluster = Cluster(has_master=False, holds_version=True)
+    cluster.set_rules(machine_version=6)
+    cluster.cut_off = {"C"}
+    ask(cluster.connect("A"), "MULTIPAXOS RULES SET 0 machine_version 7")
+    cluster.cut_off = set()
+
+    assert ask(cluster.connect("C"), "SELECT 1; INCR k; SELECT 0; GET k") == ["OK", 1, "OK", None]
+    assert not is_too_late(Dictionary(), tagged(("DEL", "k"), 1))
+    assert not is_too_late(Dictionary(), ("MOVE", "k", "1"))
+
+
+# ---------------------------------------------------------------------------------- the stored form
+
+
+def drawn_write(rng: Random) -> Command:
+    """Return a write in one of three databases."""
+    key, other = rng.choice("ab"), str(rng.randrange(3))
+    writes: list[Command] = [("RPUSH", key, *PAGES), ("LPOP", key), ("DEL", key), ("SET", key, "1")]
+    writes += [("MOVE", key, other), ("COPY", key, "a", "DB", other, "REPLACE")]
+    return tagged(rng.choice([*writes * 4, ("FLUSHDB",), ("FLUSHALL",)]), rng.randrange(3))
+
+
+def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
+    """And the tally that each write derives is the one that a restart finds."""
+    rng, machine, before = Random(0), Pipelined(Dictionary()), tally_of(Map())
+    for _ in range(300):
+        request = pack([drawn_write(rng) for _ in range(rng.randint(1, 4))], reads=False)
+
+        after, _, _ = apply_within(0, machine, before, request, 0)
+
+        saved, now = StateBuilder(before.state), dict(flat(after.state).items())
+        named = machine.keys_of_all([request]) or [*flat(before.state), *now]
+        names = {*named, *changed_pages(before.state, after.state, named)}
+        saved.update({name: now[name] for name in names & now.keys()})
+        saved.remove(names - now.keys())
+        assert all(name in saved for name in now)
+        assert (saved.finish(), after) == (after.state, tally_of(after.state))
+        assert entry_count(after.state) == len(flat(after.state)) == len(now)
+        before = after
+
+
+def test_a_key_of_an_early_version_may_look_like_a_stored_name() -> None:
+    """It stays where it is."""
+    state, builder = Map({stored_name(1, "k"): "v"}), StateBuilder()
+
+    builder.update(flat(state))
+
+    assert (builder.finish(), entries_of(state, 1)) == (state, Map())
