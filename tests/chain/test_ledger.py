@@ -37,6 +37,7 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.keyspace.databases import Flushed
 from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
@@ -448,4 +449,5 @@ def test_only_a_link_that_replaces_no_long_value_and_no_expiry_is_routine(
     effect = apply_link(before, 1, Updates(updates=updates), machine=machine, sessions_max=9)
 
     assert effect.changes[0].is_routine is is_routine
-    assert effect.snapshot.retimed == (() if is_routine else effect.changes[0].keys)
+    named = effect.changes[0].keys or Flushed(frozenset({0}), ())
+    assert effect.snapshot.retimed == (() if is_routine else named)

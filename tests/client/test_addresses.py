@@ -41,7 +41,7 @@ def test_a_url_may_hold_the_password(login: str, password: str | None) -> None:
     """It may be escaped or not. Without a port, a URL means Redis' default."""
     found = read_addresses(f"rediss://{login}host/0")
 
-    assert found == Addresses(servers=("host:6379",), uses_tls=True, password=password)
+    assert found == Addresses(servers=("host:6379",), uses_tls=True, database=0, password=password)
 
 
 def test_a_url_may_name_a_user() -> None:
@@ -64,7 +64,8 @@ def test_an_invalid_address_is_refused(addresses: str | list[str]) -> None:
 @pytest.mark.parametrize(
     "url, cause",
     [
-        ("redis://:secret@127.0.0.1:1/1", "only name database 0"),
+        ("redis://:secret@127.0.0.1:1/16", "from 0 to 15, not 16"),
+        ("redis://:secret@127.0.0.1:1/1,127.0.0.1:2/2", "different databases"),
         ("redis://:secret@127.0.0.1:0", "port from 1"),
         ("redis://:secret@127.0.0.1:1/x", "must look like"),
         ("redis://:secret", "must look like"),

@@ -77,7 +77,7 @@ def test_select_outlasts_a_transaction_but_not_a_script(cluster: Cluster) -> Non
 
 
 @pytest.mark.parametrize(
-    ("database", "write", "runs"),
+    "database, write, runs",
     [(0, "SET k 2", True), (2, "FLUSHDB", True), (1, "SET k 2", False), (0, "FLUSHALL", False)],
 )
 def test_a_key_is_watched_in_the_database_of_its_watch(
@@ -93,14 +93,13 @@ def test_a_key_is_watched_in_the_database_of_its_watch(
 
 
 def test_a_waiter_takes_only_from_its_database(cluster: Cluster) -> None:
-    """A list that is moved there wakes it. Messages know no databases."""
-    waiter, listener, other = (client_in(cluster, number) for number in (1, 2, 3))
-    listener.ask("SUBSCRIBE", "news")
+    """A list that is moved there wakes it."""
+    waiter, other = client_in(cluster, 1), client_in(cluster, 2)
     waiter.send(["BLPOP", "q", 0])
 
-    ask(other, "RPUSH q job; PUBLISH news hello")
+    ask(other, "RPUSH q job")
     cluster.run(1)
-    assert (waiter.replies, listener.replies[-1]) == (["OK"], ["message", "news", "hello"])
+    assert waiter.replies == ["OK"]
     other.ask("MOVE", "q", 1)
 
     assert (state_of(cluster), waiter.replies[-1]) == (None, ["q", "job"])

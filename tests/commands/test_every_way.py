@@ -33,7 +33,7 @@ from multipaxos.machines.keyspace.databases import (
 )
 from multipaxos.machines.keyspace.entries import SECOND, TIED, by_key
 from multipaxos.machines.keyspace.flat import flat
-from multipaxos.machines.keyspace.pages import OTHERS
+from multipaxos.machines.keyspace.pages import HIDDEN, OTHERS
 from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
     MIB,
@@ -266,8 +266,10 @@ def test_a_slow_script_prolongs_nothing(monkeypatch: pytest.MonkeyPatch) -> None
     drawing, store = Drawing(Random(1), TIMELESS), Store()
 
     def ends() -> set[int]:
-        entries = by_key(store.server.replica.snapshot.value).values()
-        return {one[1] for one in entries if isinstance(one, tuple) and one[1] != TIED}
+        entries = flat(by_key(store.server.replica.snapshot.value)).values()
+        return {
+            one[1] for one in entries if isinstance(one, tuple) and one[1] not in (HIDDEN, TIED)
+        }
 
     for name in [*TIMELESS] * 3:
         store.send([(b"SET", key, b"1", b"EX", b"900") for key in drawing.rng.sample(KEYS, 4)])
@@ -384,7 +386,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         assert keys.notable == notable_in(after), command
         assert size + keys.growth == size_of(after), command
         if keys.new_era is None:
-            assert all(type(state.get(key, "")) is type(after.get(key)) is str for key in changed)
+            assert all(type(state.get(key, "")) is type(new.get(key)) is str for key in changed)
             assert all(len(state.get(key, "")) <= ROUTINE_CHARACTERS for key in changed), command
         # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
         has_line = "linekey" in declared.syntax.needed

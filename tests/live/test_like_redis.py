@@ -146,8 +146,6 @@ def redis() -> Iterator[Redis]:
             "",
             "--hz",
             "500",
-            "--databases",
-            "1",
         ]
         with subprocess.Popen(words, stdout=subprocess.DEVNULL, cwd=directory) as process:
             while connection.connect_ex(path):
@@ -391,7 +389,7 @@ ARGUMENTS = {
     "HELLO": ["", "2", "3", "3 SETNAME you", "4"],
     "PING": ["", "a"],
     "SCRIPT LOAD": ["return(1)"],
-    "SELECT": ["0", "x"],
+    "SELECT": ["15", "16", "x", "0"],
     **{name: ["return(nil) 0", "return({map={a=1.5}}) 0"] for name in ("EVAL", "EVAL_RO")},
     **{name: [f"{DIGEST} 0"] for name in ("EVALSHA", "EVALSHA_RO")},
     **{name: ["a"] for name in ("ECHO", "PUBSUB NUMSUB", "SCRIPT EXISTS", "WATCH")},

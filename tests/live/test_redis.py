@@ -264,13 +264,15 @@ def test_redis_py_keeps_any_bytes(register: LiveCluster) -> None:
         assert abs(other.time()[0] - time.time()) < WAIT_SECONDS_MAX
 
 
-def test_other_databases_are_refused(dictionary: LiveCluster) -> None:
-    """There is one database, number 0."""
-    with (
-        library(dictionary, "A", db=1) as client,
-        pytest.raises(redis.ResponseError, match="DB index is out of range"),
-    ):
-        client.ping()
+def test_databases_keep_apart(dictionary: LiveCluster) -> None:
+    """Also once the I/O worker has their connections. A cleared cache leaves the queue."""
+    with library(dictionary, "A", db=1) as cache, library(dictionary, "B", db=2) as queue:
+        for count in range(1, 30):
+            assert (cache.incr("k"), queue.lpush("k", "task")) == (count, count)
+
+        cache.flushdb()
+
+        assert (cache.dbsize(), queue.llen("k"), queue.flushdb()) == (0, 29, True)
 
 
 def test_a_pipeline_keeps_its_order(dictionary: LiveCluster) -> None:

@@ -72,6 +72,16 @@ def test_flushall_clears_no_database_that_its_user_lacks(site: Site) -> None:
         assert counts(site) == {1: 1}, way
 
 
+def test_channels_belong_to_no_database(site: Site) -> None:
+    """Only the prefixes count for them."""
+    listener = site.log_in("earlier")
+    listener.ask("SUBSCRIBE", "news")
+
+    site.log_in("two").ask_all(("SELECT", "2"), ("PUBLISH", "news", "hello"))
+
+    site.run_until(lambda: listener.read()[-1] == ["message", "news", "hello"])
+
+
 def test_a_user_who_loses_a_database_is_disconnected(site: Site) -> None:
     """As with any right."""
     caller = site.log_in("two").connection.intake.caller

@@ -16,7 +16,10 @@ from multipaxos.chain.links import Chosen
 from multipaxos.configuration.address import ConfigError
 from multipaxos.runtime.redis.commands.actions import ConnectionState
 
-USERS = {"ann": user(write=("",), admin=True), "bob": user(write=("bob/",))}
+USERS = {
+    "ann": user(write=("",), admin=True, databases=tuple(range(16))),
+    "bob": user(write=("bob/",)),
+}
 AUDITING = 'audit_file = "audit.jsonl"'
 
 

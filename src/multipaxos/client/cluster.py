@@ -23,7 +23,7 @@ Where: TypeAlias = str | Sequence[str] | Path | Config
 """The servers' addresses, their configuration, or the path of its file."""
 
 
-def pool_for(
+def pool_for(  # noqa: PLR0913 - as many as connect has
     where: Where,
     make_shell: Callable[["RenewedContext | None"], Shell],
     *,

@@ -23,6 +23,7 @@ from multipaxos.machines.pipelines import (
     TRANSACTION,
     knows_transactions,
 )
+from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, escapes
 from multipaxos.machines.texts.sizes import characters_of
@@ -169,6 +170,7 @@ def _watch(request: Request) -> Action:
         Watch,
         position=position,
         database=request.caller.database,
+        is_of_register=isinstance(inner(request.rules.machine), Register),
         is_packed=request.caller.is_packed,
     )
     match texts:
