@@ -25,7 +25,7 @@ LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -41,6 +41,9 @@ failover: test-venv  ## start three PostgreSQL servers under Patroni, kill the p
 
 celery: test-venv  ## start three servers and Celery's workers, send tasks, kill the master, and count them
 	@$(BIN)/python -m tools.celery.failover
+
+applications: test-venv  ## run Django, RQ, BullMQ and others while the master is killed; ARGS="rq" selects some
+	@$(BIN)/python -m tools.applications $(ARGS)
 
 wheels: runtime-venv  ## build multipaxos, multipaxos-client and composable-paxos into dist
 	@for project in . packaging/multipaxos-client packaging/composable-paxos; do \

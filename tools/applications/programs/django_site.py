@@ -1,0 +1,103 @@
+"""
+A Django site, with its cache, sessions and Channels in database 0, and Celery in 1 and 2.
+
+A job is a visit. It counts in the session and in the cache, and sends a task, which tells the
+WebSockets at all instances.
+"""
+
+import json
+import os
+import secrets
+import time
+from contextlib import suppress
+from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
+
+import notes
+from asgiref.sync import async_to_sync
+from celery import Celery
+from channels.generic.websocket import AsyncJsonWebsocketConsumer
+from channels.layers import get_channel_layer
+from channels.routing import ProtocolTypeRouter
+from django.conf import settings
+from django.core.asgi import get_asgi_application
+from django.core.cache import cache
+from django.http import HttpRequest, JsonResponse
+from django.urls import path
+from websockets.sync.client import ClientConnection, connect
+
+settings.configure(
+    SECRET_KEY=secrets.token_hex(),
+    ALLOWED_HOSTS=["127.0.0.1"],
+    ROOT_URLCONF=__name__,
+    MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
+    SESSION_ENGINE="django.contrib.sessions.backends.cache",
+    CACHES={
+        "default": {
+            "BACKEND": "django.core.cache.backends.redis.RedisCache",
+            "LOCATION": f"{notes.URL}/0",
+        }
+    },
+    CHANNEL_LAYERS={
+        "default": {
+            "BACKEND": "channels_redis.core.RedisChannelLayer",
+            "CONFIG": {"hosts": [f"{notes.URL}/0"]},
+        }
+    },
+)
+app = Celery(broker=f"{notes.URL}/1", backend=f"{notes.URL}/2")
+
+
+class Listener(AsyncJsonWebsocketConsumer):
+    """A WebSocket that hears of each visit."""
+
+    groups = ("all",)
+
+    async def visited(self, event: dict[str, object]) -> None:
+        """Pass on the visit's number."""
+        await self.send_json(event["number"])
+
+
+@app.task
+def announce(number: int) -> int:
+    """Tell all WebSockets of a visit."""
+    async_to_sync(get_channel_layer().group_send)("all", {"type": "visited", "number": number})
+    return notes.run(number)
+
+
+def visit(request: HttpRequest, number: int) -> JsonResponse:
+    """Return the numbers of visits in the session and in the cache, and the id of a new task."""
+    request.session["visits"] = request.session.get("visits", 0) + 1
+    cache.add("visits", 0, timeout=None)
+    counts = [request.session["visits"], cache.incr("visits")]
+    return JsonResponse({"counts": counts, "task": announce.delay(number).id})
+
+
+urlpatterns = [path("<int:number>", visit)]
+application = ProtocolTypeRouter({"http": get_asgi_application(), "websocket": Listener.as_asgi()})
+
+
+def send() -> None:
+    """Visit the instances in turn. Then clear the cache, which must spare tasks and results."""
+    ports = os.environ["PORTS"].split()
+    listeners, tasks = [*map(_listen, ports)], []
+    browser = build_opener(HTTPCookieProcessor(), ProxyHandler({}))
+    for number in notes.numbers():
+        page = json.load(browser.open(f"http://127.0.0.1:{ports[number % len(ports)]}/{number}"))
+        assert page["counts"] == [number + 1] * 2, (number, page)
+        tasks.append(app.AsyncResult(page["task"]))
+    for listener in listeners:
+        notes.check(sorted(int(listener.recv()) for _ in tasks))
+        listener.close()
+
+    tasks.append(announce.apply_async([len(tasks)], queue="later"))
+    cache.clear()
+    assert cache.get("visits") is None
+    app.control.add_consumer("later")
+    notes.check([task.get() for task in tasks])
+
+
+def _listen(port: str) -> ClientConnection:
+    while True:
+        with suppress(ConnectionRefusedError):
+            return connect(f"ws://127.0.0.1:{port}", proxy=None, max_queue=None)
+        time.sleep(0.1)

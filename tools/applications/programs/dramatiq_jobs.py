@@ -1,0 +1,20 @@
+"""Dramatiq, whose broker is one script. By default it keeps no results."""
+
+import dramatiq
+import notes
+from dramatiq.brokers.redis import RedisBroker
+
+dramatiq.set_broker(RedisBroker(url=notes.URL))
+
+
+@dramatiq.actor
+def run(number: int) -> None:
+    """Do a job."""
+    notes.run(number)
+
+
+def send() -> None:
+    """Send the jobs, and wait until the workers have acknowledged them."""
+    for number in notes.numbers():
+        run.send(number)
+    run.broker.join(run.queue_name)

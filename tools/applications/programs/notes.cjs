@@ -1,0 +1,21 @@
+// Notes jobs in files, as notes.py does.
+const fs = require("node:fs");
+const { setTimeout: sleep } = require("node:timers/promises");
+
+function note(name, number) {
+  fs.appendFileSync(name, `${number} ${process.env.INSTANCE} ${Date.now() / 1000}\n`);
+}
+
+exports.run = (number) => {
+  note("runs.txt", number);
+  return number;
+};
+
+exports.numbers = async function* () {
+  const pause = 1000 * process.env.PAUSE_SECONDS;
+  for (let number = 0; number < process.env.JOBS && !fs.existsSync("enough"); number++) {
+    yield number;
+    note("sent.txt", number);
+    if (pause) await sleep(pause);
+  }
+};

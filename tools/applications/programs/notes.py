@@ -1,0 +1,34 @@
+"""Notes jobs in files, which no fault of the servers affects."""
+
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+URL = os.environ["REDIS_URL"]
+
+
+def run(number: int) -> int:
+    """Do the job with this *number*, which is also its result."""
+    _note("runs.txt", number)
+    return number
+
+
+def numbers() -> Iterator[int]:
+    """Yield the numbers of the jobs to send. One counts as sent when the next is asked for."""
+    for number in range(int(os.environ["JOBS"])):
+        if Path("enough").exists():
+            return
+        yield number
+        _note("sent.txt", number)
+        time.sleep(float(os.environ["PAUSE_SECONDS"]))
+
+
+def check(results: list[object]) -> None:
+    """Fail unless these are the *results* of the jobs, in order."""
+    assert results == [*range(len(results))], results
+
+
+def _note(name: str, number: int) -> None:
+    with Path(name).open("a") as file:
+        file.write(f"{number} {os.environ['INSTANCE']} {time.time()}\n")

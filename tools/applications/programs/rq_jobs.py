@@ -1,0 +1,16 @@
+"""RQ, which keeps results in streams."""
+
+import notes
+from redis import Redis
+from rq import Queue
+
+
+def send() -> None:
+    """Send the jobs, and check their results."""
+    queue = Queue(connection=Redis.from_url(notes.URL))
+    jobs = [queue.enqueue(notes.run, number) for number in notes.numbers()]
+    for job in jobs:
+        while job.latest_result(timeout=1) is None:
+            pass
+    notes.check([job.return_value() for job in jobs])
+    assert all(job.is_finished for job in jobs)

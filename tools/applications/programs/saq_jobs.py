@@ -1,0 +1,28 @@
+"""SAQ, which announces results on channels."""
+
+import asyncio
+
+import notes
+from saq import Queue
+
+
+async def run(_context: object, *, number: int) -> int:
+    """Do a job."""
+    return notes.run(number)
+
+
+queue = Queue.from_url(notes.URL)
+settings = {"queue": queue, "functions": [run]}
+
+
+def send() -> None:
+    """Send the jobs, and check their results."""
+    asyncio.run(_send())
+
+
+async def _send() -> None:
+    jobs = [await queue.enqueue("run", number=number) for number in notes.numbers()]
+    for job in jobs:
+        await job.refresh(until_complete=0)
+    notes.check([job.result for job in jobs])
+    await queue.disconnect()

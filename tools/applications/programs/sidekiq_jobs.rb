@@ -1,0 +1,27 @@
+# Sidekiq, which reads REDIS_URL by itself. It keeps no results, but counts its jobs.
+require "sidekiq"
+require "sidekiq/api"
+
+def note(name, number)
+  File.write(name, "#{number} #{ENV["INSTANCE"]} #{Time.now.to_f}\n", mode: "a")
+end
+
+class Run
+  include Sidekiq::Worker
+
+  def perform(number)
+    note("runs.txt", number)
+  end
+end
+
+if $PROGRAM_NAME == __FILE__
+  sent = 0
+  until sent == ENV["JOBS"].to_i || File.exist?("enough")
+    Run.perform_async(sent)
+    note("sent.txt", sent)
+    sent += 1
+    sleep ENV["PAUSE_SECONDS"].to_f
+  end
+  sleep 0.5 until Sidekiq::Stats.new.processed >= sent
+  abort "Some jobs have failed." unless Sidekiq::Stats.new.failed.zero?
+end
