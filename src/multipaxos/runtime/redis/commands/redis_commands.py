@@ -26,6 +26,7 @@ from multipaxos.runtime.redis.commands.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
 """The Redis version whose syntax and messages these commands follow."""
+EVICTION_POLICY = "noeviction"
 NAME_BYTES_MAX = 1024
 
 NO_DATABASES_YET = (
@@ -40,6 +41,7 @@ _NAME = re.compile(r"[!-~]*")
 
 COMMANDS = Table()
 COMMANDS.serves("CLIENT LIST [TYPE type | ID id ...]", needs=ADMIN)(ask)
+COMMANDS.serves("CLIENT KILL filter [filter ...]", needs=ADMIN)(ask)
 COMMANDS.serves("INFO [section ...]", "ROLE", needs=LOGIN)(ask)
 COMMANDS.serves(
     "SENTINEL GET-MASTER-ADDR-BY-NAME cluster",
@@ -232,6 +234,8 @@ def _config_get(request: Request) -> Action:
         "appendonly": "yes",  # Acknowledged writes are on disk.
         "databases": str(len(_databases(request.rules))),
         "maxclients": str(request.rules.connections_max),
+        "maxmemory-policy": EVICTION_POLICY,
+        "notify-keyspace-events": "",
         "replica-read-only": "no",  # A replica forwards writes to the master.
         "proto-max-bulk-len": str(limits_for(request.rules.value_bytes_max).argument_bytes_max),
         "save": "",

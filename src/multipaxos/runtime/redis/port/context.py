@@ -24,6 +24,8 @@ from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
 CONNECTIONS_MAX = 10_000
+DISMISSAL_SECONDS = 1.0
+"""A client that must leave has this long to get the replies that it waits for."""
 
 OnServed: TypeAlias = Callable[[Collection[Command], type[Outcome], float], None]
 """Is told of commands that have ended together: how, and after how many seconds."""
@@ -80,6 +82,18 @@ class PortContext:
     def subscribers(self) -> int:
         """Return how many clients have a subscription."""
         return sum(bool(caller.subscriptions) for caller in self.callers())
+
+    def dismiss(self, leaving: set[Any]) -> None:
+        """End the connections that are *leaving*, once their requests are answered."""
+
+        def abort_the_rest() -> None:
+            for connection in leaving & self.connections:
+                connection.abort()
+
+        for connection in leaving:
+            connection.finish()
+        if leaving:
+            self.clock.callLater(DISMISSAL_SECONDS, abort_the_rest)
 
     def record(
         self, caller: ConnectionState, command: Command, *, is_job: bool = False

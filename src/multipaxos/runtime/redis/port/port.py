@@ -14,8 +14,6 @@ from multipaxos.runtime.redis.port.context import PortContext
 
 CUT_OFF_SECONDS_MAX = 4.5
 """Once a server has known for this long that it is cut off, those who wait there must go."""
-REVOKED_SECONDS = 1.0
-"""A client whose login is revoked has this long to get the replies that it waits for."""
 
 
 class ClientPort(PortContext, Factory):
@@ -65,16 +63,7 @@ class ClientPort(PortContext, Factory):
             self.io_worker.close()
 
     def _end_revoked(self) -> None:
-        revoked = {each for each in self.connections if each.intake.caller.is_revoked}
-
-        def abort_the_rest() -> None:
-            for connection in revoked & self.connections:
-                connection.abort()
-
-        for connection in revoked:
-            connection.finish()
-        if revoked:
-            self.clock.callLater(REVOKED_SECONDS, abort_the_rest)
+        self.dismiss({each for each in self.connections if each.intake.caller.is_revoked})
 
 
 class _OneTooMany(Protocol):

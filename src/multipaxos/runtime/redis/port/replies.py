@@ -8,15 +8,14 @@ import json
 import os
 import sys
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
-from operator import attrgetter
+from collections.abc import Collection, Mapping
+from datetime import timedelta
 from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.configuration.address import Address
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.declaring import syntax
 from multipaxos.machines.keyspace.databases import TAGS, key_counts
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.state_machine import Command
@@ -36,14 +35,15 @@ from multipaxos.runtime.redis.commands.actions import (
     RefusedError,
 )
 from multipaxos.runtime.redis.commands.command_table import integer, require
-from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
+from multipaxos.runtime.redis.commands.redis_commands import EVICTION_POLICY, REDIS_VERSION
+from multipaxos.runtime.redis.port.clients import kill_clients, list_clients
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.sentinel import sentinel_reply
 from multipaxos.strategies.expiry import Expiring
 from multipaxos.system.memory import resident_bytes
 
 HISTORY_COUNT_MAX = 100_000
-ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH"})
+ACTS = frozenset({"MULTIPAXOS|RECOVER", "MULTIPAXOS|HANDOVER", "SCRIPT|FLUSH", "CLIENT|KILL"})
 """The questions that are logged as administrative acts."""
 NO_MASTER = Address(host="?", port=0)
 """The master of a server that is cut off and knows no other."""
@@ -99,8 +99,9 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
         case "ROLE":
             return role_reply(service.role())
         case "CLIENT|LIST":
-            lines = map(client_line, _clients(port, words))
-            return caller.encoding.verbatim("".join(f"{line}\n" for line in lines))
+            return caller.encoding.verbatim(list_clients(port, words))
+        case "CLIENT|KILL":
+            return kill_clients(port, asked.words, caller)
         case name if name.startswith("PUBSUB|"):
             return port.channels.describe(asked, caller.login.rights)
         case "SCRIPT|EXISTS":
@@ -120,27 +121,6 @@ def _status_for(rights: Rights, whole: str) -> str:
     if EVERY_KEY in rights.read and 0 in rights.databases:
         return whole
     return json.dumps(json.loads(whole) | {"value": "(hidden)", "has_keys": True})
-
-
-def _clients(port: PortContext, words: Sequence[str]) -> list[ConnectionState]:
-    """Return the callers that CLIENT LIST with these *words* shows."""
-    callers = sorted(port.callers(), key=attrgetter("number"))
-    match words:
-        case []:
-            return callers
-        case ["type", "normal" | "pubsub" as kind]:
-            return [each for each in callers if bool(each.subscriptions) == (kind == "pubsub")]
-        case ["type", "master" | "replica" | "slave"]:
-            return []
-        case ["type", kind]:
-            raise RefusedError(f"ERR Unknown client type '{kind}'")
-        case ["id", _, *_]:
-            numbers = {*map(syntax.integer, words[1:])}
-            if None in numbers:
-                raise RefusedError("ERR Invalid client ID")
-            return [each for each in callers if each.number in numbers]
-        case _:
-            raise RefusedError("ERR syntax error")
 
 
 def _stale_pieces(command: Command, service: Node, *, is_packed: bool) -> resp.Pieces:
@@ -183,8 +163,14 @@ def info_of(port: PortContext) -> Info:
             "process_id": os.getpid(),
             "tcp_port": server.config.server(server.uid).client.port,
             "uptime_in_seconds": int(server.uptime_seconds),
+            "uptime_in_days": timedelta(seconds=server.uptime_seconds).days,
         },
-        "Memory": {"used_memory": resident_bytes(), "number_of_cached_scripts": cached_scripts},
+        "Memory": {
+            "used_memory": (used_bytes := resident_bytes()),
+            "used_memory_human": f"{used_bytes / MIB:.2f}M",
+            "maxmemory_policy": EVICTION_POLICY,
+            "number_of_cached_scripts": cached_scripts,
+        },
         "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
         "Replication": _replication(role),
         "Cluster": {"cluster_enabled": 0},

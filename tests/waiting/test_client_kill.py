@@ -1,0 +1,58 @@
+"""CLIENT KILL ends connections, and loses nothing."""
+
+import pytest
+from tests.waiting.cluster import Cluster
+
+
+@pytest.mark.parametrize(
+    "filters, still_open",
+    [
+        ("TYPE pubsub", [False, True, True]),
+        ("type normal", [True, False, True]),
+        ("ID 2", [True, False, True]),
+        ("ID 2 TYPE pubsub", [True, True, True]),
+        ("USER other", [True, True, True]),
+        ("USER default SKIPME no", [False, False, False]),
+    ],
+)
+def test_those_that_match_all_filters_end(
+    cluster: Cluster, filters: str, still_open: list[bool]
+) -> None:
+    """The client that asks is spared unless it says otherwise, and gets its reply in any case."""
+    clients = [cluster.connect("A", one) for one in ("SUBSCRIBE news", "BLPOP q 0", "PING")]
+    cluster.run()
+
+    clients[-1].send(("CLIENT", "KILL", *filters.split()))
+    cluster.run()
+
+    assert [one.transport.is_open() for one in clients] == still_open
+    assert clients[-1].read()[-1] == still_open.count(False)
+
+
+def test_a_pop_under_way_is_answered_first(cluster: Cluster) -> None:
+    """Otherwise its element would be lost. The short form names an address."""
+    cluster.ask("RPUSH q task")
+    uid = cluster.followers[0]
+    worker = cluster.connect(uid, "LPOP q")
+
+    assert cluster.ask(f"CLIENT KILL {worker.connection.intake.caller.peer}", uid) == "OK"
+    cluster.run()
+
+    assert (worker.read(), worker.transport.is_open()) == (["task"], False)
+
+
+def test_wrong_filters_end_nothing(cluster: Cluster) -> None:
+    """Each gets Redis' error."""
+    client = cluster.connect("A")
+    errors = {
+        "nowhere:1": "No such client",
+        "ID 0": "client-id should be greater than 0",
+        "TYPE odd": "Unknown client type 'odd'",
+        **dict.fromkeys(("ID 1 TYPE", "SKIPME perhaps", "COLOUR red"), "syntax error"),
+    }
+
+    for filters, error in errors.items():
+        assert cluster.ask(f"CLIENT KILL {filters}", "A") == f"-ERR {error}"
+    cluster.run()
+
+    assert client.transport.is_open()
