@@ -9,7 +9,7 @@ The runs are those of ``multipaxos simulate --bug NAME``, with the seeds from 0 
 import argparse
 import re
 from contextlib import AbstractContextManager, ExitStack
-from unittest.mock import patch
+from unittest.mock import PropertyMock, patch
 
 from rich.console import Console
 
@@ -33,7 +33,7 @@ def rules_alone() -> AbstractContextManager[object]:
 
 def invariants_alone() -> AbstractContextManager[object]:
     """Hold no run to the rules."""
-    return patch.object(ServiceSteps, "take", lambda *_: None)
+    return patch.object(ServiceSteps, "lost", PropertyMock(return_value="off"), create=True)
 
 
 def first_violation(bug: Bug, runs: int, *, of_rules: bool) -> str:

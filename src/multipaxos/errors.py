@@ -1,5 +1,5 @@
 """
-The base class of all errors that this package raises; every layer may import it.
+The base class of all errors that this package raises, and their capitalization.
 
 ::
 
@@ -17,3 +17,8 @@ The base class of all errors that this package raises; every layer may import it
 
 class MultipaxosError(Exception):
     """Any error of this package; its message is written for people."""
+
+
+def capitalized(said: str) -> str:
+    """Return *said* with a capital first letter; unlike ``str.capitalize``, keep the rest."""
+    return said[:1].upper() + said[1:]

@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
@@ -59,12 +58,12 @@ def new_name(name: str) -> str | None:
     return f"{PACKAGE}{MOVED[old]}{rest}" if old else None
 
 
-class _MovedModules(MetaPathFinder, Loader):
+class _MovedModules:
     """
     Finds modules under their old names.
 
     It must be the first finder: the path finder would load a moved package's submodules a second
-    time.
+    time. It does without the base classes in ``importlib.abc``, which are slow to import.
     """
 
     def __init__(self) -> None:
@@ -75,7 +74,7 @@ class _MovedModules(MetaPathFinder, Loader):
     ) -> ModuleSpec | None:
         """Return a spec for the old name *fullname*, or None if it has not moved."""
         del path, target
-        return None if new_name(fullname) is None else ModuleSpec(fullname, self)
+        return None if new_name(fullname) is None else ModuleSpec(fullname, self)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Return the module under its current name."""

@@ -242,7 +242,7 @@ def test_a_bug_brings_its_own_plan_unless_options_override_it(
         plans.append(plan.pattern)
         return 1
 
-    monkeypatch.setattr("multipaxos.instruments.cli.simulate.simulate_many", note)
+    monkeypatch.setattr("multipaxos.instruments.cli.simulate_campaign.simulate_many", note)
 
     simulate("--bug", "own-value")
     simulate("--bug", "own-value", "--clients", "3", "--storage", "simulated", "--rate", "2")

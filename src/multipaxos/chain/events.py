@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from composable_paxos import Message
 from multipaxos.chain.messages import ChainMessage
+from multipaxos.chain.record import record
 
 
 class EventKind(StrEnum):
@@ -32,7 +33,7 @@ class EventKind(StrEnum):
     DIFFERS = "differs"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class Event:
     """
     One trace event, with the *details* that docs/reference/trace.md lists for its *kind*.

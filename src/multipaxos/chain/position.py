@@ -120,14 +120,14 @@ class ChainPosition:
             or (self.founding, self.founders) != (last.founding, last.founders)
         ):
             self._durable = DurableState(
-                birth=self.birth,
-                founders=self.founders,
-                founding=self.founding,
-                instance=self.instance,
-                votes_from=self.votes_from,
-                acceptor=self.paxos.state,
-                snapshot=self.snapshot,
-                early_votes=self.early_votes,
+                self.birth,
+                self.founders,
+                self.founding,
+                self.instance,
+                self.votes_from,
+                self.paxos.state,
+                self.snapshot,
+                self.early_votes,
             )
         return self._durable
 
@@ -217,14 +217,9 @@ class ChainPosition:
 
     def envelope_to(self, receiver: PeerID, message: Message | ChainMessage) -> Envelope:
         """Return *message* in an envelope that says where this server is."""
+        cluster, sender = self.membership.cluster, self.uid
         return Envelope(
-            cluster=self.membership.cluster,
-            chain_id=self.chain_id,
-            instance=self.instance,
-            sender=self.uid,
-            receiver=receiver,
-            message=message,
-            decided_by=self.decided_by,
+            cluster, self.chain_id, self.instance, sender, receiver, message, self.decided_by
         )
 
     def broadcast(self, message: Message | ChainMessage) -> None:
@@ -248,7 +243,7 @@ class ChainPosition:
         """Tell the client of *request_id*, if it waits here."""
         if request_id in self._waiting:
             self._waiting.remove(request_id)
-            self.outbox.answers += (Answer(request_id=request_id, outcome=outcome),)
+            self.outbox.answers += (Answer(request_id, outcome),)
 
     def read_locally(self, read: LocalRead) -> None:
         """Have the driver answer *read* if the lease still runs."""
@@ -275,15 +270,14 @@ class ChainPosition:
             return None
         self.saved = state
         decided, self.unsaved_links = tuple(self.unsaved_links), []
-        return Save(state=state, decided=decided)
+        return Save(state, decided)
 
     # -- the trace ---------------------------------------------------------------------------------
 
     def note(self, kind: EventKind, template: str, **details: object) -> None:
         """Record an :class:`Event` for the trace."""
         if self.is_watched:
-            details = {"instance": self.instance, **details}
-            self.outbox.events += (Event(kind=kind, template=template, details=details),)
+            self.outbox.events += (Event(kind, template, {"instance": self.instance, **details}),)
 
     def note_refusal(
         self, message: Message | ChainMessage, refusal: Refusal, *, sender: PeerID

@@ -8,11 +8,12 @@ from typing_extensions import dataclass_transform
 T = TypeVar("T")
 
 
-@dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
 def record(kind: type[T]) -> type[T]:
     """
     Make *kind* a dataclass that is frozen for the type checker only.
 
     One that is also frozen at run time, as public ones are, takes three times as long to build.
+    Keywords double the time too, so code that runs for every event passes the fields in order.
     """
-    return dataclass(slots=True, kw_only=True, unsafe_hash=True)(kind)
+    return dataclass(slots=True, unsafe_hash=True)(kind)

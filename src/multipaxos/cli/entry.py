@@ -12,14 +12,16 @@ from dataclasses import dataclass
 from importlib import import_module
 from itertools import takewhile
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import click
 from typing_extensions import override
 
 from multipaxos.configuration.address import ConfigError
+from multipaxos.errors import capitalized
+from multipaxos.system.garbage import no_garbage_collection
 from multipaxos.system.platforms import why_no_servers
-from multipaxos.trace.words.values import capitalized
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -136,9 +138,9 @@ class Commands(click.Group):
             return None
         if cmd_name in FOR_SERVERS and (why := why_no_servers()):
             return _refusal(cmd_name, why)
-        module = import_module(self.homes[cmd_name][0])
+        module = _load(self.homes[cmd_name][0])
         if hasattr(module, "__path__"):
-            module = import_module(f"{module.__name__}.{cmd_name}")
+            module = _load(f"{module.__name__}.{cmd_name}")
         command: click.Command = getattr(module, cmd_name)
         command.short_help = self._summary(cmd_name)
         return command
@@ -199,6 +201,16 @@ class Commands(click.Group):
 
     def _summary(self, name: str) -> str:
         return NOT_HERE if name in FOR_SERVERS and why_no_servers() else self.homes[name][1]
+
+
+def _load(name: str) -> ModuleType:
+    """Import the module *name*, and keep the garbage collector from scanning all that it brings."""
+    if name in sys.modules:
+        return import_module(name)
+    with no_garbage_collection():
+        module = import_module(name)
+        gc.freeze()
+    return module
 
 
 def _refusal(name: str, why: str) -> click.Command:

@@ -19,8 +19,8 @@ from multipaxos.composition import (
     strategy_names,
     try_out,
 )
+from multipaxos.errors import capitalized
 from multipaxos.trace import printable
-from multipaxos.trace.words.values import capitalized
 
 
 def _note_plain(ctx: click.Context, _option: click.Parameter, is_plain: bool) -> None:

@@ -10,13 +10,13 @@ from rich.text import Text
 
 from multipaxos.cli.output import GAP, table
 from multipaxos.cli.parameters import json_option
+from multipaxos.errors import capitalized
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Counterexample
 from multipaxos.instruments.cli.options import bug_named
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.invariants.names import ALL_RULES
 from multipaxos.trace.colours import ERROR_STYLE
-from multipaxos.trace.words.values import capitalized
 
 TITLES = ("bug", "breaks", "what it does")
 

@@ -26,12 +26,8 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import needs_of, strategy_names
 from multipaxos.instruments.bugs import Bug
-from multipaxos.instruments.cli.campaign_folder import CampaignFolder
 from multipaxos.instruments.cli.options import bug_named, bug_option
 from multipaxos.instruments.cli.page import Page
-from multipaxos.instruments.cli.processes import interrupt_at_end
-from multipaxos.instruments.cli.simulate_campaign import simulate_many
-from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
 from multipaxos.instruments.cli.simulate_run import simulate_one
 from multipaxos.instruments.simulation.campaigns.campaign import (
     COMBINATIONS,
@@ -201,30 +197,42 @@ def simulate(**options: Any) -> None:
     bug = None if options["bug"] is None else bug_named(options["bug"])
     if bug is not None and bug.not_simulated:
         raise BadInputError(f"The simulator cannot find the bug {bug.name}: {bug.not_simulated}")
-    seed, is_drawn = options["seed"], options["seed"] is None
+    searches = bug is not None and options["seed"] is None and options["trace"] is None
+    if options["runs"] is not None or searches:
+        sys.exit(_simulate_campaign(bug, options))
+    plan = _run_plan(_given_or_drawn(options["seed"]), bug, options)
+    sys.exit(simulate_one(Page(), plan, options["trace"]))
+
+
+def _given_or_drawn(seed: int | None) -> int:
+    return SystemRandom().randrange(SEED_MAX + 1) if seed is None else seed
+
+
+def _simulate_campaign(bug: Bug | None, options: dict[str, Any]) -> int:
+    from multipaxos.instruments.cli.campaign_folder import CampaignFolder
+    from multipaxos.instruments.cli.processes import interrupt_at_end
+    from multipaxos.instruments.cli.simulate_campaign import simulate_many
+
+    seed = options["seed"]
     folder = None if options["keep"] is None else CampaignFolder(options["keep"])
-    if is_drawn and folder is not None:
+    if seed is None and folder is not None:
         seed = folder.progress.seed
-    if seed is None:
-        seed = SystemRandom().randrange(SEED_MAX + 1)
-    page = Page()
-    searches = bug is not None and is_drawn and options["trace"] is None
-    if options["runs"] is None and not searches:
-        sys.exit(simulate_one(page, _run_plan(seed, bug, options), options["trace"]))
     interrupt_at_end()
-    plan = _campaign_plan(seed, bug, options)
+    plan = _campaign_plan(_given_or_drawn(seed), bug, options)
     jobs = options["jobs"] or _processors()
-    sys.exit(simulate_many(page, plan, jobs=jobs, dask=options["dask"], folder=folder))
+    return simulate_many(Page(), plan, jobs=jobs, dask=options["dask"], folder=folder)
 
 
 def _simulate_recipes(options: dict[str, Any]) -> int:
+    from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
+
     others = [name for name in options if name not in RECIPE_OPTIONS]
     refuse_options(others, "{option} does not go with --recipes: leave it out.")
     seed, bug = options["seed"], options["bug"]
     runs = options["runs"] or (BUG_RUNS if bug is not None and seed is None else 1)
     return simulate_recipes(
         Page(),
-        seed=SystemRandom().randrange(SEED_MAX + 1) if seed is None else seed,
+        seed=_given_or_drawn(seed),
         runs=runs,
         jobs=options["jobs"] or _processors(),
         bug=bug,

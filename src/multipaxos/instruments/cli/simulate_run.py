@@ -1,5 +1,6 @@
 """Run one simulation, and print its plan and its result, or the smallest run that fails."""
 
+import gc
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -11,12 +12,11 @@ from rich.text import Text
 from multipaxos.cli.entry import EXIT_FAILED, writing
 from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import Page
-from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.cli.simulated_storage import real_run
-from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.invariants.names import ALL_RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
+from multipaxos.instruments.simulation.garbage import collecting_seldom
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RunResult
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
@@ -37,7 +37,9 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
     _tell_plan(page, plan)
     counting = Counting()
     run = real_run(replace(plan, traced=trace is not None), observers=(counting,))
-    violation, result = run.violation(), run.result()
+    with collecting_seldom():
+        violation, result = run.violation(), run.result()
+        gc.freeze()  # The run stays until the program ends, so no collection needs to scan it.
     if trace is not None:
         with writing(trace):
             write_trace(trace, run.cluster.trace.events)
@@ -143,6 +145,8 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
 
 def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     """Print the run of *plan*, which was shrunk from *original*, as a diagram."""
+    from multipaxos.instruments.diagram import text_diagram
+
     run = real_run(replace(plan, traced=True))
     violation = run.violation()
     assert violation is not None, "equal plans give equal runs"
@@ -187,6 +191,8 @@ def tell_command(page: Page, plan: RunPlan) -> None:
 
 def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> None:
     """Shrink the run, draw what is left as a diagram, and print how to repeat it."""
+    from multipaxos.instruments.cli.progress import status_line
+
     smallest, told_at = plan, time.monotonic()
 
     def tell_attempt(attempts: int, smaller: RunPlan) -> None:

@@ -206,8 +206,7 @@ class ServerCheck:
                 applied.position(self.uid, state.instance)
         elif before is None or before.snapshot is not state.snapshot:
             # After one link, compare only what it changed; otherwise compare everything.
-            numbers = [decided.number for decided in save.decided]
-            in_full = numbers != [state.instance - 1]
+            in_full = len(save.decided) != 1 or save.decided[0].number != state.instance - 1
             applied.snapshot(self.uid, state.instance, state.snapshot, in_full=in_full)
 
     def _check_start(self, state: DurableState) -> None:
@@ -231,7 +230,7 @@ class ServerCheck:
     def _check_position(self, state: DurableState, *, is_counted: bool) -> None:
         acceptor, votes, link = state.acceptor, self.cluster.votes, state.instance
         accepted_id, promised_id = acceptor.accepted_id, acceptor.promised_id
-        if accepted_id is not promised_id:
+        if accepted_id > promised_id:
             self.cluster.run_check(check_within_promise, link, accepted_id, promised_id, self.uid)
         self._check_forward(state)
         if is_counted:

@@ -5,10 +5,11 @@ from typing import Any
 
 from composable_paxos import PeerID, ProposalID
 from multipaxos.chain.links import EarlyVote, Link
+from multipaxos.chain.record import record
 from multipaxos.trace.plain import plain
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@record
 class ChosenLink:
     """What was chosen for *link*: by *acceptors*, in the order in which they accepted."""
 

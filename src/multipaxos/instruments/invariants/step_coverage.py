@@ -1,8 +1,8 @@
 """Which steps of the specification a run takes: a check shows nothing about the others."""
 
 from collections.abc import Mapping
-from functools import partial
-from typing import Any, Final
+from functools import partialmethod
+from typing import Any, Final, Self
 
 from typing_extensions import override
 
@@ -31,13 +31,16 @@ NEEDS: Final[Mapping[str, tuple[str, ...]]] = {
 class CountedSteps(ServiceSteps):
     """Notes the steps that are *taken*. A server's first start and first life do not count."""
 
+    def __new__(cls, *_arguments: Any) -> Self:
+        """Give each instance a class of its own, which intercepts the steps not yet taken."""
+        noting = {name: partialmethod(cls._note, name) for name in STEPS}
+        return super().__new__(type(cls.__name__, (cls,), noting))
+
     def __init__(self, *arguments: Any) -> None:
         """Take the arguments of :class:`ServiceSteps`."""
         super().__init__(*arguments)
         self.taken: set[str] = set()
         self._begun: set[tuple[str, rules.Server]] = set()
-        for name in STEPS:
-            setattr(self, name, partial(self._note, name))
 
     def _note(self, name: str, *arguments: Any) -> None:
         getattr(rules.World, name)(self, *arguments)
@@ -45,7 +48,7 @@ class CountedSteps(ServiceSteps):
             self._begun.add((name, arguments[0]))
         else:
             self.taken.add(name)
-            delattr(self, name)  # From now on the step costs no more than without this class.
+            delattr(type(self), name)  # From now on the step costs nothing extra.
 
     @override
     def count(self, v: Node) -> None:

@@ -231,8 +231,9 @@ class Steps(rules.World):
     def count(self, v: Node) -> None:
         """Decide *v*, under a number that has a quorum, or else the most votes."""
         voters, is_quorum = _voters_of(v), v.parent.charter.is_accept_quorum
-        ranks = {b: (is_quorum(frozenset(some)), len(some)) for b, some in voters.items()}
-        b = max(ranks, key=ranks.__getitem__, default=NONE)
+        b = next(iter(voters), NONE)
+        if len(voters) > 1:
+            b = max(voters, key=lambda c: (is_quorum(frozenset(voters[c])), len(voters[c])))
         self.decide(b, v, frozenset(voters.get(b, ())))
         self.chain.append(v)
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from typing_extensions import override
 
+from multipaxos.errors import capitalized
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import find_exercise
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
@@ -28,7 +29,7 @@ from multipaxos.instruments.practice.yours import read_solution
 from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 from multipaxos.trace.file import format_line
-from multipaxos.trace.words.values import capitalized, counted, phrase
+from multipaxos.trace.words.values import counted, phrase
 
 TRACE_LENGTH_MAX = 500_000
 OUTPUT_LENGTH_MAX = 2**20

@@ -4,7 +4,6 @@ import itertools
 import math
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
 from random import Random
@@ -16,12 +15,10 @@ K = TypeVar("K", bound=Hashable)
 Action: TypeAlias = Callable[[], None]
 
 
-@dataclass(slots=True, eq=False)
-class Planned:
-    """An action that is scheduled in virtual time; *cancelled* is true if it must not run."""
+class Planned(partial[None]):
+    """A call that is scheduled in virtual time; *cancelled* is true if it must not run."""
 
-    action: Action
-    cancelled: bool = False
+    cancelled = False
 
 
 class TooManyStepsError(Exception):
@@ -48,14 +45,17 @@ class VirtualTime:
 
     def call_at(self, at: float, action: Action) -> Planned:
         """Plan *action* for the true time *at*; setting *cancelled* on the result cancels it."""
-        planned = Planned(action)
+        return self.plan(at, Planned(action))
+
+    def plan(self, at: float, planned: Planned) -> Planned:
+        """Do the same for a call that is *planned* with its arguments."""
         now = self.now
         heappush(self._planned, (now if at < now else at, next(self._numbers), planned))  # noqa: FURB136 - max() is slow
         return planned
 
     def call_later(self, seconds: float, action: Action) -> Planned:
         """Plan *action* for so many *seconds* from now."""
-        return self.call_at(self.now + seconds, action)
+        return self.plan(self.now + seconds, Planned(action))
 
     def step(self, limit: float = math.inf) -> bool:
         """Go to the next planned action and run it; False if there is none up to *limit*."""
@@ -68,7 +68,7 @@ class VirtualTime:
                 assert at >= self.now, "TimeGoesForward: planned in the past"
                 self.now = at
                 self.steps += 1
-                first.action()
+                first()
                 return True
         return False
 
@@ -217,8 +217,8 @@ class SimulatedClock:
     def _plan(self, call: int, deadline: float, action: Action, at: float | None = None) -> None:
         if at is None:
             at = self.true_time(deadline)
-        due = partial(self._gate.run_timer, partial(self._due, call))
-        self._calls[call] = (deadline, self._time.call_at(at, due), action)
+        due = Planned(self._gate.run_timer, partial(self._due, call))
+        self._calls[call] = (deadline, self._time.plan(at, due), action)
 
     def _due(self, call: int) -> None:
         # Cancelled while it waited at the gate.

@@ -93,7 +93,8 @@ class SimulatedCluster(Processes):
         if server.driver is not None and not call.tried:
             call.since = max(call.since, server.replica.instance)
         call.tried.append(uid)
-        server.trace.called(call.request_id, call.command)
+        if self.traced:
+            server.trace.called(call.request_id, call.command)
         driver = server.driver
         if server.requests is not None:
             server.gate.run(partial(server.requests.enter, call))

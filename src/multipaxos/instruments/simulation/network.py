@@ -9,10 +9,10 @@ powers are not.
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from functools import cache, partial
+from functools import cache
 from itertools import permutations, product
 from random import Random
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import Generic, Protocol, TypeAlias, TypeVar
 
 from composable_paxos import PeerID
 from multipaxos.instruments.simulation.clock import Planned, VirtualTime
@@ -231,11 +231,11 @@ class SimulatedNetwork(Generic[E]):
 
     def under_way(self) -> list[E]:
         """Return the messages in flight in order of arrival; a duplicate appears twice."""
-        return [arrival.args[0] for _, arrival in self._arrivals()]
+        return [arrival.args[0] for arrival in self._arrivals()]
 
     def take(self, envelope: E) -> None:
         """Remove the first copy of *envelope* from the network."""
-        planned = next(p for p, arrival in self._arrivals() if arrival.args[0] is envelope)
+        planned = next(each for each in self._arrivals() if each.args[0] is envelope)
         planned.cancelled = True
         self.in_flight -= 1
 
@@ -253,7 +253,7 @@ class SimulatedNetwork(Generic[E]):
         else:
             self.in_flight += 1
             arrives_at = self._time.now + delay_seconds + self._jam_seconds(kind)
-            self._time.call_at(arrives_at, partial(self._arrive, envelope))
+            self._time.plan(arrives_at, Planned(self._arrive, envelope))
 
     def repeat(self, envelope: E, *, delay_seconds: float | None = None) -> None:
         """Carry one more copy of *envelope*."""
@@ -275,13 +275,9 @@ class SimulatedNetwork(Generic[E]):
         if own.duplication and chance() < own.duplication:
             self.repeat(envelope)
 
-    def _arrivals(self) -> list[tuple[Planned, Any]]:
+    def _arrivals(self) -> list[Planned]:
         # Keeping a separate list would slow down every message of a campaign.
-        return [
-            (planned, planned.action)
-            for planned in self._time.pending()
-            if isinstance(planned.action, partial) and planned.action.func == self._arrive
-        ]
+        return [planned for planned in self._time.pending() if planned.func == self._arrive]
 
     def _carry_by_model(
         self, envelope: E, wire: Wire, chance: Chance, own: Hindrance | NetworkModel
@@ -299,7 +295,7 @@ class SimulatedNetwork(Generic[E]):
         if model.law is _BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)
         self.in_flight += 1
-        self._time.call_at(arrives_at, partial(self._arrive, envelope))
+        self._time.plan(arrives_at, Planned(self._arrive, envelope))
 
     def _jam_seconds(self, kind: type) -> float:
         """Return for how much longer all messages of this *kind* are held up."""

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 
 from typing_extensions import override
 
+from multipaxos.errors import capitalized
 from multipaxos.runtime.node.operator_log import LOGGER
 from multipaxos.runtime.operations.json_log import MESSAGE, JsonLines
-from multipaxos.trace.words.values import capitalized
 
 
 def print_log() -> None:

@@ -9,10 +9,8 @@ and Ousterhout, The Design and Implementation of a Log-Structured File System, 1
 collectors work the same way).
 """
 
-import gc
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from typing import Any, TypeAlias
 
 import msgspec
@@ -26,6 +24,7 @@ from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import decode
 from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.link_rows import seal, texts_in
+from multipaxos.system.garbage import no_garbage_collection
 
 BLOCK_BYTES = 64 * 1024
 """A block is closed once it reaches this size."""
@@ -264,15 +263,3 @@ def _all_differing(then: Mapping[str, State], now: Mapping[str, State]) -> Itera
             yield key, after
     if len(then) + added > len(now):
         yield from ((key, ABSENT) for key in then if key not in now)
-
-
-@contextmanager
-def no_garbage_collection() -> Iterator[None]:
-    """Suspend garbage collection, which is wasted while objects are only being created."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()

@@ -48,11 +48,11 @@ from multipaxos.runtime.storage.blocks import (
     BLOCK_BYTES,
     blocks_of,
     entries_of,
-    no_garbage_collection,
     read_block,
 )
 from multipaxos.runtime.storage.history import KeptLink, KeptLinks, replay
 from multipaxos.runtime.storage.records import Record
+from multipaxos.system.garbage import no_garbage_collection
 
 HEADER, HISTORY, ENTRIES, SNAPSHOT, SAVE = b"header", b"history", b"entries", b"snapshot", b"save"
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
+from multipaxos.errors import capitalized
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.words.messages import describe_message, label, told
 from multipaxos.trace.words.values import (
@@ -17,7 +18,6 @@ from multipaxos.trace.words.values import (
     brief,
     brief_name,
     call,
-    capitalized,
     clipped,
     decided,
     describe_link,

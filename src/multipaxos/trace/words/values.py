@@ -295,11 +295,6 @@ def counted(count: int, noun: str) -> str:
     return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
-def capitalized(said: str) -> str:
-    """Return *said* with a capital first letter; unlike ``str.capitalize``, keep the rest."""
-    return said[:1].upper() + said[1:]
-
-
 def clipped(said: str, length_max: int) -> str:
     """Truncate *said* to *length_max* characters."""
     return said if len(said) <= length_max else f"{said[: length_max - 3]}..."

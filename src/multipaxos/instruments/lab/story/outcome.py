@@ -5,10 +5,11 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
+from multipaxos.errors import capitalized
 from multipaxos.instruments.lab.story.scene import History, Scene
 from multipaxos.instruments.lab.story.words import VALUES, word_of
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.values import capitalized, phrase
+from multipaxos.trace.words.values import phrase
 
 DUEL_NUMBER = 5
 """A duel is won when a server tries this number, and nothing is chosen."""

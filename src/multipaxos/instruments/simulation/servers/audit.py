@@ -68,7 +68,8 @@ class Audit:
         state = outbox.save.state
         self._disks[server.uid] = server.disk.life, state
         steps = self.steps_of(server.uid, state.chain_id)
-        steps.take(steps.saved, server.uid, outbox)
+        if not steps.lost:
+            steps.saved(server.uid, outbox)
 
     def answered(self, server: SimulatedServer, call: ClientCall, outcome: Outcome) -> None:
         """I14: check a decision or a local read that a client hears of."""
@@ -114,7 +115,8 @@ class Audit:
                 votes.announced(envelope.instance - 1, envelope.decided_by, envelope.sender)
         if type(envelope.message) in ServiceSteps.SAID:
             steps = self.steps_of(envelope.sender, envelope.chain_id)
-            steps.take(steps.sent, envelope)
+            if not steps.lost:
+                steps.sent(envelope)
         elif type(envelope.message) in TRANSFERS:
             chain = self.chains.of(envelope.sender, envelope.chain_id)
             chain.invariants.applied.transfer(envelope)

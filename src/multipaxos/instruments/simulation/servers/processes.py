@@ -430,7 +430,7 @@ class Processes(ClusterAssembly):
         call = self.calls.get(request_id) or self.own_calls[request_id]
         chain = self.chain_of(server)
         earlier = call.outcome if call.chain is chain else None
-        answer = Answer(request_id=request_id, outcome=outcome)
+        answer = Answer(request_id, outcome)
         chain.invariants.check_return(server.uid, call.command, answer, earlier=earlier)
         if self.audit is not None:
             self.audit.answered(server, call, outcome)
@@ -439,5 +439,6 @@ class Processes(ClusterAssembly):
             call.outcome = outcome
             call.answered_by = server.uid
             call.returned_at = self.time.now
-            server.trace.returned(request_id, call.command, outcome)
+            if self.traced:
+                server.trace.returned(request_id, call.command, outcome)
             call.on_return()
