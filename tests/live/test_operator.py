@@ -1,6 +1,7 @@
 """What an operator sees and does: an upgrade and its way back, a lost majority, and the log."""
 
 import json
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,7 @@ def await_line(cluster: LiveCluster, uid: str, words: str) -> None:
     process = cluster.processes[uid]
     is_logged = wait_until(lambda: bool(process.lines_with(words)), seconds=WAIT_SECONDS_MAX)
     assert is_logged, process.lines
+    assert datetime.fromisoformat(process.lines_with(words)[0].plain.split()[0]).tzinfo == UTC
 
 
 def test_a_held_upgrade_can_be_taken_back_until_it_is_finished(
