@@ -15,10 +15,13 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.cli import main
 from multipaxos.instruments.lab.explain import explain
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
+from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.machines.state_machine import Command, Result, State
 from multipaxos.trace import read_trace
 
 HERE = "tests.cli.test_own_classes"
+VERSIONS = "tests.chain.test_versions"
 PRE_VOTING = ("--with", "tests.strategies.pre_vote:PreVoting")
 SIMULATE = ("simulate", "--seed", "1", "--seconds", "2")
 EXPLORE = ("explore", "--model", "chain", "--writes", "1")
@@ -163,3 +166,22 @@ def test_explore_takes_a_state_machine(options: tuple[str, ...], code: int, word
     found, output = run(*EXPLORE, "--state-machine", *options)
 
     assert (found, words in output) == (code, True), output
+
+
+@pytest.mark.parametrize("name", ["CounterByTen", "OnlyTheNewest"])
+def test_a_later_version_of_a_machine_gets_no_inherited_chain(name: str) -> None:
+    """That chain would run version 1, which has other results, or is gone."""
+    state = f"{VERSIONS}:{name}"
+    campaign = CampaignPlan(seed=1, runs=100, pattern=RunPlan(seed=0, state=state))
+
+    code, output = run(*SIMULATE, "--inherited", "--state-machine", state)
+
+    assert (code, "runs version 1" in output) == (2, True)
+    assert not any(campaign.run(number).plan.inherited for number in range(campaign.runs))
+
+
+def test_a_simulated_operator_needs_no_earlier_version_of_a_machine() -> None:
+    """It writes to see that a majority decides."""
+    options = ("--operations", "--seconds", 20, "--state-machine", f"{VERSIONS}:OnlyTheNewest")
+
+    assert run("simulate", "--seed", 1, *options)[0] == 0

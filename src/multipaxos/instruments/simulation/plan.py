@@ -135,6 +135,8 @@ class RunPlan:
             raise PlanError(str(error)) from error
         if self.operations and not self.demands_progress:
             raise PlanError("an operator needs the strategies resolution and sync")
+        if self.inherited and not self.can_inherit:
+            raise PlanError(f"an inherited chain runs version 1, and {self.state} is a later one")
 
     @property
     def uids(self) -> tuple[PeerID, ...]:
@@ -155,6 +157,11 @@ class RunPlan:
     def machine(self) -> StateMachine:
         """The state machine. Raises UnknownMachineError."""
         return find_machine(self.state)
+
+    @property
+    def can_inherit(self) -> bool:
+        """Whether a chain at version 1 comes to run the machine: only built-in ones upgrade it."""
+        return self.machine.is_built_in or self.machine.version == 1
 
     @property
     def asked_machine(self) -> StateMachine:

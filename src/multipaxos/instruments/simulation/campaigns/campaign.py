@@ -201,7 +201,7 @@ class CampaignPlan:
             "state": source.choice("state", STATES),
             "storage": source.choice("storage", STORAGES),
             "spares": source.choice("spares", SPARES),
-            "inherited": source.happens("inherited", INHERITED),
+            "inherited": source.happens("inherited", INHERITED) and plan.can_inherit,
         }
         if plan.focus is not None:
             drawn |= {"storage": "simulated", "spares": 0, **FOCUSES[plan.focus].plan}

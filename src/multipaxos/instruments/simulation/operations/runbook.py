@@ -355,8 +355,8 @@ class Runbook:
 
     def _write(self) -> Procedure:
         """Write until a write is acknowledged. There must be no faults."""
-        cluster = self.cluster
-        commands = commands_of(cluster.machine.of_version(1), self._rng)
+        cluster, machine = self.cluster, self.cluster.machine
+        commands = commands_of(machine.of_version(1) if machine.is_built_in else machine, self._rng)
         end = cluster.time.now + TRUCE_SECONDS_MAX
         while cluster.time.now < end:
             outcome = yield from self._ask(commands.draw(self._requests, is_read=False))
