@@ -1,5 +1,6 @@
 """What ``multipaxos restore`` refuses, before any server runs."""
 
+import os
 from hashlib import sha256
 from pathlib import Path
 
@@ -8,6 +9,7 @@ from click.testing import CliRunner, Result
 from tests.runtime.test_backup_file import SMALL, backup_of
 
 from multipaxos.cli import main
+from multipaxos.client import AuthenticationError
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
 from multipaxos.runtime.storage.backup_file import end_line
@@ -57,6 +59,26 @@ def test_a_broken_backup_leaves_nothing_behind(
     assert refused.exit_code == 1
     assert refused.output.startswith(f"{backup} cannot be used: it is ")
     assert list((tmp_path / "state").iterdir()) == []
+
+
+def test_root_restores_for_the_owner_of_the_directory(config: Path, tmp_path: Path) -> None:
+    """That is the service's user, on a host."""
+    (tmp_path / "monday").write_bytes(backup_of(SMALL))
+    (tmp_path / "state").mkdir(0o700)
+    os.chown(tmp_path / "state", owner := os.geteuid() or 4242, -1)
+
+    restore(config, tmp_path / "monday", "B")
+
+    assert (tmp_path / "state/B.backup").stat().st_uid == owner
+
+
+def test_a_server_that_wants_a_login_may_have_data(
+    config: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A host has no password to ask it with."""
+    monkeypatch.setattr("multipaxos.cli.restore.ask_all", lambda _: {"A": AuthenticationError()})
+
+    assert "Server A is running" in restore(config, Path("monday"), "B").output
 
 
 def test_a_backup_of_a_later_release_is_refused(config: Path, tmp_path: Path) -> None:

@@ -5,12 +5,13 @@ import stat
 import subprocess
 from contextlib import suppress
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 from click.testing import CliRunner, Result
 from tests.docs.documents import blocks_in
 
-from multipaxos.cli import main, setup_plan
+from multipaxos.cli import main, members, setup_plan
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.password_hash import hash_password, matches
 from multipaxos.configuration.users import read_users
@@ -20,7 +21,8 @@ THREE = "A=10.0.0.1 B=10.0.0.2,b.example.org C=10.0.0.3"
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Work in an empty folder, with quick hashes."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(setup_plan, "hash_password", lambda text: hash_password(text, cost=1))
 
@@ -50,13 +52,16 @@ def shake_hands(uid: str, host: str) -> None:
 
 
 def test_each_folder_has_what_its_reader_needs_and_no_other_secret() -> None:
-    """The CA's key goes to no host, and clients get neither the cluster key nor the admin."""
-    result = run(f"setup main {THREE}")
+    """The CA's key and the admin's password go nowhere, and clients get no cluster key."""
+    run(f"setup main {THREE}")
 
     host, clients = load_config("main/B/cluster.toml"), load_config("main/clients/cluster.toml")
     users = read_users(Path("main/B/users.toml"))
     private = {name for name in files() if not Path(name).stat().st_mode & 0o077}
-    assert "scp -r main/B root@10.0.0.2:multipaxos-B" in result.output
+    admin = files()["main/admin.password"].strip()
+    assert [name for name, contents in files().items() if admin in contents] == [
+        "main/admin.password"
+    ]
     assert host.servers == clients.servers
     assert str(host.server("C").metrics) == "10.0.0.3:9101"
     assert host.hold_version
@@ -66,21 +71,20 @@ def test_each_folder_has_what_its_reader_needs_and_no_other_secret() -> None:
     }
     assert private >= {name for name in files() if name.endswith(("key", "word", "users.toml"))}
     assert stat.S_IMODE(Path("main").stat().st_mode) == 0o700
-    for config, is_admin in ((host, True), (clients, False)):
+    for config, is_admin in ((load_config("main/cluster.toml"), True), (clients, False)):
         user = users[str(config.client_user)]
         assert matches(str(config.client_password).encode(), user.passwords[0])
         assert user.admin is is_admin
 
 
 def test_the_manual_shows_the_commands_that_are_printed() -> None:
-    """With the two that come before, they are ten."""
-    first, second = (b.text.splitlines() for b in blocks_in("docs/running.md")[:2])
+    """They follow the two that make the set-up."""
+    _, _, *second = blocks_in("docs/running.md")[0].text.splitlines()
 
     output = run(f"setup main {THREE}").output.replace(str(Path.cwd()), "~")
 
-    shown = [line.replace("r ~/", "r ").replace(".venv/bin/", "")[2:] for line in second]
+    shown = [line.replace(" ~/", " ").replace(".venv/bin/", "")[2:] for line in second]
     assert [line.strip() for line in output.splitlines() if line.startswith(" ")] == shown
-    assert len(first + second) == 10
 
 
 def test_a_certificate_is_good_for_its_own_host_alone() -> None:
@@ -100,8 +104,8 @@ def test_servers_on_one_host_get_a_warning() -> None:
     assert "share a host" in run("setup main D=10.0.0.1").stderr
 
 
-def test_hosts_are_added_without_a_change_to_any_file() -> None:
-    """A new host gets today's key, users and settings, and knows those added before it."""
+def test_all_hosts_get_what_the_operator_has_changed() -> None:
+    """Old and new ones have today's users, settings and servers. Certificates stay."""
     run(f"setup main {THREE}")
     run("users main/users.toml add team --certificate team")
     config = Path("main/cluster.toml")
@@ -112,12 +116,96 @@ def test_hosts_are_added_without_a_change_to_any_file() -> None:
     result = run(f"setup main {THREE} E=10.0.0.4")
 
     added = load_config("main/E/cluster.toml")
-    assert before.items() <= files().items()
+    assert files()["main/A/server.crt"] == before["main/A/server.crt"]
+    assert files()["main/A/cluster.toml"] == files()["main/E/cluster.toml"]
+    assert files()["main/A/users.toml"] == before["main/users.toml"]
+    assert load_config("main/clients/cluster.toml").servers == added.servers
     assert [*added.servers] == [*"ABCDE"]
     assert added.settings.lease_seconds == 2
     assert files()["main/E/users.toml"] == before["main/users.toml"]
     assert files()["main/E/cluster.key"] == before["main/A/cluster.key"]
-    assert "members add E --peer 10.0.0.4:7102 --client 10.0.0.4:7002" in result.output
+    assert str(added.server("E").peer) == "10.0.0.4:7102"
+    assert "members add E" in result.output
+    assert "Changed nothing" in run(f"setup main {THREE}").output
+
+
+def test_a_renewed_certificate_keeps_its_names() -> None:
+    """The configuration has only the first of them."""
+    run(f"setup main {THREE}")
+    before = files()
+
+    run("setup main --renew")
+
+    assert files()["main/B/server.key"] != before["main/B/server.key"]
+    shake_hands("B", "b.example.org")
+
+
+@pytest.mark.parametrize(
+    "line", ["members replace B D", "members remove B", "setup main --remove B"]
+)
+def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The operator's comments stay."""
+    run(f"setup main {THREE} D=10.0.0.4")
+    config = Path("main/cluster.toml")
+    config.write_text(config.read_text().replace("[servers.C]", "# In Oslo.\n[servers.C]"))
+    monkeypatch.setenv("MULTIPAXOS_CONFIG", str(config))
+    for name in ("ask_chain", "_await_vote", "_await_next_link"):
+        monkeypatch.setattr(members, name, lambda *_: None)
+
+    run(line)
+
+    for folder in (".", "clients", *"ACD"):
+        assert [*load_config(f"main/{folder}/cluster.toml").servers] == [*"ACD"]
+    assert "# In Oslo." in config.read_text()
+    assert "Changed nothing" in run("setup main").output
+
+
+def test_a_folder_of_release_0_5_0_is_taken_over() -> None:
+    """It lists a later host only in that host's folder, and its wheel may be out of date."""
+    run(f"setup main {THREE}")
+    first = files()
+    run("setup main D=10.0.0.4")
+    Path("main/D/cluster.toml").write_bytes(old := files()["main/cluster.toml"])
+    Path("main/cluster.toml").write_bytes(first["main/cluster.toml"])
+    Path("main/D/admin.password").write_bytes(first["main/admin.password"])
+    Path("main/D/multipaxos-0.5.0-py3-none-any.whl").touch()
+
+    run("setup main")
+
+    assert [*load_config("main/cluster.toml").servers] == [*"ABCD"]
+    assert "main/D/admin.password" not in files()
+    assert files()["main/D/cluster.toml.old"] == old
+    assert b'wheel=""' in files()["main/D/install.sh"]
+
+
+def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
+    """A wheel that has none gets ours."""
+    ZipFile("multipaxos-1.whl", "w").close()
+    with ZipFile("multipaxos-2.whl", "w") as wheel:
+        wheel.writestr("multipaxos/cli/setup_files/runtime.txt", "click==9")
+    run(f"setup main {THREE} --wheel multipaxos-2.whl")
+    assert files()["main/A/requirements.txt"] == b"click==9"
+
+    run("setup main --wheel multipaxos-1.whl")
+    run("setup main D=10.0.0.4")
+
+    assert [path.name for path in Path("main").rglob("*.whl")] == ["multipaxos-1.whl"] * 5
+    assert b"--hash=sha256:" in files()["main/D/requirements.txt"]
+
+
+@pytest.mark.parametrize(
+    "name", ["users.toml", "cluster.key", "cluster.toml", "B/server.key", "ca.crt"]
+)
+def test_a_damaged_original_reaches_no_host(name: str) -> None:
+    """A server would not start with it."""
+    run(f"setup main {THREE}")
+    Path("main", name).write_text("[oops")
+    before = files()
+
+    result = run("setup main")
+
+    assert (result.exit_code, files()) == (2, before)
+    assert name in result.output
 
 
 def test_a_folder_that_was_moved_away_is_made_again() -> None:
@@ -135,11 +223,18 @@ def test_a_folder_that_was_moved_away_is_made_again() -> None:
 @pytest.mark.parametrize(
     "line, said",
     [
-        (f"main {THREE}", "has these hosts already"),
+        ("main --remove X", "no server 'X'"),
+        ("main --remove A --remove B --remove C", "C is the last server"),
+        ("main --wheel main/ca.crt", "--wheel must be"),
+        ("new", "either hosts"),
+        ("new --renew", "needs a set-up"),
+        ("new --kubernetes Store", "The namespace must be"),
+        ("new --kubernetes store --image 'a b'", "The image must be"),
+        ("new --kubernetes store --client-port 1", "is for hosts"),
         ("main A=10.0.0.9", "A is at 10.0.0.1"),
         ("main D=10.0.0.4 --cluster other", "is for a new cluster"),
         ("main D=10.0.0.4 --wheel none.whl", "none.whl cannot be read"),
-        ("main/A D=10.0.0.4", "ca.key cannot be read"),
+        ("main/A D=10.0.0.4", "is not the folder that"),
         ("new 10.0.0.1", "like A=10.0.0.1"),
         ("new ../A=10.0.0.1", "like A=10.0.0.1"),
         ("new A=a a=b", "Two folders would be called a"),

@@ -106,8 +106,13 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
             for variable in variables:
                 name = variable.partition("=")[0]
                 assert f"$({name})" in makefile, f"{command}: nothing uses {name}"
-        case ["python3", "-m", "venv", _] | ["openssl" | "scp" | "ssh" | "export", *_]:
-            pass  # tests/tls and tests/cli check what is said of certificates and of a set-up.
+        case ["python3", "-m", "venv", _] | [
+            "openssl" | "scp" | "ssh" | "export" | "for" | "mv",
+            *_,
+        ]:
+            pass  # tests/tls and tools/hosts run what is said of certificates and of a set-up.
+        case ["kubectl", *_] | [".venv/bin/pip", "download", *_]:
+            pass  # tests/cli looks for the files that they name.
         case [str(pip), "install", str(wanted)] if Path(pip).name == "pip":
             check_requirement(wanted)
         case [".venv/bin/multipaxos" | "multipaxos" | "/opt/patroni/bin/multipaxos", *_]:
@@ -120,8 +125,8 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
             assert (ROOT / script).exists(), command
         case [".venv/bin/pytest", *arguments]:
             check_pytest(arguments)
-        case ["docker" | "kubectl", *_] as words:
-            check_installation(words)
+        case ["docker", "compose", "--file", file, *_]:
+            assert (ROOT / file).exists(), file
         case _:
             raise AssertionError(f"{command!r} is no command that the tests know")
 
@@ -145,18 +150,6 @@ def check_requirement(wanted: str) -> None:
         project = projects[ROOT / ((subdirectory or "") if url else name)]
         assert not url or project["name"] == name, wanted
     assert extra is None or extra in project["optional-dependencies"], wanted
-
-
-def check_installation(words: list[str]) -> None:
-    """Hold a command that installs a service against the files that the checkout has for that."""
-    match words:
-        case ["docker", "compose", "--file", file, *_] | ["kubectl", "apply", "--filename", file]:
-            assert (ROOT / file).exists(), file
-        case ["kubectl", "create", "secret", "generic", name, _]:
-            manifest = (ROOT / "packaging/kubernetes/multipaxos.yaml").read_text(encoding="utf-8")
-            assert f"secretName: {name}" in manifest, name
-        case _:
-            raise AssertionError(f"{words} is no command that the tests know")
 
 
 def check_pytest(arguments: list[str]) -> None:

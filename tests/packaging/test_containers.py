@@ -2,7 +2,6 @@
 
 import re
 import shlex
-from pathlib import Path
 from typing import Any
 
 import yaml
@@ -10,10 +9,8 @@ from tests.docs.commands import check_command
 from tests.docs.documents import ROOT
 
 from multipaxos.configuration.config import ServerConfig, load_config
-from multipaxos.runtime.monitoring.http_port import INDEX
 
 CONTAINER = ROOT / "packaging/container"
-MANIFEST = ROOT / "packaging/kubernetes/multipaxos.yaml"
 PORTS = {7101, 7001, 9101}
 
 
@@ -66,34 +63,3 @@ def test_each_service_of_the_compose_file_runs_its_server() -> None:
         assert state == [name, arguments[arguments.index("--state-dir") + 1]]
         assert name in compose["volumes"]
         assert "image" not in service, "three builds would race for one tag"
-
-
-def test_each_pod_of_the_manifest_is_a_server_of_its_configuration(tmp_path: Path) -> None:
-    """Its name is the pod's, in the service that tells of pods before they are ready."""
-    documents: Any = list(yaml.safe_load_all(MANIFEST.read_text(encoding="utf-8")))
-    found = {(each["kind"], each["metadata"]["name"]): each for each in documents}
-    pods = found["StatefulSet", "multipaxos"]["spec"]
-    service = found["Service", pods["serviceName"]]["spec"]
-    (container,) = pods["template"]["spec"]["containers"]
-    mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
-    path = tmp_path / "cluster.toml"
-    path.write_text(found["ConfigMap", "multipaxos"]["data"][path.name], encoding="utf-8")
-
-    config = load_config(path)
-
-    assert {*config.servers} == {f"multipaxos-{number}" for number in range(pods["replicas"])}
-    for uid, server in config.servers.items():
-        assert (hosts_of(server), ports_of(server)) == ({f"{uid}.{pods['serviceName']}"}, PORTS)
-    arguments = shlex.join(container["args"]).replace("'$(POD_NAME)'", "multipaxos-0")
-    check_command(f"multipaxos {arguments}")
-    assert f"--config={mounts['config']}/{path.name}" in container["args"]
-    assert f"--state-dir={mounts['state']}/state" in container["args"]
-    assert config.cluster_key_file == Path(mounts["key"], "cluster.key")
-    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-        asked = container[probe]["httpGet"]
-        assert f"{asked['path']} " in INDEX
-        assert asked["port"] == "metrics"
-    assert {port["containerPort"] for port in container["ports"]} == PORTS
-    assert {port["port"] for port in service["ports"]} == PORTS
-    assert service["publishNotReadyAddresses"]
-    assert pods["podManagementPolicy"] == "Parallel", "founding takes all servers"

@@ -88,6 +88,17 @@ def test_alarms_appear_in_the_status_within_a_minute(managed: Managed) -> None:
     assert managed.told() == ["STATUS=Serving. It is behind. It saves slowly."]
 
 
+def test_an_alarm_from_the_start_does_not_outlast_it(managed: Managed) -> None:
+    """The status would say both that it serves and that it does not."""
+    managed.alarms = {"MultipaxosServerMissing": "does not take part"}
+    managed.manager.follow(managed.server, managed.loop)
+    managed.why_not, managed.alarms = None, {}
+
+    managed.turn()
+
+    assert managed.told()[-1] == "STATUS=Serving."
+
+
 def test_a_hung_loop_stops_the_watchdog_notifications(managed: Managed) -> None:
     """The service manager then restarts the server."""
     managed.why_not = None

@@ -72,6 +72,13 @@ def issue(ca: Pair, uid: str, hosts: Sequence[str]) -> Pair:
     return _pair(draft.sign(ca_key, hashes.SHA256()), key)
 
 
+def hosts_of(certificate: x509.Certificate) -> list[str]:
+    """Return the names and addresses that *certificate* is for."""
+    values = (extension.value for extension in certificate.extensions)
+    lists = (each for each in values if isinstance(each, x509.SubjectAlternativeName))
+    return [str(name.value) for names in lists for name in names]
+
+
 def _draft(
     name: x509.Name, key: ec.EllipticCurvePrivateKey, *, days: int
 ) -> x509.CertificateBuilder:

@@ -8,13 +8,12 @@ import click
 from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import FILE, config_option, timeout_option
+from multipaxos.cli.setup_folder import how_to_spread
 from multipaxos.cli.statuses import answered, ask_everybody
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import write_secret
 from multipaxos.configuration.cluster_key import Keys, make_key, names_of, read_keys, written
 from multipaxos.configuration.config import Config
-
-COPY = "Copy the file to each server's host, in any order"
 
 
 @click.command()
@@ -69,7 +68,8 @@ def keygen(
                 f"{path} already exists: name a new file, or change its key with --next."
             )
         write_secret(path, written(keys), replaces=False)
-        click.echo(f"{path} holds key {names_of(keys)[-1]}. {COPY}.{_what_follows(keys)}")
+        holds = f"{path} holds key {names_of(keys)[-1]}"
+        click.echo(f"{holds}. {how_to_spread(path)}.{_what_follows(keys)}")
         return
     before = read_keys(path, "FILE")
     if not force:
@@ -78,7 +78,7 @@ def keygen(
     write_secret(path.resolve(), written(after), replaces=True)
     did = "is no longer" if len(before) > 1 else "is now also"
     changed = " and ".join(sorted(set(names_of(before)) ^ set(names_of(after))))
-    click.echo(f"{changed} {did} in {path}. {COPY}.{_what_follows(after)}")
+    click.echo(f"{changed} {did} in {path}. {how_to_spread(path)}.{_what_follows(after)}")
 
 
 def _what_follows(keys: Keys) -> str:

@@ -18,7 +18,8 @@ from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, CommandError, Member, RefusedError, Value
 from multipaxos.client.member_list import NO_MEMBERS
 from multipaxos.client.reconfiguration import AFTERWARDS, JUST_NOW
-from multipaxos.configuration.address import Address
+from multipaxos.configuration.address import Address, ConfigError
+from multipaxos.configuration.advice import quoted
 from multipaxos.runtime.codec import is_uid
 from multipaxos.trace import printable
 
@@ -102,9 +103,12 @@ def members(
             where = _addresses(targets, uid, peer, client)
             ask_chain(targets, lambda value: value.replace_member(old, uid, **where, force=force))
             _await_vote(targets, uid, wait_seconds)
+            if old != uid:
+                _strike_from_set_up(targets, old)
         case "remove", (uid,):
             link = ask_chain(targets, lambda value: value.remove_member(uid, force=force))
             _await_next_link(targets, uid, link, wait_seconds)
+            _strike_from_set_up(targets, uid)
         case _:
             typed = printable(" ".join([change or "", *uids]))
             raise BadInputError(
@@ -154,6 +158,23 @@ def _addresses(
     if peer == client:
         raise BadInputError(f"--peer and --client are both {peer}: {uid} needs two addresses.")
     return {"peer": str(peer), "client": str(client)}
+
+
+def _strike_from_set_up(targets: Targets, uid: str) -> None:
+    """If the configuration is that of a set-up, remove the former member *uid* there too."""
+    from multipaxos.cli.setup_folder import SetUp, is_set_up
+
+    path = targets.config.path
+    # Behind an address in --via, there may be another cluster.
+    if path and is_set_up(path.parent) and uid in targets.config.servers and targets.identities:
+        try:
+            set_up = SetUp.open(path.parent)
+            set_up.remove(uid)
+            set_up.save()
+            said = f"no longer lists {uid}: run 'multipaxos install {quoted(path.parent)}'."
+        except (BadInputError, ConfigError) as error:
+            said = f"still lists {uid}: {error}"
+        click.echo(f"The set-up {said}", err=True)
 
 
 def ask_chain(targets: Targets, ask: Callable[[Value], T], *, is_read: bool = False) -> T:

@@ -23,6 +23,7 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import whole_file
+from multipaxos.client import AuthenticationError
 from multipaxos.configuration.config import Config
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
 from multipaxos.runtime.operations.restore import beginning_path, check_machine
@@ -69,7 +70,9 @@ def restore(
     directory = state_directory(config, directory)
     _refuse_if_there_is_data(config, directory, uid)
     try:
-        REAL_FILES.prepare(directory)
+        # Root may restore for the directory's owner, whose server checks it when it starts.
+        if os.geteuid() != 0 or not directory.is_dir() or directory.stat().st_uid == 0:
+            REAL_FILES.prepare(directory)
     except (OSError, StorageError) as error:
         raise BadInputError(f"{directory} cannot be used: {error}.") from error
     with whole_file(beginning_path(directory, uid), may_replace=True) as file:
@@ -126,7 +129,14 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
                 f"Server {other} was already given a backup: {given}. Only one server may have "
                 "one: remove that file first."
             )
-    for other, status in answered(ask_all(Targets.of(config, ASKING_SECONDS))).items():
+    found = ask_all(Targets.of(config, ASKING_SECONDS))
+    for other, answer in found.items():
+        if isinstance(answer, AuthenticationError):
+            raise BadInputError(
+                f"Server {other} is running, and tells only a user whether it has data. Stop all "
+                "servers first, or log in with --user and --password-file."
+            )
+    for other, status in answered(found).items():
         if status["chain"]:
             raise BadInputError(
                 f"Cluster {config.cluster} already has data, says server {other}. To go back to "

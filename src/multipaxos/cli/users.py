@@ -13,6 +13,7 @@ import click
 from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.cli.output import table_lines
 from multipaxos.cli.parameters import FILE, file_option, refuse_options
+from multipaxos.cli.setup_folder import how_to_spread
 from multipaxos.cli.whole_file import write_secret
 from multipaxos.configuration import users as users_file
 from multipaxos.configuration.password import read_password
@@ -84,8 +85,8 @@ def users(
     To change a password with no failed request, run "add-password", switch the clients over, and
     run "drop-old-passwords".
 
-    Name FILE in the configuration: users_file = "FILE". After each change, copy it to each server's
-    host. The servers load it within two seconds.
+    Name FILE in the configuration: users_file = "FILE". After each change, run "multipaxos
+    install", or copy it to each host. The servers load it within two seconds.
     """
     unfit = [each for each in OPTIONS_OF["add"] if each not in OPTIONS_OF[action]]
     refuse_options(unfit, f"{{option}} does not go with {action}.")
@@ -137,7 +138,7 @@ def _edit(path: Path, action: str, name: str, given: User, password_path: Path |
         del after[name]
     write_secret(path.resolve(), users_file.edited(text, after, name), replaces=not is_new)
     digest = users_file.digest_of(after)
-    click.echo(f"{path} has the digest {digest} now. Copy it to each server's host.", err=True)
+    click.echo(f"{path} has the digest {digest} now. {how_to_spread(path)}.", err=True)
     if shown is not None:
         click.echo(f"The new password of {name}, which is shown only once:", err=True)
         click.echo(shown)

@@ -1,37 +1,203 @@
 #!/bin/sh
-# Installs a server as a systemd service, and starts it. Run it as root. It overwrites nothing.
+# Brings this host up to date with the folder that this script is in, and then deletes that copy.
+# Run it as root, on one host at a time. If it is interrupted, run it again.
+#
+#   --keep-running  exit with code 3 rather than restart a server that serves
+#   --force         install although the host has another CA
 set -eu
 umask 022
 cd "$(dirname "$0")"
 
 server=@UID@
-files="@FILES@"
+wheel="@WHEEL@"
+reloaded="@RELOADED@"  # A running server notices when these files change.
+read_at_start="@READ_AT_START@"
+
+options=" $* "
+etc=/etc/multipaxos
+units=/etc/systemd/system
 unit=multipaxos@.service
+service=multipaxos@$server.service
 venv=/opt/multipaxos/.venv
+changed=
 
-fail() {
-    echo "$1" >&2
-    exit 2
+# ------------------------------------------------------------------------------------------ helpers
+
+say() { echo "$server: $*"; }
+fail() { say "$*" >&2; exit 2; }
+is_given() { case $options in *" $1 "*) ;; *) return 1 ;; esac; }
+differs() { ! cmp -s "$1" "$2/$1"; }
+shown() { systemctl show --value --property "$1" $service; }
+
+# Report a change, also in the server's log.
+did() {
+    changed=yes
+    say "$*"
+    printf '%s\n' SYSLOG_IDENTIFIER=multipaxos-install OBJECT_SYSTEMD_UNIT=$service \
+        "MESSAGE=$(date -u +%FT%T.%3N+00:00) info    Installer on $server: $*" | logger --journald || :
 }
 
-refuse_other() {
-    [ ! -e "$2/$1" ] || cmp -s "$1" "$2/$1" || fail "$2/$1 exists and differs, so nothing was installed."
+# Put the files $3... into the folder $1 with the mode $2. A reader never sees half of one.
+put() {
+    folder=$1 mode=$2 names=
+    shift 2
+    for name; do
+        if differs "$name" "$folder"; then
+            install -m "$mode" -g multipaxos "$name" "$folder/.$name.new"
+            sync "$folder/.$name.new"
+            names="$names $name"
+        fi
+    done
+    for name in $names; do mv "$folder/.$name.new" "$folder/$name"; done
+    [ -z "$names" ] || { sync "$folder"; did "updated$names"; }
 }
 
-[ "$(id -u)" = 0 ] || fail "Run this as root."
-for file in $files; do refuse_other "$file" /etc/multipaxos; done
-refuse_other $unit /etc/systemd/system
+# Delete our files in the folder $1, if that is a copy and not part of the set-up itself.
+delete_copy() {
+    [ -e "$1/install.sh" ] && [ ! -e "$1/../clients" ] && [ "$1" != $etc ] || return 1
+    for name in $reloaded $read_at_start $unit admin.password requirements.txt install.sh; do
+        rm -f "$1/$name"
+    done
+    rm -f "$1"/multipaxos-*.whl "$1/cluster.toml.old"
+    rmdir "$1" 2>/dev/null || :
+}
 
-if [ ! -x $venv/bin/multipaxos ]; then
-    set -- ./*.whl
-    [ -e "$1" ] || fail "Install multipaxos in $venv first, or put its wheel next to this script."
-    python3 -m venv $venv
-    $venv/bin/pip install --quiet "$1"
+# -------------------------------------------------------------------------------------- the program
+
+pip_install() { $venv/bin/python -m pip install --quiet --disable-pip-version-check --no-deps "$@"; }
+install_dependencies() { pip_install --require-hashes --requirement requirements.txt "$@"; }
+wheel_hash() { sha256sum <"$wheel" | cut -c1-64; }
+
+# Succeed if the wheel is not the one whose hash pip has recorded.
+needs_program() {
+    [ -n "$wheel" ] || return 1
+    [ ! -x $venv/bin/multipaxos ] || ! grep -qs "$(wheel_hash)" \
+        $venv/lib/python*/site-packages/multipaxos-*.dist-info/direct_url.json
+}
+
+# Make sure that the program can be installed, while the old one still runs.
+prepare_program() {
+    if [ ! -x $venv/bin/pip ]; then
+        python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
+            fail "this host needs Python 3.11 or newer, on Debian with python3-venv."
+        python3 -m venv $venv
+    fi
+    [ ! -d wheels ] || export PIP_FIND_LINKS="$PWD/wheels"
+    if install_dependencies --dry-run --no-index 2>/dev/null; then
+        export PIP_NO_INDEX=1
+    else
+        say "needs a package index for the program's dependencies"
+        install_dependencies --dry-run --retries 1 || fail "cannot get them. Give the host an index, or" \
+            "run this in the set-up's folder: pip download --requirement requirements.txt --dest wheels"
+    fi
+}
+
+install_program() {
+    install_dependencies
+    pip_install --force-reinstall "file://$PWD/$wheel#sha256=$(wheel_hash)"
+    sync --file-system $venv
+    did "installed $wheel"
+}
+
+# ---------------------------------------------------------------------------------------- the steps
+
+refuse_wrong_host() {
+    [ "$(id -u)" = 0 ] || fail "run this as root."
+    for other in "$units"/*.wants/multipaxos@*.service; do
+        [ ! -L "$other" ] || [ "${other##*/}" = $service ] ||
+            fail "this host has another server. To give that up: systemctl disable --now ${other##*/}"
+    done
+    if [ -e $etc/ca.crt ] && [ -e ca.crt ] && differs ca.crt $etc && ! is_given --force; then
+        fail "this host has another ca.crt, so it may belong to another cluster. If not, use --force."
+    fi
+}
+
+# An older release refuses the keys that it does not know.
+check_configuration() {
+    PYTHONPATH=$wheel $venv/bin/python -c '
+import sys
+from multipaxos.configuration.config import ConfigError, load_config
+try:
+    load_config("cluster.toml")
+except ConfigError as error:
+    sys.exit(str(error))' || fail "the server would not start with this configuration, so it was left running."
+}
+
+needs_restart() {
+    for name in $read_at_start; do ! differs "$name" $etc || return 0; done
+    differs $unit $units || needs_program
+}
+
+replace_server() {
+    case $(shown ActiveState) in activ*)
+        did "stops the server, to update it"
+        systemctl stop $service
+    esac
+    ! needs_program || install_program
+    if [ -e $etc/cluster.toml ] && differs cluster.toml $etc; then
+        cp -p $etc/cluster.toml $etc/cluster.toml.old
+        diff $etc/cluster.toml cluster.toml | sed -n 's/^< \(.\)/  - \1/p; s/^> \(.\)/  + \1/p'
+    fi
+    put $etc 640 $read_at_start
+    put $units 644 $unit
+}
+
+# Release 0.5.0 left these behind.
+delete_old_secrets() {
+    if [ -e $etc/admin.password ] && ! grep -q '^[^#]*admin\.password' $etc/cluster.toml; then
+        rm $etc/admin.password
+        did "deleted $etc/admin.password: commands on this host now need --user and --password-file"
+    fi
+    for copy in "$HOME/multipaxos-$server/$server" "$HOME/multipaxos-$server"; do
+        if [ "$copy" != "$PWD" ] && delete_copy "$copy"; then did "deleted the secrets in $copy"; fi
+    done
+}
+
+# Start the server. If it served before, wait until it does again; otherwise it may need the others first.
+start_server() {
+    systemctl daemon-reload
+    systemctl enable --quiet --now --no-block $service
+    did "starts the server"
+    seconds=0
+    while sleep 1; do
+        status=$(shown StatusText)
+        case $(shown SubState) in
+            running) say "$status"; return ;;
+            failed | auto-restart)
+                journalctl --unit $service --lines 8 --output cat >&2
+                fail "the server does not start; its log is above." ;;
+        esac
+        case $status in "Not ready"*)
+            [ "$before" = running ] || { say "$status"; return; }
+        esac
+        seconds=$((seconds + 1))
+        [ $((seconds % 15)) != 0 ] || say "is still starting. $status"
+    done
+}
+
+trap 'delete_copy "$PWD" || :' EXIT
+trap 'exit 1' HUP INT PIPE TERM
+refuse_wrong_host
+before=$(shown SubState)
+if [ -z "$wheel" ] && [ ! -x $venv/bin/multipaxos ]; then
+    for wheel in multipaxos-*.whl; do
+        [ -e "$wheel" ] || fail "this host lacks the program: give its wheel to 'multipaxos setup', with --wheel."
+    done
 fi
 
 id multipaxos >/dev/null 2>&1 || useradd --system --user-group --shell /usr/sbin/nologin multipaxos
-install -d -m 750 -g multipaxos /etc/multipaxos
-for file in $files; do install -m 640 -g multipaxos "$file" /etc/multipaxos; done
-install -m 644 $unit /etc/systemd/system
-systemctl enable --now --no-block multipaxos@$server
-echo "Server $server is starting. Its log: journalctl --unit multipaxos@$server"
+install -d -m 750 -g multipaxos $etc
+put $etc 640 $reloaded
+
+if needs_restart; then
+    if [ "$before" = running ] && is_given --keep-running; then exit 3; fi
+    ! needs_program || prepare_program
+    [ "$before" != running ] || check_configuration
+    replace_server
+elif [ "$before $(shown ExecMainStatus)" = "failed 5" ]; then
+    fail "the server has halted. Fix the cause in its log, and run: systemctl start $service"
+fi
+[ -e /usr/local/bin/multipaxos ] || ln -sf $venv/bin/multipaxos /usr/local/bin/multipaxos
+delete_old_secrets
+case $(shown SubState) in running | start) ;; *) start_server ;; esac
+[ -n "$changed" ] || say "is up to date"

@@ -104,7 +104,8 @@ class ServiceManager:
             self._is_ready = self._notify("READY=1")
         if self._checks % LOOKS_PER_ALARM == 0:
             self._alarms = "".join(f" It {alarm}." for alarm in server.alarms().values())
-        self._checks += 1
+        # Alarms from before it was ready are out of date.
+        self._checks = self._checks + 1 if why_not is None else 0
         self.say(
             _serving_status(server) + self._alarms if why_not is None else f"Not ready: {why_not}."
         )

@@ -1,32 +1,4 @@
-# Three servers, each named after its pod. Make the servers' key and the image first:
-#   multipaxos keygen cluster.key
-#   kubectl create secret generic multipaxos-key --from-file=cluster.key
-#   kubectl apply --filename packaging/kubernetes/multipaxos.yaml
 
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: multipaxos
-data:
-  cluster.toml: |
-    cluster = "main"
-    cluster_key_file = "/etc/multipaxos-key/cluster.key"
-
-    [servers.multipaxos-0]
-    peer = "multipaxos-0.multipaxos:7101"
-    client = "multipaxos-0.multipaxos:7001"
-    metrics = "multipaxos-0.multipaxos:9101"
-
-    [servers.multipaxos-1]
-    peer = "multipaxos-1.multipaxos:7101"
-    client = "multipaxos-1.multipaxos:7001"
-    metrics = "multipaxos-1.multipaxos:9101"
-
-    [servers.multipaxos-2]
-    peer = "multipaxos-2.multipaxos:7101"
-    client = "multipaxos-2.multipaxos:7001"
-    metrics = "multipaxos-2.multipaxos:9101"
----
 # It gives each pod a name. Servers must find each other before any of them is ready.
 apiVersion: v1
 kind: Service
@@ -43,7 +15,7 @@ spec:
     - {name: client, port: 7001}
     - {name: metrics, port: 9101}
 ---
-# For programs that want any server that is ready: multipaxos-client:7001.
+# For programs that want any server that is ready: multipaxos-client.$namespace.svc:7001.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,6 +24,20 @@ spec:
   selector: {app: multipaxos}
   ports:
     - {name: client, port: 7001}
+---
+# Only the servers reach each other's peer port.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: multipaxos
+spec:
+  podSelector:
+    matchLabels: {app: multipaxos}
+  ingress:
+    - ports: [{port: 7001}, {port: 9101}]
+    - from:
+        - podSelector:
+            matchLabels: {app: multipaxos}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -68,7 +54,7 @@ metadata:
   name: multipaxos
 spec:
   serviceName: multipaxos
-  replicas: 3
+  replicas: $replicas
   # All at once: a new cluster is founded by all of them. An update still goes one by one.
   podManagementPolicy: Parallel
   selector:
@@ -76,8 +62,10 @@ spec:
   template:
     metadata:
       labels: {app: multipaxos}
+      # A new configuration restarts the pods. They reload users, keys and certificates.
+      annotations: {multipaxos/configuration: "$digest"}
     spec:
-      # Each on a node of its own. On a cluster with a single node, remove this.
+      # Each on a node of its own.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -97,21 +85,12 @@ spec:
         - name: server
           image: multipaxos
           imagePullPolicy: IfNotPresent
-          args:
-            - server
-            - $(POD_NAME)
-            - --config=/etc/multipaxos/cluster.toml
-            # Some volumes are world-writable, so the server makes a private directory there.
-            - --state-dir=/var/lib/multipaxos/state
-            - --listen=0.0.0.0  # "::" where pods have IPv6 addresses only
-            - --elect-master
-            - --quiet
+          args: [server, $(POD_NAME)]
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # A rollout can be undone until "multipaxos upgrade finish".
-            - {name: MULTIPAXOS_HOLD_VERSION, value: "1"}
+            - {name: MULTIPAXOS_CONFIG, value: /etc/multipaxos/cluster.toml}
           ports:
             - {name: peer, containerPort: 7101}
             - {name: peer-udp, containerPort: 7101, protocol: UDP}
@@ -133,8 +112,11 @@ spec:
             periodSeconds: 60
             timeoutSeconds: 10
             failureThreshold: 10
-          resources:
-            requests: {cpu: 500m, memory: 512Mi}
+          # It serves on until the Service has stopped sending it new clients.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sleep, "5"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -142,16 +124,11 @@ spec:
           volumeMounts:
             - {name: state, mountPath: /var/lib/multipaxos}
             - {name: config, mountPath: /etc/multipaxos}
-            - {name: key, mountPath: /etc/multipaxos-key}
       volumes:
         - name: config
-          configMap: {name: multipaxos}
-        - name: key
-          secret: {secretName: multipaxos-key, defaultMode: 0440}
+          secret: {secretName: multipaxos, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: state
       spec:
         accessModes: [ReadWriteOnce]
-        resources:
-          requests: {storage: 10Gi}

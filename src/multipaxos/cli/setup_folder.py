@@ -1,0 +1,262 @@
+"""
+The folder of a set-up: the operator's originals, and the copies that are derived from them.
+
+The originals are the files at its top, and each host's certificate.
+"""
+
+import os
+import shutil
+import tomllib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Self
+
+from multipaxos.cli import setup_kubernetes as kubernetes
+from multipaxos.cli import setup_plan as plan
+from multipaxos.cli.certificates import Pair, hosts_of, issue
+from multipaxos.cli.entry import BadInputError, writing
+from multipaxos.cli.parameters import read_user_text
+from multipaxos.cli.setup_config import DERIVED, Servers, for_servers, listing
+from multipaxos.cli.whole_file import whole_file
+from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.cluster_key import read_keys
+from multipaxos.configuration.config import Config, load_config, read_config
+from multipaxos.configuration.pem import read_certificates, read_pair
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.configuration.users import read_users
+
+CONFIG_LENGTH_MAX = 2**20
+
+
+def is_set_up(folder: Path) -> bool:
+    """Tell whether ``multipaxos setup`` has made *folder*."""
+    return (folder / plan.CONFIG).exists() and any(
+        (folder / name).exists() for name in ("ca.key", f"{plan.CLIENTS}/{plan.CONFIG}")
+    )
+
+
+def how_to_spread(path: Path) -> str:
+    """Say how the changed file *path* gets to the servers."""
+    if is_set_up(path.parent):
+        return f"Run 'multipaxos install {quoted(path.parent)}'"
+    return "Copy the file to each server's host, in any order"
+
+
+@dataclass
+class SetUp:
+    """
+    The set-up in *folder*, whose configuration is *text*.
+
+    Nothing changes on disk before :meth:`save`, which writes the *pending* files, and moves the
+    folders of the *removed* servers aside.
+    """
+
+    folder: Path
+    text: str
+    pending: plan.Files = field(default_factory=dict)
+    removed: list[str] = field(default_factory=list)
+
+    @classmethod
+    def open(cls, folder: Path) -> Self:
+        """Return the set-up in *folder*. Refuse originals that a server would refuse."""
+        if not is_set_up(folder):
+            raise BadInputError(f"{folder} is not the folder that 'multipaxos setup' made.")
+        config = load_config(folder / plan.CONFIG, reads_password=False)
+        readers: dict[Path | None, Callable[[Path], object]] = {
+            config.users_file: read_users,
+            config.cluster_key_file: read_keys,
+            **dict.fromkeys(_authorities(config), read_certificates),
+        }
+        for path, read in readers.items():
+            if path is not None and path.parent == folder:
+                read(path)
+        found = cls(folder, _text_in(folder / plan.CONFIG))
+        # Release 0.5.0 listed a later server only in that server's own folder.
+        for path in sorted(folder.glob(f"*/{plan.CONFIG}")):
+            uid = path.parent.name
+            if uid not in (*config.servers, plan.CLIENTS) and DERIVED not in _text_in(path):
+                servers = load_config(path, reads_password=False).servers
+                found.add({uid: servers[uid]} if uid in servers else {})
+        return found
+
+    @property
+    def config(self) -> Config:
+        """The configuration."""
+        path = self.folder / plan.CONFIG
+        return read_config(tomllib.loads(self.text), path, reads_password=False)
+
+    @property
+    def is_for_kubernetes(self) -> bool:
+        """Whether its servers are pods."""
+        return self._has(kubernetes.KUSTOMIZATION)
+
+    @property
+    def hosts(self) -> dict[str, list[str]]:
+        """The names that each certificate must have, by its folder."""
+        if self.is_for_kubernetes:
+            return {kubernetes.PODS: self._place().host_names}
+        return {uid: [server.client.host] for uid, server in self.config.servers.items()}
+
+    @property
+    def wheel(self) -> str:
+        """The name of the wheel that hosts are to run; empty if they keep what they have."""
+        given = [name for name in self.pending if plan.WHEEL.fullmatch(name)]
+        names = given or [path.name for path in self._wheels_in(".")]
+        if len(names) > 1:
+            raise BadInputError(f"{self.folder} has several wheels: choose one with --wheel.")
+        return "".join(names)
+
+    def add(self, servers: Servers) -> None:
+        """List the *servers* too."""
+        self.text = listing(self.text, {**self.config.servers, **servers})
+
+    def remove(self, uid: str) -> None:
+        """No longer list the server *uid*."""
+        others = {name: each for name, each in self.config.servers.items() if name != uid}
+        self.config.server(uid)
+        if not others:
+            raise BadInputError(f"{uid} is the last server in {self.folder}, so it stays.")
+        self.text = listing(self.text, others)
+        self.removed.append(uid)
+
+    def certify(self, uid: str, hosts: Sequence[str]) -> None:
+        """Give the folder *uid* a new certificate for *hosts*."""
+        try:
+            pair = issue(Pair(self._read("ca.crt"), self._read("ca.key")), uid, hosts)
+        except (TypeError, ValueError) as error:
+            raise BadInputError(
+                f"ca.crt and ca.key in {self.folder} do not belong together. With a CA of your "
+                f"own, put server.crt and server.key into {self.folder / uid}."
+            ) from error
+        self.pending |= {f"{uid}/server.crt": pair.certificate, f"{uid}/server.key": pair.key}
+
+    def certified(self, uid: str) -> list[str]:
+        """Return the hosts in the saved certificate of the folder *uid*, if it has one."""
+        certificate, key = (self.folder / uid / name for name in plan.CERTIFICATE)
+        return hosts_of(read_pair(certificate, key)[0][0]) if certificate.exists() else []
+
+    def save(self) -> list[str]:
+        """Write all that is new or out of date, or nothing. Return the names of those files."""
+        is_new = not os.path.lexists(self.folder / plan.CONFIG)
+        for uid, hosts in self.hosts.items():
+            if f"{uid}/server.crt" not in self.pending and not self.certified(uid):
+                self.certify(uid, hosts)
+        wheel = self.wheel
+        files = self.pending | {plan.CONFIG: self.text.encode()} | self._for_clients()
+        files |= self._for_pods(files) if self.is_for_kubernetes else self._for_hosts(wheel)
+        with ExitStack() as undo:
+            changed = [n for n in files if _write(self.folder / n, files[n], undo, is_new=is_new)]
+            undo.pop_all()
+        with writing(self.folder, BadInputError):
+            self._tidy(files, wheel)
+        return changed
+
+    # ------------------------------------------------------------------------------ derived files
+
+    def _for_clients(self) -> plan.Files:
+        name = f"{plan.CLIENTS}/{plan.CONFIG}"
+        if not (self.folder / name).exists():
+            return {}
+        load_config(self.folder / name, reads_password=False)
+        text = listing(_text_in(self.folder / name), self.config.servers)
+        ca = {f"{plan.CLIENTS}/ca.crt": self._read("ca.crt")} if self._has("ca.crt") else {}
+        return {name: text.encode()} | ca
+
+    def _for_server(self, uid: str) -> tuple[plan.Files, plan.Files]:
+        """Return the files that the server *uid* reloads, and those that it reads at its start."""
+        text, config = for_servers(self.text), self.config
+        password = tomllib.loads(text).get("client_password_file")
+        reloaded = self._originals(
+            config.cluster_key_file, config.users_file, *_authorities(config)
+        )
+        reloaded |= {name: self._read(f"{uid}/{name}") for name in plan.CERTIFICATE}
+        at_start = self._originals(password and self.folder / password)
+        return reloaded, at_start | {plan.CONFIG: text.encode()}
+
+    def _for_hosts(self, wheel: str) -> plan.Files:
+        program = {wheel: self._read(wheel)} if wheel else {}
+        files = {plan.REQUIREMENTS: plan.requirements_of(program.get(wheel))}
+        program |= files
+        for uid in self.hosts:
+            own = plan.host_files(uid, *self._for_server(uid), wheel) | program
+            old = f"{uid}/{plan.CONFIG}"
+            if self._has(old) and DERIVED.encode() not in self._read(old):
+                files[f"{old}.old"] = self._read(old)  # The operator may have edited it.
+            files |= {f"{uid}/{name}": contents for name, contents in own.items()}
+        return files
+
+    def _for_pods(self, files: plan.Files) -> plan.Files:
+        names = {name: f"{plan.CLIENTS}/{name}" for name in (plan.CONFIG, "ca.crt", "app.password")}
+        clients = {name: files.get(path) or self._read(path) for name, path in names.items()}
+        own = self._for_server(kubernetes.PODS)
+        return kubernetes.manifests(self._place(), self.config.servers, *own, clients)
+
+    def _tidy(self, files: plan.Files, wheel: str) -> None:
+        """Delete the copies that are not among *files*, and move removed servers' folders aside."""
+        outdated = [self.folder / uid / "admin.password" for uid in self.hosts]
+        outdated += self._wheels_in(".", *self.hosts) if wheel else ()
+        for path in outdated:
+            if path.relative_to(self.folder).as_posix() not in (*files, wheel):
+                path.unlink(missing_ok=True)
+        for uid in self.removed:
+            if self._has(uid):
+                shutil.rmtree(self.folder / f"{uid}.removed", ignore_errors=True)
+                (self.folder / uid).rename(self.folder / f"{uid}.removed")
+
+    # ---------------------------------------------------------------------------------- originals
+
+    def _originals(self, *paths: Path | None) -> plan.Files:
+        """Return those of *paths* that are at the folder's top. Any other is the host's affair."""
+        names = [path.name for path in paths if path and path.parent == self.folder]
+        return {name: self._read(name) for name in names}
+
+    def _place(self) -> kubernetes.Place:
+        return kubernetes.Place.named_in(self._read(kubernetes.KUSTOMIZATION))
+
+    def _wheels_in(self, *folders: str) -> Iterator[Path]:
+        for name in folders:
+            yield from (self.folder / name).glob("multipaxos-*.whl")
+
+    def _has(self, name: str) -> bool:
+        return name in self.pending or (self.folder / name).exists()
+
+    def _read(self, name: str) -> bytes:
+        return self.pending[name] if name in self.pending else read_file(self.folder / name)
+
+
+def read_file(path: Path) -> bytes:
+    """Return the contents of *path*, or raise BadInputError."""
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
+
+
+def _authorities(config: Config) -> tuple[Path | None, ...]:
+    tls = config.tls or TlsFiles()
+    return tls.ca_file, tls.client_ca_file, tls.user_ca_file
+
+
+def _text_in(path: Path) -> str:
+    return read_user_text(path, "a configuration", length_max=CONFIG_LENGTH_MAX)
+
+
+def _write(path: Path, contents: bytes, undo: ExitStack, *, is_new: bool) -> bool:
+    """Write *path* unless it has these *contents*; return whether it changed."""
+    if is_new and os.path.lexists(path) and path.suffix != ".whl":
+        raise BadInputError(f"{path} cannot be written: File exists.")
+    before = read_file(path) if path.exists() else None
+    if before == contents:
+        return False
+    with writing(path, BadInputError):
+        for parent in reversed(path.parents):
+            if not parent.exists():
+                parent.mkdir(0o700)
+                undo.callback(parent.rmdir)
+        with whole_file(path.resolve(), may_replace=True, failure=BadInputError) as file:
+            file.write(contents)
+        undo.callback(lambda: path.unlink() if before is None else path.write_bytes(before))
+        path.chmod(plan.mode_of(path.name))
+    return True

@@ -1,0 +1,93 @@
+"""The manifests of a set-up for Kubernetes."""
+
+import re
+from base64 import b64encode
+from dataclasses import dataclass
+from hashlib import sha256
+from string import Template
+from typing import Self
+
+import yaml
+
+from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.parameters import must_be
+from multipaxos.cli.setup_config import DERIVED, Servers
+from multipaxos.cli.setup_plan import CLIENTS, Files, template
+
+KUSTOMIZATION = "kustomization.yaml"
+"""The operator's own file. The other manifests are derived."""
+PODS = "pods"
+FIRST_PODS = ("multipaxos-0", "multipaxos-1", "multipaxos-2")
+STATE_DIRECTORY = "/var/lib/multipaxos/state"
+"""Some volumes are world-writable, so the server makes a private directory there."""
+
+
+@dataclass(frozen=True)
+class Place:
+    """The *namespace* of the servers, and the *image* that they run."""
+
+    namespace: str
+    image: str
+
+    def __post_init__(self) -> None:
+        if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", self.namespace):
+            raise must_be("The namespace", "up to 63 small letters, digits or '-'", self.namespace)
+        if not re.fullmatch(r"\w[\w./:@-]*", self.image, re.ASCII):
+            raise must_be("The image", "like registry.example.org/multipaxos:1", self.image)
+
+    @classmethod
+    def named_in(cls, kustomization: bytes) -> Self:
+        """Return the place that the operator's *kustomization* names."""
+        try:
+            found = yaml.safe_load(kustomization)
+            (image,) = (each for each in found["images"] if each["name"] == "multipaxos")
+            parts = {"newName": "", "newTag": ":", "digest": "@"}
+            name = "".join(f"{sign}{image[key]}" for key, sign in parts.items() if key in image)
+            return cls(found["namespace"], name)
+        except (yaml.YAMLError, KeyError, TypeError, ValueError) as error:
+            raise BadInputError(
+                f"{KUSTOMIZATION} must be YAML with a namespace, and with multipaxos under images."
+            ) from error
+
+    @property
+    def host_names(self) -> list[str]:
+        """The names by which clients reach any pod."""
+        names = [f"{name}.{self.namespace}.svc" for name in ("*.multipaxos", "multipaxos-client")]
+        return [*names, *(f"{name}.cluster.local" for name in names), "multipaxos-client"]
+
+    def host_of(self, pod: str) -> str:
+        """Return the name of *pod*, which resolves in all namespaces."""
+        return f"{pod}.multipaxos.{self.namespace}.svc"
+
+    def filled(self, name: str, **more: object) -> str:
+        """Return the template *name* for this place."""
+        return Template(template(name)).safe_substitute(vars(self), **more)
+
+
+def manifests(
+    place: Place, servers: Servers, reloaded: Files, read_at_start: Files, clients: Files
+) -> Files:
+    """Return the manifests for *servers* with their files, and for *clients* with theirs."""
+    for uid, server in servers.items():
+        if not re.fullmatch(r"multipaxos-\d", uid) or server.peer.host != place.host_of(uid):
+            wanted = f"like multipaxos-3={place.host_of('multipaxos-3')}"
+            raise must_be("A server in Kubernetes", wanted, f"{uid}={server.peer.host}")
+    pods = place.filled(
+        "servers.yaml",
+        replicas=1 + max(int(uid[-1]) for uid in servers),
+        digest=sha256(b"".join(read_at_start.values())).hexdigest()[:16],
+    )
+    texts = {
+        f"{PODS}/servers.yaml": pods,
+        f"{PODS}/secret.yaml": _secret("multipaxos", reloaded | read_at_start),
+        f"{PODS}/restore.yaml": place.filled("restore.yaml"),
+        f"{CLIENTS}/secret.yaml": _secret("multipaxos-client", clients),
+        f"{CLIENTS}/sidecar.yaml": place.filled("sidecar.yaml"),
+    }
+    return {name: (DERIVED + text).encode() for name, text in texts.items()}
+
+
+def _secret(name: str, files: Files) -> str:
+    encoded = {each: b64encode(contents).decode() for each, contents in files.items()}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": encoded}
+    return str(yaml.safe_dump(secret, sort_keys=False))

@@ -1,0 +1,164 @@
+"""``multipaxos install``, and its script. ``tools/hosts`` runs both under a real systemd."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.cli.test_setup import THREE, files, in_a_folder, run  # noqa: F401 - a fixture
+
+from multipaxos.cli import install
+from multipaxos.cli.statuses import Found
+from multipaxos.client import NotReachableError
+
+# ---------------------------------------------------------------------------------------- the order
+
+
+def statuses(members: str, serving: str) -> Found:
+    """Return what the *members* say, of which only some are *serving*."""
+    chain = {"link": 1, "rules": {}, "members": [{"uid": uid, "votes": True} for uid in members]}
+    status: dict[str, Any] = {**chain, "phase": "serving"}
+    return {uid: status if uid in serving else NotReachableError("silent") for uid in members}
+
+
+@pytest.mark.parametrize(
+    "words, found, codes, order, said",
+    [
+        ("", statuses("ABC", "ABC"), {}, "abcABC", ""),
+        ("", statuses("ABC", "ABC"), {"b": 0}, "abcAC", ""),
+        ("", statuses("ABC", "ABC"), {"B": 2}, "abcAB", "Not up to date: B, C"),
+        ("", statuses("ABC", "ABC"), {"a": 2}, "abc", "Not up to date: A, B, C"),
+        ("", statuses("ABC", "AC"), {"b": 255}, "abc", "without it and B, nothing"),
+        ("--force", statuses("ABC", "AC"), {"b": 255}, "abcAC", "Not up to date: B."),
+        ("", statuses("ABC", ""), {}, "abc", "no server can be asked (silent)"),
+        ("", statuses("A", "A"), {}, "aA", ""),
+        ("", statuses("ABCD", "ABCD"), {}, "", "lacks the member D"),
+        ("A", statuses("ABCDE", "ABCD"), {}, "aA", ""),
+        ("A", statuses("ABCDE", "ABC"), {}, "a", "without it and D, E, nothing"),
+    ],
+)
+def test_servers_restart_last_and_only_if_they_can_be_spared(
+    words: str, found: Found, codes: dict[str, int], order: str, said: str
+) -> None:
+    """A small letter is a visit to a member that keeps running, and a capital one a restart."""
+    run(f"setup main {THREE}")
+    visits: list[str] = []
+
+    def update(_: object, uid: str, *options: str) -> int:
+        visits.append(uid.lower() if "--keep-running" in options else uid)
+        return codes.get(visits[-1], install.EXIT_NEEDS_RESTART if options else 0)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(install.Hosts, "statuses", lambda _: found)
+        patch.setattr(install.Hosts, "update", update)
+        patch.setattr(install, "RELOAD_SECONDS", 0)
+        result = run(f"install main {words}")
+
+    assert "".join(visits) == order
+    assert said in result.output
+    assert result.exit_code == bool(said)
+
+
+# --------------------------------------------------------------------------------------- the script
+
+PROGRAMS = {
+    "bin/id": "echo 0",
+    "bin/sleep": "",
+    "bin/sync": "",
+    "bin/logger": "cat >>$HOME/journal",
+    "bin/systemctl": """case $* in
+        *SubState*) cat $HOME/state ;;
+        *ActiveState*) sed s/running/active/ $HOME/state ;;
+        *ExecMainStatus*) echo 5 ;;
+        stop*) echo dead >$HOME/state ;;
+        enable*) echo running >$HOME/state ;;
+    esac""",
+    "opt/multipaxos/.venv/bin/multipaxos": "",
+    "opt/multipaxos/.venv/bin/python": f'exec "{sys.executable}" "$@"',
+}
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Path:
+    """Return the root of a host on which A is installed, with stand-ins for the system."""
+    if sys.platform != "linux":
+        pytest.skip("hosts run Linux")
+    root = tmp_path / "host"
+    for name, text in PROGRAMS.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"#!/bin/sh\n{text}\n")
+        (root / name).chmod(0o755)
+    for name in ("etc/systemd/system/multi-user.target.wants", "usr/local/bin"):
+        (root / name).mkdir(parents=True)
+    (root / "state").write_text("dead\n")
+    run(f"setup main {THREE}")
+    assert script(root)[0] == 0
+    return root
+
+
+def script(root: Path, *options: str, folder: str = "main/A") -> tuple[int, str]:
+    """Bring the host at *root* its *folder* and run the script; return exit code and output."""
+    run("setup main")
+    path = Path(shutil.copytree(folder, root / "copy"), "install.sh")
+    text = path.read_text().replace(" -g multipaxos", "")
+    for top in ("/etc/", "/opt/", "/usr/local/"):
+        text = text.replace(top, f"{root}{top}")
+    path.write_text(text)
+    variables = {"HOME": str(root), "PATH": f"{root}/bin:{os.defpath}"}
+    ended = subprocess.run(
+        ["/bin/sh", path, *options], env=variables, capture_output=True, text=True, check=False
+    )
+    assert not path.parent.exists(), "the copy is deleted, whatever the outcome"
+    return ended.returncode, ended.stdout + ended.stderr
+
+
+def test_only_a_new_configuration_restarts_the_server(host: Path) -> None:
+    """The users arrive even while that restart must wait."""
+    assert script(host) == (0, "A: is up to date\n")
+    run("setup main --renew")
+    assert script(host) == (0, "A: updated server.crt server.key\n")
+    run("users main/users.toml remove app")
+    run("setup main D=10.0.0.4")
+
+    waiting, (code, said) = script(host, "--keep-running"), script(host)
+
+    assert waiting == (install.EXIT_NEEDS_RESTART, "A: updated users.toml\n")
+    assert code == 0
+    assert said.index("stops") < said.index("+ [servers.D]") < said.index("starts")
+    assert files()["host/etc/multipaxos/users.toml"] == files()["main/users.toml"]
+    assert "Installer on A: updated users.toml" in (host / "journal").read_text()
+
+
+def test_what_an_earlier_installation_left_behind_is_deleted(host: Path) -> None:
+    """Release 0.5.0 kept its copy, and a second scp put another inside it."""
+    for copy in ("multipaxos-A", "multipaxos-A/A"):
+        shutil.copy("main/admin.password", shutil.copytree("main/A", host / copy))
+    shutil.copy("main/admin.password", host / "etc/multipaxos")
+    (host / "multipaxos-A/notes").touch()
+
+    script(host)
+
+    assert not [*host.rglob("admin.password")]
+    assert [path.name for path in (host / "multipaxos-A").iterdir()] == ["notes"]
+
+
+def test_the_host_of_another_server_or_cluster_is_left_alone(host: Path) -> None:
+    """A mistyped address must not cost a server."""
+    run(f"setup other {THREE}")
+    (host / "etc/systemd/system/multi-user.target.wants/multipaxos@A.service").symlink_to("unit")
+    before = files()
+
+    assert "another ca.crt" in script(host, folder="other/A")[1]
+    assert "has another server" in script(host, folder="main/B")[1]
+    assert files() == before
+
+
+def test_a_halted_server_is_not_started_as_it_is(host: Path) -> None:
+    """Its state may differ from the others'."""
+    (host / "state").write_text("failed\n")
+
+    assert script(host)[0] == 2
+    assert (host / "state").read_text() == "failed\n"

@@ -1,0 +1,102 @@
+"""A set-up for Kubernetes: its manifests fit each other, and the program."""
+
+import re
+import shlex
+from base64 import b64decode
+from pathlib import Path
+from typing import Any
+
+import yaml
+from tests.cli.test_setup import files, in_a_folder, run, shake_hands  # noqa: F401 - a fixture
+from tests.docs.commands import check_command
+from tests.docs.documents import ROOT
+from tests.packaging.test_containers import PORTS, hosts_of, ports_of
+
+from multipaxos.configuration.config import Config, load_config
+from multipaxos.runtime.monitoring.http_port import INDEX
+
+SET_UP = "setup main --kubernetes store --image example.org/mp:1"
+
+
+def spec_of(kind: str) -> Any:
+    """Return the first spec of that *kind*."""
+    documents = yaml.safe_load_all(Path("main/pods/servers.yaml").read_text())
+    return next(each["spec"] for each in documents if each["kind"] == kind)
+
+
+def mounted(folder: str) -> Config:
+    """Unpack the Secret in *folder*, as a pod sees it; return its configuration."""
+    Path(folder).mkdir()
+    for name, text in yaml.safe_load(files()[f"main/{folder}/secret.yaml"])["data"].items():
+        Path(folder, name).write_bytes(b64decode(text))
+        Path(folder, name).chmod(0o440)
+    return load_config(f"{folder}/cluster.toml")
+
+
+def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
+    """Their certificate has the names that clients in other namespaces use."""
+    run(SET_UP)
+
+    config, clients = mounted("pods"), mounted("clients")
+
+    assert {path.name for path in Path("pods").iterdir()} == {
+        *("cluster.toml", "cluster.key", "users.toml", "ca.crt", "server.crt", "server.key")
+    }
+    assert all((config.tls, config.users_file, config.cluster_key_file, config.hold_version))
+    assert (config.client_password, clients.client_user) == (None, "app")
+    assert not Path("main/pods/secret.yaml").stat().st_mode & 0o077
+    for host in ("multipaxos-client.store.svc", clients.server("multipaxos-2").client.host):
+        shake_hands("pods", host)
+
+
+def test_each_pod_is_a_server_of_the_configuration() -> None:
+    """Its name is the pod's, in the service that tells of pods before they are ready."""
+    run(SET_UP)
+    run("setup main multipaxos-3=multipaxos-3.multipaxos.store.svc")
+
+    config, pods, service = mounted("pods"), spec_of("StatefulSet"), spec_of("Service")
+
+    (container,) = pods["template"]["spec"]["containers"]
+    mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+    assert [*config.servers] == [f"multipaxos-{number}" for number in range(pods["replicas"])]
+    for uid, server in config.servers.items():
+        assert hosts_of(server) == {f"{uid}.{pods['serviceName']}.store.svc"}
+        assert ports_of(server) == PORTS
+    check_command(shlex.join(["multipaxos", *container["args"]]))
+    assert container["env"][1]["value"] == f"{mounts['config']}/cluster.toml"
+    assert config.options.state_dir == Path(mounts["state"], "state")
+    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+        assert f"{container[probe]['httpGet']['path']} " in INDEX
+    assert {port["containerPort"] for port in container["ports"]} == PORTS
+    assert {port["port"] for port in service["ports"]} == PORTS
+    assert service["publishNotReadyAddresses"]
+    assert pods["podManagementPolicy"] == "Parallel", "founding takes all servers"
+
+
+def test_only_a_new_configuration_restarts_the_pods() -> None:
+    """Users and certificates change just the Secret."""
+    run(SET_UP)
+    first, config = spec_of("StatefulSet"), Path("main/cluster.toml")
+
+    run("users main/users.toml remove app")
+    assert "Changed secret.yaml, server.crt and server.key" in run("setup main --renew").output
+    config.write_text(config.read_text().replace("/state", "/monday"))
+    run("setup main")
+
+    assert spec_of("StatefulSet")["template"] != first["template"]
+
+
+def test_the_files_that_the_manual_names_follow_the_operator_s_image() -> None:
+    """The operator's own file stays as it was edited."""
+    run(SET_UP)
+    own = Path("main/kustomization.yaml")
+    own.write_text(text := own.read_text().replace(':1"', '", newTag: v2'))
+
+    run("setup main")
+
+    assert own.read_text() == text
+    assert {*re.findall(r"~/(main/[\w./]+)", (ROOT / "docs/kubernetes.md").read_text())} < {
+        *files()
+    }
+    for name in ("pods/restore.yaml", "clients/sidecar.yaml"):
+        assert b'"example.org/mp:v2"' in files()[f"main/{name}"]

@@ -1,0 +1,108 @@
+"""Plays the operator's manual on Debian hosts in containers: ``python -m tools.hosts --help``."""
+
+import os
+import shlex
+import shutil
+import sys
+import time
+from pathlib import Path
+
+import click
+from tools.hosts.machines import CHECKOUT, make_image
+from tools.hosts.operator import Operator, tell
+from tools.hosts.steps import STEPS
+
+NEEDS = {
+    "debootstrap": "debootstrap",
+    "systemd-nspawn": "systemd-container",
+    "ip": "iproute2",
+    "ssh": "openssh-client",
+}
+NAMES = [*STEPS]
+
+hosts_argument = click.argument("hosts", nargs=-1, type=click.Choice([*"ABCDEF"]))
+
+
+@click.group()
+@click.option("--folder", type=Path, default=CHECKOUT / "build/hosts", help="For all its files.")
+@click.pass_context
+def main(context: click.Context, folder: Path) -> None:
+    """Try the manual on the hosts A to F, at 10.0.0.1 to 10.0.0.6 in a network of their own."""
+    if os.geteuid() != 0 or not all(map(shutil.which, NEEDS)):
+        sys.exit(f"This needs root, and: apt-get install {' '.join(NEEDS.values())}")
+    folder.mkdir(parents=True, exist_ok=True)
+    context.obj = Operator(folder.resolve())
+
+
+@main.command()
+@click.option("--from", "first", type=click.Choice(NAMES), default=NAMES[0], help="Resume here.")
+@click.option("--to", "last", type=click.Choice(NAMES), default=NAMES[-1], help="Then pause.")
+@click.pass_context
+def play(context: click.Context, first: str, last: str) -> None:
+    """Play the manual under a load. After a failure or a pause, the machines stay up."""
+    you: Operator = context.obj
+    journals = you.machine.folder / "journals"
+    if first == NAMES[0]:
+        context.invoke(down)
+        shutil.rmtree(journals, ignore_errors=True)
+        make_image(you.machine.folder)
+    elif not you.machine.is_on:
+        sys.exit("There is no play to resume.")
+    you.sit_down()
+    try:
+        for name in NAMES[NAMES.index(first) : NAMES.index(last) + 1]:
+            tell(f"======== {name}: {STEPS[name].__doc__}")
+            since = time.time()
+            STEPS[name](you)
+            you.count(since)
+    finally:
+        for host in you.hosts.values():
+            host.keep_journal()
+        tell(f"The servers' journals are in {journals}.")
+    if last == NAMES[-1]:
+        context.invoke(down)
+
+
+@main.command()
+@hosts_argument
+@click.pass_obj
+def up(you: Operator, hosts: tuple[str, ...]) -> None:
+    """Boot the operator's machine and these hosts, or A, B and C. New ones are bare."""
+    if not you.machine.is_on:
+        make_image(you.machine.folder)
+    you.sit_down()
+    you.boot("".join(hosts) or "ABC")
+
+
+@main.command()
+@click.argument("line", required=False)
+@click.pass_obj
+def shell(you: Operator, line: str | None) -> None:
+    """Open a shell in the checkout on the operator's machine, or run LINE there."""
+    if not you.machine.is_on:
+        sys.exit("The machines are not up.")
+    words = you.machine.ssh() + ([f"bash --login -c {shlex.quote(line)}"] if line else [])
+    os.execvp(words[0], words)  # noqa: S606
+
+
+@main.command()
+@hosts_argument
+@click.pass_obj
+def cut(you: Operator, hosts: tuple[str, ...]) -> None:
+    """Cut the power of these hosts."""
+    for name in hosts:
+        you.hosts[name].switch_off()
+
+
+@main.command()
+@hosts_argument
+@click.pass_obj
+def down(you: Operator, hosts: tuple[str, ...]) -> None:
+    """Destroy these hosts, or all machines. Their journals are kept."""
+    for name in hosts or you.hosts:
+        you.hosts[name].destroy()
+    if not hosts:
+        you.machine.destroy()
+
+
+main()

@@ -1,0 +1,136 @@
+"""The operator, who types the manual's commands and checks what became of the writes."""
+
+import json
+import re
+import shutil
+import sys
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from tools.hosts.machines import CHECKOUT, NUMBERS, OPERATOR, Machine, run, wait_for
+
+LOAD = ".venv/bin/python -m tools.hosts.load"
+LOAD_SECONDS_MAX = 7200
+
+
+class Write(NamedTuple):
+    """A write of the load: its times, what its client was told, and how often it was applied."""
+
+    began: float
+    ended: float
+    outcome: str
+    applied: int
+
+
+def manual(section: str, checkout: Path = CHECKOUT) -> list[list[str]]:
+    """Return the commands of each block in a *section* such as ``running.md#Back up``."""
+    page, heading = section.split("#")
+    text = (checkout / "docs" / page).read_text(encoding="utf-8").replace("\\\n    ", "")
+    below = text.split(f"# {heading}\n")[1].split("\n#")[0]
+    blocks = re.findall(r"```console shell\n(.*?)```", below, re.DOTALL)
+    return [re.findall(r"^\$ (.*)", block, re.MULTILINE) for block in blocks]
+
+
+def tell(text: str) -> None:
+    """Print *text* with the time of day."""
+    print(time.strftime("%H:%M:%S", time.gmtime()), text, flush=True)
+
+
+class Operator:
+    """Works with the machines in *folder*. All state is on them, so a play can be resumed."""
+
+    def __init__(self, folder: Path) -> None:
+        self.machine = Machine(folder, OPERATOR)
+        self.hosts = {name: Machine(folder, name) for name in NUMBERS if name != OPERATOR}
+        self.home = self.machine.root / "root"
+
+    def sit_down(self) -> None:
+        """Boot the operator's machine, and give it the checkout as it is now."""
+        self.machine.switch_on()
+        listed = run("git", "-C", CHECKOUT, "ls-files", "-co", "--exclude-standard")
+        for name in listed.decode().splitlines():
+            if (CHECKOUT / name).is_file():
+                copy = self.home / "checkout" / name
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy2(CHECKOUT / name, copy)
+
+    def type(self, *lines: str, code: int = 0, says: str = "") -> str:
+        """Type *lines*, and return their output. Exit unless it has the *code*, and *says* that."""
+        output = ""
+        for line in lines:
+            tell(f"$ {line}")
+            ended = self.machine.shell(line)
+            print(ended.stdout, end="", flush=True)
+            output += ended.stdout
+            if ended.returncode != code:
+                sys.exit(f"The exit code is {ended.returncode}, not {code}.")
+            if line.startswith("export "):
+                with (self.home / ".profile").open("a") as profile:
+                    print(line, file=profile)
+        if says not in output:
+            sys.exit(f"The output lacks {says!r}.")
+        return output
+
+    def boot(self, names: str) -> None:
+        """Switch on the hosts with these *names*."""
+        for name in names:
+            tell(f"{name} is switched on")
+            self.hosts[name].switch_on()
+
+    def destroy(self, names: str) -> None:
+        """Let the hosts with these *names* die for good."""
+        tell(f"{', '.join(names)}: gone for good")
+        for action in (Machine.switch_off, Machine.destroy):
+            for name in names:
+                action(self.hosts[name])
+
+    def await_serving(self, names: str) -> None:
+        """Wait until the operator's configuration lists just these servers, and all serve."""
+
+        def serve() -> bool:
+            rows = re.findall(r"(?m)^([A-F])  (.*)", self.machine.shell("multipaxos status").stdout)
+            return {uid: "serving" in row for uid, row in rows} == dict.fromkeys(names, True)
+
+        wait_for(f"{', '.join(names)} to serve", serve)
+
+    # ----------------------------------------------------------------------------------- the load
+
+    def start_load(self) -> None:
+        """Start to write, with a new record."""
+        (self.home / "writes").write_text("")
+        (self.home / "excused").write_text("")
+        limit = f"--property=RuntimeMaxSec={LOAD_SECONDS_MAX}"
+        self.type(f"systemd-run --quiet --collect --same-dir --unit=load {limit} {LOAD} write")
+
+    def excuse(self, since: float) -> None:
+        """Note that the manual lets writes from *since* until now fail, or get lost."""
+        with (self.home / "excused").open("a") as file:
+            print(json.dumps([since, time.time()]), file=file)
+
+    def await_writes(self) -> None:
+        """Wait until the load has made some more writes."""
+        record = self.home / "writes"
+        wanted = record.read_text().count('"done"') + 20
+        wait_for("the load to go on", lambda: record.read_text().count('"done"') >= wanted)
+
+    def count(self, since: float) -> None:
+        """Check all writes so far, and print the slowest *since*. Exit if one went wrong."""
+        self.await_writes()
+        counted = self.machine.shell(f"{LOAD} count")
+        if counted.returncode:
+            sys.exit(counted.stdout)
+        writes = [Write(*json.loads(line)) for line in counted.stdout.splitlines()]
+        spans = [json.loads(line) for line in (self.home / "excused").read_text().splitlines()]
+        due = [w for w in writes if not any(a <= w.ended and w.began <= b for a, b in spans)]
+        wrong = {
+            "lost": [each for each in due if each.outcome == "done" and not each.applied],
+            "doubled": [each for each in writes if each.applied > 1],
+            "failed": [each for each in due if each.outcome != "done"],
+        }
+        figures = ", ".join(f"{len(found)} {what}" for what, found in wrong.items())
+        given_up = sum(not each.applied for each in {*writes} - {*due})
+        slowest = max(each.ended - each.began for each in writes if each.ended > since)
+        tell(f"{len(writes)} writes: {figures}, {given_up} given up; slowest {slowest:.1f} s")
+        for found in filter(None, wrong.values()):
+            sys.exit(f"The first of them: {found[0]}")
