@@ -193,7 +193,7 @@ def finish(you: Operator) -> None:
 def _log_in(you: Operator, user: str, file: str, *, works: bool) -> None:
     for name in "ABC":
         line = f"multipaxos members --via {name} --user {user} --password-file {file} >/dev/null"
-        you.type(line, code=0 if works else 1, says="" if works else "password")
+        you.type(line, code=0 if works else 2, says="" if works else "password")
 
 
 def _look_for_secrets(you: Operator) -> None:
