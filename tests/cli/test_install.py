@@ -156,6 +156,19 @@ def test_the_host_of_another_server_or_cluster_is_left_alone(host: Path) -> None
     assert files() == before
 
 
+@pytest.mark.parametrize("name", ["users.toml", "cluster.toml"])
+def test_a_file_that_the_host_s_release_refuses_is_not_installed(host: Path, name: str) -> None:
+    """The server would go on with the old one, and then fail at its next start."""
+    path = Path(shutil.copytree("main/A", "later"), name)
+    path.write_text(path.read_text() + "colour = 1\n")
+    before = files()
+
+    code, said = script(host, folder="later")
+
+    assert (code, files()) == (2, before)
+    assert "colour" in said
+
+
 def test_a_halted_server_is_not_started_as_it_is(host: Path) -> None:
     """Its state may differ from the others'."""
     (host / "state").write_text("failed\n")

@@ -180,7 +180,11 @@ def upgrade(you: Operator) -> None:
 
 @step
 def go_back(you: Operator) -> None:
-    """Go back to the last release."""
+    """Go back to the last release, which must first be able to read the users."""
+    users = "multipaxos users ~/main/users.toml"
+    you.type(f"{users} add new --certificate new --database 1", *INSTALL, GO_BACK[0])
+    you.type(*INSTALL, code=1, says="nothing was changed")
+    you.type(f"{users} remove new")
     you.type(*GO_BACK, UPGRADE[-1], says="nothing to finish")
 
 

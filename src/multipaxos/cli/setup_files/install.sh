@@ -113,14 +113,19 @@ refuse_wrong_host() {
 }
 
 # An older release refuses the keys that it does not know.
-check_configuration() {
+refuse_unreadable_files() {
     PYTHONPATH=$wheel $venv/bin/python -c '
 import sys
-from multipaxos.configuration.config import ConfigError, load_config
 try:
-    load_config("cluster.toml")
+    from multipaxos.configuration.config import ConfigError, load_config
+    from multipaxos.configuration.users import read_users
+except ImportError:
+    sys.exit()  # The wheel needs a dependency that is not installed yet.
+try:
+    if users := load_config("cluster.toml").users_file:
+        read_users(users)
 except ConfigError as error:
-    sys.exit(str(error))' || fail "the server would not start with this configuration, so it was left running."
+    sys.exit(str(error))' || fail "the release for this host refuses that, so nothing was changed."
 }
 
 needs_restart() {
@@ -178,6 +183,7 @@ start_server() {
 trap 'delete_copy "$PWD" || :' EXIT
 trap 'exit 1' HUP INT PIPE TERM
 refuse_wrong_host
+[ ! -x $venv/bin/multipaxos ] || refuse_unreadable_files
 before=$(shown SubState)
 if [ -z "$wheel" ] && [ ! -x $venv/bin/multipaxos ]; then
     for wheel in multipaxos-*.whl; do
@@ -192,7 +198,6 @@ put $etc 640 $reloaded
 if needs_restart; then
     if [ "$before" = running ] && is_given --keep-running; then exit 3; fi
     ! needs_program || prepare_program
-    [ "$before" != running ] || check_configuration
     replace_server
 elif [ "$before $(shown ExecMainStatus)" = "failed 5" ]; then
     fail "the server has halted. Fix the cause in its log, and run: systemctl start $service"
