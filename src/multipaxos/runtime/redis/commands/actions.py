@@ -36,6 +36,8 @@ class ConnectionState(NamedTuple):
     many *channels*, *patterns* and *shard_channels*. If *is_packed* is true, it takes packed values
     in JSON; if it *wants codes*, errors with codes.
     Its commands go to the selected *database*.
+
+    Each key was *watched at* a link; *premises* are the conditions that later reads are still true.
     """
 
     number: int = 0
@@ -48,6 +50,8 @@ class ConnectionState(NamedTuple):
     is_spoilt: bool = False
     at_exec: "ConnectionState | None" = None
     watched: Map[str, Command] | None = Map()
+    watched_at: Map[str, int] = Map()
+    premises: tuple[Command, ...] = ()
     transaction_bytes: int = 0
     channels: int = 0
     patterns: int = 0
@@ -83,7 +87,13 @@ class ConnectionState(NamedTuple):
     def without_transaction(self) -> "ConnectionState":
         """Return the state after EXEC or DISCARD: nothing is queued, and nothing watched."""
         return self._replace(
-            queued=None, is_spoilt=False, at_exec=None, watched=Map(), transaction_bytes=0
+            queued=None,
+            is_spoilt=False,
+            at_exec=None,
+            watched=Map(),
+            watched_at=Map(),
+            premises=(),
+            transaction_bytes=0,
         )
 
 

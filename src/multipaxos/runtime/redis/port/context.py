@@ -20,6 +20,7 @@ from multipaxos.runtime.redis.port.budget import Budget
 from multipaxos.runtime.redis.port.channels import Channels
 from multipaxos.runtime.redis.port.recorder import Recorder
 from multipaxos.runtime.redis.port.waiters import Waiters
+from multipaxos.runtime.redis.port.watched_keys import WatchedKeys
 from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
@@ -37,7 +38,7 @@ class PortContext:
 
     State: the open *connections*; the *budget* for their memory; the *backups* in progress; the
     queue of watchers to notify; the subscribers' *channels*; the *waiters* of blocking pops;
-    and counters for INFO.
+    the *watched keys*; and counters for INFO.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class PortContext:
         )
         self.channels = Channels(service, self.clock, self.tell_soon)
         self.waiters = Waiters(service, self.clock)
+        self.watched_keys = WatchedKeys()
         self.io_worker: Any = None
         """The IoWorker, if there is one. Like the connections, it imports this module."""
         self.requests = self.opened = self.turned_away = 0

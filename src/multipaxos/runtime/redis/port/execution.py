@@ -1,6 +1,7 @@
 """Takes WATCH and EXEC through the chain. :mod:`transactions` reads and queues the commands."""
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import TypeAlias, cast
 
 from immutables import Map
@@ -8,10 +9,13 @@ from immutables import Map
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
 from multipaxos.machines.commands import locks
+from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    Ask,
     Become,
     ConnectionState,
     Evaluate,
@@ -28,6 +32,13 @@ from multipaxos.system.clock import wall_milliseconds
 NextReply: TypeAlias = Callable[[Propose | Evaluate], Iterable[bytes]]
 """Returns the reply to the next action of a transaction that went through the chain."""
 
+PREMISES = 16
+PREMISE_CHARACTERS = 16 * 1024
+"""So many reads after WATCH, each up to this size, are checked again: see :mod:`watched_keys`."""
+
+_REPEATABLE = frozenset(
+    name for name, one in COMMANDS.items() if one.reads and one.is_light and not one.tells_time
+)
 _SEEING_MORE = frozenset({*locks.COMMANDS, *pipelines.NAMES})
 """The commands that name keys, but may read others too."""
 
@@ -43,9 +54,13 @@ def watch_keys(proposals: Proposals, keys: Sequence[str]) -> None:
             return not_done(outcome)
         if isinstance(outcome.result, Failure):
             return caller.encoding.result(outcome.result)
-        proposals.intake.become(_noted(caller, look, outcome.result))
+        links = caller.watched_at.update(
+            {key: outcome.link for key in keys if key not in caller.watched_at}
+        )
+        proposals.intake.become(_noted(caller._replace(watched_at=links), look, outcome.result))
         return resp.OK
 
+    proposals.port.watched_keys.add(keys, proposals.port.service.change_log)
     proposals.submit(look, reply_to)
 
 
@@ -56,7 +71,7 @@ def propose_beside_watch(proposals: Proposals, propose: Propose) -> None:
     sees_all = not named or propose.command[0] in _SEEING_MORE
     keys = [key for key in (watched if sees_all else named) if key in watched]
     if not keys:
-        proposals.submit_together([propose])
+        proposals.submit(propose.command, partial(_reply_as_premise, proposals, propose))
         return
     look = _look_at(proposals, keys)
     # A pop shows what was there before it, and may leave the key as it was at WATCH.
@@ -72,6 +87,24 @@ def propose_beside_watch(proposals: Proposals, propose: Propose) -> None:
         return replies_to([propose], outcome)
 
     proposals.submit(proposals.pack([*before, propose.command, look]), reply_to)
+
+
+def _reply_as_premise(
+    proposals: Proposals, propose: Propose, outcome: Outcome
+) -> resp.Reply | resp.Pieces:
+    caller, command = proposals.intake.caller, propose.command
+    if (
+        isinstance(outcome, Chosen)
+        and command[0] in _REPEATABLE
+        and len(caller.premises) < PREMISES
+        and not isinstance(outcome.result, Failure)
+        and characters_of(command) + characters_of(outcome.result) <= PREMISE_CHARACTERS
+        and pipelines.knows_databases(proposals.port.service.replica.machine)
+    ):
+        premises = (*caller.premises, pipelines.expect(command, outcome.result))
+        size = caller.transaction_bytes + size_in_transaction(premises[-1])
+        proposals.intake.become(caller._replace(premises=premises, transaction_bytes=size))
+    return replies_to([propose], outcome)
 
 
 def note_pop(proposals: Proposals, keys: Sequence[str], *, were_empty: bool) -> None:
@@ -99,7 +132,7 @@ def _noted(caller: ConnectionState, look: Command, seen: Result) -> ConnectionSt
             added = sum(size_in_transaction(one) for key, one in now.items() if key not in before)
             size = caller.transaction_bytes + added
             return caller._replace(watched=before.update(now), transaction_bytes=size)
-    return caller._replace(watched=None, transaction_bytes=0)
+    return caller._replace(watched=None, watched_at=Map(), transaction_bytes=0)
 
 
 def _condition(name: str, key: str, result: Result) -> Command:
@@ -117,6 +150,8 @@ def execute(proposals: Proposals) -> None:
     actions = in_order(caller.queued)
     proposals.intake.become(caller.without_transaction())
     port.requests += len(actions)
+    if port.watched_keys.may_have_changed(caller.watched_at):
+        caller = caller._replace(watched=None)
     # Time stands still in a transaction, and that time is now.
     dated, now = port.rules.machine.dated, wall_milliseconds()
     commands = [dated(action.command, now) for action in actions if isinstance(action, Propose)]
@@ -128,6 +163,10 @@ def execute(proposals: Proposals) -> None:
         return no_array(caller) if result is None else caller.encoding.result(result)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
+        if caller.premises and isinstance(outcome, Chosen) and outcome.result is None:
+            proposals.intake.become(caller._replace(premises=()))
+            proposals.intake.put_back([Ask("EXEC", ())])
+            return b""
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
 
     if caller.watched is not None and any(isinstance(action, Evaluate) for action in actions):
@@ -140,7 +179,7 @@ def execute(proposals: Proposals) -> None:
     # At the quota, a pipeline may be applied in part, but a transaction never is.
     may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
     if caller.watched or may_exceed:
-        command = pipelines.pack_conditional(caller.watched.values(), commands)
+        command = pipelines.pack_conditional([*caller.watched.values(), *caller.premises], commands)
     else:
         command = proposals.pack(commands)
     proposals.submit(command, reply_to)

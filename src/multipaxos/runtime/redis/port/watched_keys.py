@@ -1,0 +1,57 @@
+"""
+Notices changes to the keys of a WATCH, even those that are undone and leave the same fingerprint.
+
+A server knows only the links that it has applied, and more may precede its client's transaction.
+So EXEC is first tried with *premises*: the short reads since WATCH must still have their results.
+If so, the client might as well have begun just now. If not, the server has by then applied
+those links too, and tries again without premises unless a watched key has changed in them.
+"""
+
+from collections import OrderedDict
+from collections.abc import Collection, Iterable, Mapping
+
+from multipaxos.chain.effects import Applied, Changes
+from multipaxos.machines.keyspace.databases import entries_of, split_name
+from multipaxos.machines.keyspace.entries import text_at
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.redis.commands.transactions import WATCHED_KEYS_MAX
+
+
+class WatchedKeys:
+    """
+    Follows the keys that were watched most recently; older ones have only their fingerprints.
+
+    State: the last link that has changed each, by stored name; the last link that was skipped.
+    """
+
+    def __init__(self) -> None:
+        """Follow no links yet."""
+        self._changed_in: OrderedDict[str, int] = OrderedDict()
+        self._skipped = -1
+
+    def add(self, names: Iterable[str], change_log: ChangeLog) -> None:
+        """Follow the keys with these stored *names* in *change_log*."""
+        if self._hear not in change_log.followers:
+            change_log.followers += (self._hear,)
+        for name in names:
+            self._changed_in[name] = self._changed_in.pop(name, -1)
+        while len(self._changed_in) > WATCHED_KEYS_MAX:
+            self._changed_in.popitem(last=False)
+
+    def may_have_changed(self, watched_at: Mapping[str, int]) -> bool:
+        """Tell whether any key has changed after its link, or a snapshot may hide that."""
+        return any(
+            max(self._skipped, self._changed_in.get(name, -1)) > link
+            for name, link in watched_at.items()
+        )
+
+    def _hear(self, news: Changes | Applied, names: Collection[str] | None) -> None:
+        if isinstance(news, Changes):
+            self._skipped = news.link
+            return
+        # FLUSHDB names no keys, but whatever undoes it does.
+        for name in filter(self._changed_in.__contains__, names or ()):
+            database, key = split_name(name)
+            old, new = (entries_of(one, database).get(key) for one in (news.before, news.after))
+            if text_at(news.time, old) != text_at(news.time, new):
+                self._changed_in[name] = news.link
