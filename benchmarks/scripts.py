@@ -121,28 +121,39 @@ def compare(ports: Sequence[int], options: argparse.Namespace) -> None:
 
 
 def drain(name: str, ports: Sequence[int], count: int, *call: Any) -> None:
-    """Have a follower run the script in *call*, which moves *count* elements, beside writes."""
-    other, waits = Redis(port=ports[0], socket_timeout=None), [0.0]
-    with ThreadPoolExecutor(1) as pool, Redis(port=ports[1], socket_timeout=None) as client:
+    """Have a follower run the script in *call*, which moves *count* elements, beside others."""
+    master: Any = Redis(port=ports[0], socket_timeout=None)
+
+    def longest_wait(*command: str) -> float:
+        longest = 0.0
+        while wait([running], timeout=0.05).not_done:
+            asked_at = time.monotonic()
+            master.execute_command(*command)
+            longest = max(longest, time.monotonic() - asked_at)
+        return longest
+
+    with ThreadPoolExecutor(2) as pool, Redis(port=ports[1], socket_timeout=None) as client:
         began = time.monotonic()
         running: Any = pool.submit(client.eval, *call)
-        while wait([running], timeout=0.02).not_done:
-            asked_at = time.monotonic()
-            other.incr("unrelated")
-            waits.append(time.monotonic() - asked_at)
+        read, write = pool.submit(longest_wait, "GET", "ready"), longest_wait("INCR", "unrelated")
     moved = running.result()
     if count != (len(moved) if isinstance(moved, list) else moved):
         sys.exit(f"{name}: not all elements were moved.")
     seconds = time.monotonic() - began
-    CONSOLE.print(f"{name}: {seconds:.1f} s; another client waited at most {max(waits):.2f} s")
+    CONSOLE.print(
+        f"{name}: {seconds:.1f} s; reads waited up to {read.result():.2f} s, writes {write:.2f} s"
+    )
+    if master.role()[0] != b"master":
+        sys.exit(f"{name}: the master has changed.")
 
 
 def drain_backlogs(ports: Sequence[int], count: int) -> None:
     """Print how long *count* due tasks and returned messages take."""
     ports = sorted(ports, key=lambda port: Redis(port=port).role()[0] != b"master")
     client, ids = Redis(port=ports[0], socket_timeout=None), [uuid4().hex for _ in range(count)]
+    in_order = sorted(ids)  # That loads much faster.
     for first in range(0, count, LOADED_TOGETHER):
-        some = ids[first : first + LOADED_TOGETHER]
+        some = in_order[first : first + LOADED_TOGETHER]
         client.zadd("schedule", {one.ljust(200, "t"): 1 for one in some})
         client.zadd("schedule", {one.ljust(200, "u"): 2 for one in some})
         client.hset("messages", mapping=dict.fromkeys(some, "message"))

@@ -74,6 +74,13 @@ BUILDING = (
     *("SETRANGE other# 1999999 x", "LRANGE r:several 0 -1"),
 )
 """These are repeated in long transactions, which may spend much work."""
+LONG = (
+    *((20_000, "SET other# x"), (20_000, "ZADD other # #"), (20_000, "HGET h:many #")),
+    *((20, "SINTERCARD 2 s:many s:many"), (300_000, "SET other# x")),
+)
+"""A long transaction has so many of these commands. The last is about the longest that fits."""
+PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
+"""With this, a transaction may work for seconds."""
 LAST = (b"FLUSHDB",)
 CROWDS = (
     (2000, "SUBSCRIBE a", "PUBLISH a x"),
@@ -141,6 +148,9 @@ def listed_rows() -> Iterator[Row]:
         commands = repeated(lambda number: parsed(text, number))[: 2 if text in WALKS else None]  # noqa: B023
         yield Row("pipeline", commands)
         yield Row("MULTI", in_transaction(commands))
+    for count, text in LONG:
+        each = (parsed(text, number)[0] for number in range(count))
+        yield Row(f"{count:,}", in_transaction([*each, PADDING]))
     for count, first, text in CROWDS:
         commands = in_transaction(repeated(lambda number: parsed(text, number)))  # noqa: B023
         yield Row("crowd", commands, [parsed(first, number) for number in range(count)])
@@ -178,7 +188,9 @@ class Probe:
             longest = max(self._stalls(row.commands, AFTERMATH_SECONDS * bool(has_aftermath)))
         longest = max(longest, *self._stalls([(b"PING",)], AFTERMATH_SECONDS * bool(crowd)))
         named = {word for one in chain(row.commands, *row.crowd) for word in one}
-        self.client.delete("other", *(word for word in named if word.startswith(b"other")))
+        others = [b"other", *(word for word in named if word.startswith(b"other"))]
+        for begin in range(0, len(others), 8000):
+            self.client.delete(*others[begin : begin + 8000])
         for key in filter(named.__contains__, KEYS):
             self.client.copy(b"kept " + key, key, replace=True)
         return longest
@@ -250,13 +262,12 @@ def capped_server(directory: str) -> Iterator[Probe]:
 
 def check_replay() -> str:
     """Fill a server with the transactions that build the most, and start it again."""
-    padding = (b"EXISTS", *[b"x" * 4096] * 400)
     with tempfile.TemporaryDirectory() as directory:
         with capped_server(directory) as probe:
             fill(probe.client, 0)
             for number, (text, count) in enumerate(product(BUILDING, (900, 100))):
                 each = (parsed(text, 1000 * number + place) for place in range(count))
-                probe.send(in_transaction([padding, *chain.from_iterable(each)]))
+                probe.send(in_transaction([PADDING, *chain.from_iterable(each)]))
             before = probe.client.info()["quota_used_bytes"]
         with capped_server(directory) as probe:
             assert probe.client.info()["quota_used_bytes"] == before, "the same state was loaded"
@@ -265,7 +276,7 @@ def check_replay() -> str:
 
 def described(row: Row) -> str:
     """Return the way of *row*, and the beginning of its commands."""
-    commands = row.commands[2:4] if row.way in ("MULTI", "crowd") else row.commands[:1]
+    commands = row.commands[2:4] if row.commands[0] == (b"MULTI",) else row.commands[:1]
     words = (
         one[3:] if row.way == "script" else one
         for one in (*(row.crowd[0] if row.crowd else ()), *commands)

@@ -168,6 +168,9 @@ class Service:
     def _served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
         self.served.append(([*commands], kind, seconds))
 
+    def stale_steps(self, _command: Command) -> None:
+        """Take no read for a long one."""
+
     def read_stale(self, command: Command) -> Chosen:
         """Answer with the command's name."""
         return Chosen(link=6, result=command[0])

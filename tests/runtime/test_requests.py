@@ -2,7 +2,10 @@
 
 from dataclasses import replace
 from functools import partial
+from itertools import count, repeat
 from random import Random
+from threading import Thread
+from typing import Any, cast
 
 import pytest
 from twisted.internet.task import Clock
@@ -14,12 +17,15 @@ from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.execution import TOO_COSTLY
+from multipaxos.machines.keyspace.work import Meter
 from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.loop import long_work
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
+from multipaxos.runtime.node.background import LinkThread
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.requests import (
     SHORT_OF_MEMORY,
@@ -33,7 +39,9 @@ from multipaxos.runtime.ports import Host
 from multipaxos.system.memory import Headroom
 
 
-def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tuple[Requests, Clock]:
+def serving(
+    *, is_plain: bool = False, state: DurableState | None = None, **how: Any
+) -> tuple[Requests, Clock]:
     """Return the requests of a cluster of one server, and its clock."""
     config, reactor = built_in_config(1), Clock()
     replica = compose(strategy_names(master=False, without=(SHORTCUTS, "upgrade")))(
@@ -43,7 +51,7 @@ def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tup
         state=state,
         rng=Random(0),
     )
-    requests = Requests(replica, reactor, Slices(reactor), ChangeLog(0), is_plain=is_plain)
+    requests = Requests(replica, reactor, Slices(reactor), ChangeLog(0), is_plain=is_plain, **how)
     requests.driver = Driver(
         replica,
         host=Host(on_answer=requests.answer, on_halt=pytest.fail),
@@ -234,3 +242,90 @@ def test_only_the_servers_own_bound_is_dropped_for_the_first_release(bound: str)
 
     assert not isinstance(told[0], Chosen)
     assert requests.driver.replica.snapshot.value["k"] == "z"
+
+
+# ---------------------------------------------------------------------------------------- long work
+
+UNION = "SUNION" + " s" * 50
+
+
+def hurried() -> tuple[Requests, Clock]:
+    """Return a server that finds all costly commands slow, and holds the set of UNION."""
+    stopwatch = partial(next, count())
+    requests, reactor = serving(stopwatch=stopwatch)
+    outcomes_of(requests, reactor, f"SADD s {'x' * 8000}")
+    requests.driver.replica.background = LinkThread(requests.driver, reactor, stopwatch)
+    return requests, reactor
+
+
+@pytest.fixture
+def threads(monkeypatch: pytest.MonkeyPatch) -> list[Thread]:
+    """Return a list that gets each thread for long work."""
+    started: list[Thread] = []
+
+    def make(**how: Any) -> Thread:
+        started.append(Thread(**how))
+        return started[-1]
+
+    monkeypatch.setattr(long_work, "Thread", make)
+    return started
+
+
+@pytest.mark.parametrize(
+    "command, result, expected",
+    [
+        ("SCARD s", 1, 0),
+        (UNION, ("x" * 8000,), 1),
+        (f"READS 2 KEYS * 51 {UNION}", (("s",), ("x" * 8000,)), 1),
+        (UNION.replace("SUNION", "SUNIONSTORE t"), 1, 1),
+        ("TRANSACTION" + " 3 SET k v" * 5000, (True,) * 5000, 1),
+    ],
+    ids=["cheap", "read", "beside KEYS", "write", "many words"],
+)
+def test_what_takes_long_is_done_in_a_thread(
+    command: str, result: object, expected: int, threads: list[Thread]
+) -> None:
+    """The attempt that was abandoned leaves no trace."""
+    requests, reactor = hurried()
+    requests.headroom = Headroom(2**40, lambda _: 0)
+
+    told = outcomes_of(requests, reactor, command)
+
+    assert ([cast("Chosen", one).result for one in told], len(threads)) == ([result], expected)
+
+
+@pytest.mark.parametrize("memory, is_refused", [(2**24, False), (2**10, True)])
+def test_a_long_trial_guards_the_memory_too(memory: int, is_refused: bool) -> None:
+    """It runs to its end in a thread, and then the next costly request has its turn."""
+    requests, reactor = hurried()
+    requests.headroom = Headroom(memory, lambda _: 0)
+
+    write, read = outcomes_of(requests, reactor, UNION.replace("SUNION", "SUNIONSTORE t"), UNION)
+
+    assert (write == SHORT_OF_MEMORY, type(read)) == (is_refused, Chosen)
+
+
+def test_a_costly_read_whose_client_leaves_gives_up_its_turn(threads: list[Thread]) -> None:
+    """Its retry does not start it again."""
+    requests, reactor = hurried()
+    asked, told = RequestID("gone", 1), list[Outcome]()
+    for _ in range(2):
+        requests.submit(asked, tuple(UNION.split()), told.append)
+        requests.hand_over()
+
+    for _ in range(2):
+        requests.forget(asked, told.append)
+
+    assert isinstance(outcomes_of(requests, reactor, UNION)[0], Chosen)
+    assert (told, len(threads)) == ([], 1)
+
+
+def test_dropped_work_ends_its_thread(threads: list[Thread]) -> None:
+    """Otherwise clients that come and go could pile up threads."""
+    steps = long_work.in_thread(partial(any, map(Meter().spend, repeat(1000))))
+    next(steps)
+
+    steps.close()
+
+    threads[0].join(60)
+    assert not threads[0].is_alive()

@@ -78,7 +78,7 @@ def test_the_checker_notices_a_foreseen_effect_that_is_used_for_another_link(
     effect_of = Express._effect_of  # noqa: SLF001
 
     def carelessly(self: Any, link: Link) -> Effect:
-        foreseen = vars(self)["_foreseen"]
+        foreseen = self._foreseen
         return effect_of(self, foreseen[1] or link)
 
     monkeypatch.setattr(Express, "_effect_of", carelessly)

@@ -12,16 +12,18 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from itertools import filterfalse, islice, takewhile
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from typing_extensions import override
 
 from multipaxos.chain.ledger import Effect, apply_link, outcome_so_far
-from multipaxos.chain.links import Link, Snapshot, Update, Updates
+from multipaxos.chain.links import Link, Snapshot, Update, Updates, updates_in
 from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.machines.execution import Application
 from multipaxos.machines.pipelines import SCRIPT
 from multipaxos.machines.state_machine import Command
+
+T = TypeVar("T")
 
 SCRIPTS_TOGETHER = 128
 
@@ -44,6 +46,16 @@ class Evaluator(Protocol):
         """Tell whether *update* waits for a slow script. ``propose_next`` is called after that."""
 
 
+class Background(Protocol):
+    """Applies links that take long. The protocol has no clock or thread, so the server does."""
+
+    def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
+        """Return the result of *work*, which applies *updates*; None if that takes long."""
+
+    def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
+        """Do *work*; then run *event* with a function that returns or raises what it did."""
+
+
 class ScriptEvaluation(RequestQueue):
     """
     Replaces the scripts in a link by their effects, if this server has an *evaluator*.
@@ -53,6 +65,7 @@ class ScriptEvaluation(RequestQueue):
     """
 
     evaluator: Evaluator | None = None
+    background: Background | None = None
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
@@ -68,7 +81,9 @@ class ScriptEvaluation(RequestQueue):
         evaluator = self.evaluator
         if evaluator is None or not isinstance(link, Updates) or not has_scripts(link.updates):
             return link
-        before, number = self.state_after(after), self.instance + len(after)
+        before, number = self._state_at_once(after), self.instance + len(after)
+        if before is None:
+            return None
         updates = {update.request_id: update for update in link.updates}
         if len(updates) == 1:
             # Scripts are not coalesced, so they share a link even without batching.
@@ -91,21 +106,30 @@ class ScriptEvaluation(RequestQueue):
             snapshot = (effect or self._foresee(snapshot, number, link, ()))().snapshot
         return snapshot
 
-    def _effect_of(self, link: Link) -> Effect:
-        """Return what *link* does if this instance chooses it."""
-        effect = self._foreseen_links and self._foreseen_for(self.snapshot, self.instance, link)
-        return effect() if effect else self._apply(self.snapshot, self.instance, link, ())
+    def _state_at_once(self, links: Sequence[Link]) -> Snapshot | None:
+        """Return the snapshot after *links*; None if they take long, so that scripts must wait."""
+        if self.background is None or not links:
+            return self.state_after(links)
+        updates = [update for link in links for update in updates_in(link)]
+        return self.background.attempt(partial(self.state_after, links), updates)
 
-    def _apply(self, before: Snapshot, number: int, link: Link, known: Sequence[Any]) -> Effect:
-        machine, sessions_max = self.newest_machine, self.sessions_max
-        return apply_link(
-            before, number, link, machine=machine, sessions_max=sessions_max, known=known
+    def _application_of(self, link: Link) -> Callable[[], Effect]:
+        """Return a function that tells what *link* does if this instance chooses it."""
+        effect = self._foreseen_links and self._foreseen_for(self.snapshot, self.instance, link)
+        return effect or partial(
+            apply_link,
+            self.snapshot,
+            self.instance,
+            link,
+            machine=self.newest_machine,
+            sessions_max=self.sessions_max,
         )
 
     def _foresee(
         self, before: Snapshot, number: int, link: Link, known: Sequence[Any]
     ) -> Callable[[], Effect]:
-        effect = cache(partial(self._apply, before, number, link, known))
+        apply = partial(apply_link, machine=self.newest_machine, sessions_max=self.sessions_max)
+        effect = cache(partial(apply, before, number, link, known=known))
         self._foreseen_links[number] = before, link, effect
         return effect
 

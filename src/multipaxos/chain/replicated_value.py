@@ -6,7 +6,7 @@ mixin over it: it overrides hooks, calls ``super()``, and knows no other mixin.
 
 The methods are in the order in which a write meets them. What a first reading can skip is in the
 base classes: the state and the effects (``position``), clients' requests (``request_queue``),
-their scripts (``evaluation``), and the hooks for catching up, joining and leading.
+their scripts (``evaluation``), ``long_links``, and the hooks for catching up, joining and leading.
 """
 
 from typing import Any, ClassVar, assert_never
@@ -26,7 +26,6 @@ from composable_paxos import (
 )
 from multipaxos.chain.catch_up_hooks import CatchUpHooks
 from multipaxos.chain.effects import Changes, Outbox, Timer, timer_method
-from multipaxos.chain.evaluation import ScriptEvaluation
 from multipaxos.chain.events import EventKind, Reason, Refusal, literally
 from multipaxos.chain.joining_hooks import JoiningHooks
 from multipaxos.chain.leader_hooks import LeaderHooks
@@ -40,7 +39,8 @@ from multipaxos.chain.links import (
     Updates,
     acceptor_on_entering,
 )
-from multipaxos.chain.messages import Answered, ChainMessage, Envelope, OtherChain, snake_name
+from multipaxos.chain.long_links import LongLinks
+from multipaxos.chain.messages import Answered, ChainMessage, Envelope, OtherChain, Sync, snake_name
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.strategy import Strategy, StrategyError
 from multipaxos.machines.state_machine import UnknownVersionError
@@ -48,8 +48,10 @@ from multipaxos.machines.state_machine import UnknownVersionError
 MASTERS_NUMBER = 1
 """The proposal number that only the master named by the chain may use, in every instance."""
 
+_OF_LINK = Message | Sync
 
-class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, ScriptEvaluation):
+
+class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
     """
     One server's part in keeping the chain: proposes, votes, learns and applies.
 
@@ -76,6 +78,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, ScriptEvaluat
         if not self.memoryless:
             self.joined()
 
+    @override
     def receive(self, envelope: Envelope) -> None:
         """Handle a message of another server."""
         message, refusal = envelope.message, self._envelope_refusal(envelope)
@@ -83,7 +86,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, ScriptEvaluat
             self.note_refusal(message, refusal, sender=envelope.sender)
             return
         self.take_hint(envelope)
-        if not isinstance(message, Message):
+        if self._applying and envelope.instance > self.instance and isinstance(message, _OF_LINK):
+            self.keep_for_later(envelope)
+        elif not isinstance(message, Message):
             self.receive_of_chain(envelope, message)
         elif envelope.instance < self.instance:
             self.receive_from_behind(envelope)
@@ -237,7 +242,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, ScriptEvaluat
     def receive_accepted(self, message: Accepted) -> None:
         """Count an acceptance, as learner."""
         resolution = self.paxos.receive_accepted(message)
-        if resolution is not None:
+        if resolution is not None and self.may_learn(resolution.value):
             self.resolve(resolution)
 
     def receive_nack(self, message: Nack) -> None:
@@ -301,6 +306,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, ScriptEvaluat
 
     # -- learning ----------------------------------------------------------------------------------
 
+    @override
     def resolve(self, resolution: Resolution) -> None:
         """Learn the link that this instance has chosen."""
         if self.is_watched:

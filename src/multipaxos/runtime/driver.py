@@ -41,13 +41,15 @@ ASKS = 4
 
 SUSPECTING = frozenset(
     {
-        *(Timer.RETRANSMIT, Timer.FORWARD, Timer.CATCH_UP),
+        *(Timer.RETRANSMIT, Timer.FORWARD, Timer.CATCH_UP, Timer.SYNC, Timer.COMPARE),
         *(Timer.TAKEOVER, Timer.FOREIGN_LEASE, Timer.ELECTION),
     }
 )
-"""These timers take silence for a loss or a crash. It is always safe to delay them ..."""
+"""These timers take silence or lag for a loss or a crash. It is always safe to delay them ..."""
 DELAY_SECONDS_MAX = 60.0
 """... and they wait for busy peers, but not for longer than this."""
+LOOK_SECONDS = 0.1
+"""How often a timer that waits for a long link looks again."""
 
 _START, _SAVE = object(), object()
 """The clock's keys for the driver's own waits, which no timer's name can equal."""
@@ -351,7 +353,7 @@ class Driver:
         if self._background is not None:
             self._backlog.append(partial(self._fire_if_unchanged, timer, self._deadlines[timer]))
             return
-        if timer in SUSPECTING and (seconds := self.host.peers_busy_seconds()) > 0:
+        if timer in SUSPECTING and (seconds := self._busy_seconds()) > 0:
             now, latest = self.clock.seconds(), self._deadlines[timer] + DELAY_SECONDS_MAX
             if now < latest:
                 self.clock.call_at(min(now + seconds, latest), self._fire, timer)
@@ -360,6 +362,12 @@ class Driver:
         if self.observer is not None:
             self.observer.timer_fired(timer)
         self.run(self.replica.timeout, timer)
+
+    def _busy_seconds(self) -> float:
+        """Return how much longer to wait for a long link or message."""
+        if self.replica.is_patient_at(self.clock.seconds()):
+            return LOOK_SECONDS
+        return self.host.peers_busy_seconds()
 
     def _check_reads(self, reads: Sequence[LocalRead]) -> None:
         lease = reads[0].lease
@@ -440,6 +448,8 @@ class Driver:
                     _report(outbox, self.observer)
                 return
             self._release(outbox, self.event_began)
+            if not (self.halted or self.is_saving):
+                self.replica.work_ahead()
         except Exception:
             self._stop_for_fault()
             raise

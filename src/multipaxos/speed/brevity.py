@@ -132,6 +132,7 @@ class DistinguishedLearner(SpeedHooks):
             envelope.instance == self.instance + 1
             and envelope.decided_by == accepted.accepted_id
             and envelope.chain_id == self._chain_of(accepted.accepted_value)
+            and self.may_learn(accepted.accepted_value)
         ):
             self.resolve(
                 Resolution(

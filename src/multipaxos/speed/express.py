@@ -16,11 +16,11 @@ from typing import Any, TypeVar
 
 from typing_extensions import override
 
-from composable_paxos import LOWEST, Accept, Accepted, PaxosInstance, ProposalID, Resolution
+from composable_paxos import LOWEST, Accept, Accepted, ProposalID, Resolution
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.evaluation import has_scripts
 from multipaxos.chain.events import Event, EventKind
-from multipaxos.chain.ledger import Effect, outcome_so_far
+from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import (
     NO_VOTES,
     Link,
@@ -63,7 +63,6 @@ K = TypeVar("K")
 HARMLESS = frozenset({"ask_around", "choose_quorums", "first_rules", "roles"})
 """Hooks that another strategy may extend: they are called here too, or in no step."""
 _RESOLVED = Event(kind=EventKind.RESOLVED, template="a link is decided", details={})
-_UNFORESEEN = None, None, None
 
 
 class Express(
@@ -100,7 +99,6 @@ class Express(
     - *_number*: the master's proposal number while the fast path is open; otherwise None.
     - *_takes_more_steps*: false once this event has cast a vote, or announced a decision.
     - *_complete*: what completes the outbox of this event; None if the strategies do that.
-    - *_foreseen*: an instance's roles, the link that they accepted, and what that link would do.
     - *_reply*: a follower's vote, which is the same for each link of one master.
     - *_is_uncounted*: true if a follower has not counted its own vote. It seldom gets another.
     """
@@ -117,7 +115,6 @@ class Express(
         self._number: ProposalID | None = None
         self._takes_more_steps = True
         self._complete: Callable[[], None] | None = None
-        self._foreseen: tuple[PaxosInstance | None, Link | None, Any] = _UNFORESEEN
         self._reply: Accepted | None = None
         self._is_uncounted = False
         self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
@@ -179,12 +176,16 @@ class Express(
         """Tell whether *vote* is for the master's link in flight, or is the master's own."""
         if self.driving:
             return self._takes_more_steps
-        return self.paxos.state.accepted_id == (MASTERS_NUMBER, vote.acceptor)
+        state = self.paxos.state
+        return state.accepted_id == (MASTERS_NUMBER, vote.acceptor) and (
+            self._takes_more_steps or self.may_learn(state.accepted_value)
+        )
 
     def _open_number(self) -> ProposalID | None:
         """Return the master's number if this server is steady, and at rest or in a routine link."""
         master, paxos = self.master, self.paxos
-        if master is None or self.window or self.early_votes or not self.is_steady():
+        is_busy = self.window or self.early_votes or self._applying
+        if master is None or is_busy or not self.is_steady():
             return None
         number, has_voted = ProposalID(MASTERS_NUMBER, master), not self.is_untouched
         if master == self.uid:
@@ -323,20 +324,14 @@ class Express(
 
     @override
     def work_ahead(self) -> None:
-        """
-        Compute what the accepted link will do if it is chosen, while the votes travel.
-
-        Nobody sees the result unless that very link is decided in this instance
-        (ResolvedMeansChosen). A user's own machine is left alone: it may be slow, or print.
-        """
+        """Work out what the accepted link will do if it is chosen, while the votes travel."""
         link = self.paxos.state.accepted_value
-        if self._number and link and self.machine.is_built_in:
-            self._foreseen = self.paxos, link, super()._effect_of(link)
-
-    @override
-    def _effect_of(self, link: Link) -> Effect:
-        (paxos, accepted, effect), self._foreseen = self._foreseen, _UNFORESEEN
-        return effect if paxos is self.paxos and accepted is link else super()._effect_of(link)
+        if self._number and link:
+            self._work_out(link)
+        elif link:
+            self.may_learn(link)
+        if self._applying:
+            self._step_aside()
 
     # -- reading between events --------------------------------------------------------------------
 

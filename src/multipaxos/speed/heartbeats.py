@@ -130,7 +130,7 @@ class Heartbeats(SpeedHooks):
             and not any(isinstance(link, NewMaster) for link in self.links_in_flight())
             and all(keep_charter(updates_in(link)) for link in self.links_in_flight())
             # A master that gets no link decided must not keep the others from trying.
-            and self._busy_at != self.instance
+            and (self._busy_at != self.instance or self.is_patient_at(self.now))
             and self._present.intersection(self.peers) <= self._willing
             and self.quorums.have_accepted([self.uid, *self._willing.intersection(self.peers)])
         )

@@ -174,7 +174,7 @@ class Pipelining(SpeedHooks):
         if not self.has_open_window or self.is_handing_over or not self._is_in_masters_round():
             return False
         links = self.links_in_flight()
-        return len(links) < WINDOW_LINKS_MAX and bool(tag_of(links[-1]))
+        return len(links) < WINDOW_LINKS_MAX and bool(tag_of(links[-1])) and not self.is_applying
 
     @override
     def links_in_flight(self) -> Sequence[Link]:

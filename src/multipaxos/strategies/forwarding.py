@@ -117,7 +117,8 @@ class Forwarding(BaseReplicatedValue):
     @override
     def lease_renewed(self) -> None:
         super().lease_renewed()
-        self._forward_again()
+        if not self.is_applying:  # The master would answer with the link that is being applied.
+            self._forward_again()
 
     def _forward_again(self) -> None:
         # To send a long update may take until the next renewal, so only the timer repeats it.

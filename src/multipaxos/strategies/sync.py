@@ -79,7 +79,7 @@ class Synchronization(BaseReplicatedValue):
     @override
     def ask_for_help(self, uid: PeerID) -> None:
         super().ask_for_help(uid)
-        if not self.asked:
+        if not (self.asked or self.is_applying):
             self.asked = True
             self._tell(uid)
             self.set_timer(Timer.CATCH_UP, self.settings.catch_up_seconds)
@@ -119,6 +119,9 @@ class Synchronization(BaseReplicatedValue):
         for decided in message.links:
             number, link = decided.number, decided.link
             if number == self.instance:
+                if not self.may_learn(link):
+                    self.keep_for_later(envelope)
+                    break
                 text = f"link {number} is decided, says {envelope.sender}"
                 self.note(EventKind.LEARNED, text, link=link, told_by=envelope.sender)
                 self.learn_link(link)

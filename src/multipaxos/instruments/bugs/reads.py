@@ -8,7 +8,7 @@ from multipaxos.chain.links import Chosen, Update
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs.bug import QUICK, bug
 from multipaxos.instruments.invariants.names import LINEARIZABLE
-from multipaxos.machines.state_machine import apply_safely
+from multipaxos.machines.state_machine import Command, apply_safely
 
 
 @bug(
@@ -105,3 +105,29 @@ class ReadsFromAnybody(BaseReplicatedValue):
             return
         _, result = apply_safely(self.machine, self.snapshot.value, update.command)
         self.answer(update.request_id, Chosen(link=self.instance - 1, result=result))
+
+
+@bug(
+    "read-before-applied",
+    breaks=(LINEARIZABLE,),
+    master=True,
+    plan={"focus": "applying", "founded": True, "seconds": 4.0, "rate": 30.0, "clients": 5},
+    not_explored="the explorer's servers apply each link at once. multipaxos simulate finds it.",
+)
+class ReadsBeforeApplying(BaseReplicatedValue):
+    """
+    Reads without waiting for a long link.
+
+    Mistake: the master's lease runs, so it reads its state while it applies a link in the
+    background. A quicker server may have told a client of that link already.
+
+    Rule: a read waits until the state machine has applied all that was chosen before it (Ongaro,
+    Consensus, 2014, section 6.4).
+
+    Met: where a state machine runs in a thread of its own, behind the log.
+    """
+
+    @override
+    def last_link_ahead_of(self, read: Command) -> int:
+        """Wait for nothing while a link is being applied."""
+        return self.instance - 1 if self.is_applying else super().last_link_ahead_of(read)

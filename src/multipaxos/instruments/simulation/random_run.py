@@ -28,6 +28,7 @@ from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.instruments.simulation.garbage import collecting_seldom
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.nemesis.long_links import SlowApplication
 from multipaxos.instruments.simulation.nemesis.replays import Replays
 from multipaxos.instruments.simulation.nemesis.schedule import Fault
 from multipaxos.instruments.simulation.nemesis.stale_votes import StaleVotes
@@ -205,6 +206,8 @@ class RandomRun:
             self.cluster.watch(Stragglers(self.cluster, delay_seconds_max=late, until=plan.seconds))
         if share := self.fault_plan.stale_votes:
             self.cluster.watch(StaleVotes(self.nemesis, share=share))
+        if slow := swarm.applying_seconds:
+            self.cluster.watch(SlowApplication(self.cluster, seconds_max=slow, until=plan.seconds))
         self.replays = None
         if every := self.fault_plan.replay_seconds:
             self.replays = Replays(self.cluster, every_seconds=every)

@@ -1,5 +1,7 @@
 """The work of commands. All servers count the same, so they refuse the same commands."""
 
+from collections.abc import Callable
+from contextvars import Context, ContextVar
 from math import inf
 
 from multipaxos.machines.state_machine import Command, FailedError
@@ -20,6 +22,8 @@ CHARGE_MAX = 150_000_000
 """What one command may spend on collections ..."""
 GIVEN_WORK = 25
 """... and this much more for each of its own characters."""
+LOOK_WORK = 100_000
+"""After each so much work, commands look whether they are still wanted. No *work_max* is lower."""
 
 TOO_MANY_ELEMENTS = (
     "REFUSED this command would read or change too many elements, while all other clients wait: "
@@ -31,11 +35,26 @@ class TooCostlyError(Exception):
     """The commands need more work than they may spend. Their keyspace must be dropped."""
 
 
+class AbandonedError(Exception):
+    """Their server has given up on the commands. That is no result: it may run them again."""
+
+
+_IS_ABANDONED = ContextVar[Callable[[], bool]]("is_abandoned", default=lambda: False)
+
+
+def abandoning(is_abandoned: Callable[[], bool]) -> Context:
+    """Return a context in which costly commands raise AbandonedError once *is_abandoned*."""
+    context = Context()
+    context.run(_IS_ABANDONED.set, is_abandoned)
+    return context
+
+
 class Meter:
     """
     Records the work that was *spent*, and the part that is *charged* to the running *command*.
 
-    State, beside that: the command whose characters were counted last, and their number.
+    State, beside that: the command whose characters were counted last, and their number; and the
+    work at which it looks at its limit again.
     """
 
     spent = charged = 0
@@ -46,12 +65,13 @@ class Meter:
     """What a script's command may be charged beyond the usual limit."""
     command: Command = ()
     _given: tuple[Command, int] = (), 0
+    _look_at: float = LOOK_WORK
 
     def spend(self, work: int) -> None:
         """Record *work*; raise TooCostlyError once there is more than *work_max* in all."""
         self.spent += work
-        if self.spent > self.work_max:
-            raise TooCostlyError
+        if self.spent > self._look_at:
+            self._look()
 
     def build(self, size: int) -> None:
         """Take *size* bytes of the room; raise TooCostlyError if there are not so many."""
@@ -68,8 +88,15 @@ class Meter:
             if self.charged > CHARGE_MAX + self.allowance + GIVEN_WORK * self._given[1]:
                 raise FailedError(TOO_MANY_ELEMENTS)
         self.spent += work  # As spend() does: a command is charged a dozen times.
+        if self.spent > self._look_at:
+            self._look()
+
+    def _look(self) -> None:
         if self.spent > self.work_max:
             raise TooCostlyError
+        if _IS_ABANDONED.get()():
+            raise AbandonedError
+        self._look_at = min(self.work_max, self.spent + LOOK_WORK)
 
 
 def work_to_copy(text: str) -> int:

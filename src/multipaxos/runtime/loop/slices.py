@@ -40,6 +40,7 @@ class Slices:
         def cancel() -> None:
             if work in self._works:
                 self._works.remove(work)
+                steps.close()
 
         return cancel
 

@@ -185,7 +185,7 @@ class Contact:
         """Tell whether a peer is ahead, and this server has not moved since the last look."""
         instance = self._replica.instance
         is_behind = any(each.instance > instance for each in self._current_answers().values())
-        return is_behind and instance == self._instance
+        return is_behind and instance == self._instance and not self._replica.is_applying
 
     def _current_answers(self) -> dict[PeerID, Answer]:
         """Return the answers of the peers that are not gone, and keep no other chain."""

@@ -1,23 +1,25 @@
-"""Reads that look at all keys, answered by the server that is asked."""
+"""Reads that look at all keys or are costly, answered by the server that is asked."""
 
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
 from multipaxos.machines.execution import inner, walk
-from multipaxos.machines.keyed import WALKING, KeyedMachine
+from multipaxos.machines.keyed import HEAVY, WALKING, KeyedMachine
 from multipaxos.machines.keyspace.databases import entries_of, split_name, untagged
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
-from multipaxos.machines.state_machine import Command, apply_safely
+from multipaxos.machines.state_machine import Command, Result, apply_safely
 from multipaxos.machines.versions.conversions import asked_of, told_by
+from multipaxos.runtime.loop.long_work import in_thread
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 
 MAY_WALK = WALKING | {pipelines.READS}
-"""The names that a long read can have."""
+"""The names that a read of all keys can have."""
 LOOK: Command = pipelines.pack((), reads=True)
 """An empty read. Its answer names a link that covers every write acknowledged before it."""
 ORDER_SECONDS = 60.0
@@ -26,7 +28,7 @@ ORDER_SECONDS = 60.0
 
 class LongReads:
     """
-    Answers long reads from this server's own state, in slices, even on a follower.
+    Answers long reads from this server's own state, in slices or a thread, even on a follower.
 
     First a short read takes the usual path. Its link was the newest at some instant after the long
     read arrived, so the state after that link, or any later one, is new enough (Linearizable, I11;
@@ -55,7 +57,7 @@ class LongReads:
         self._letting_go = Timeout()
 
     def takes(self, command: Command) -> bool:
-        """Tell whether *command* is a long read."""
+        """Tell whether *command* reads all keys."""
         return (
             command[0] in MAY_WALK
             and isinstance(inner(self._replica.newest_machine), KeyedMachine)
@@ -91,13 +93,21 @@ class LongReads:
         """Read from the local state as of the first step, however stale it is."""
         replica = self._replica
         state, link = replica.snapshot.value, replica.instance - 1
-        machine = inner(replica.machine.at(replica.time_to_read_at()))
+        whole = replica.machine.at(replica.time_to_read_at())
+        machine, asked = inner(whole), asked_of(whole, command)
         if not isinstance(machine, KeyedMachine):
             # The first register has no keys, and says so.
             return Chosen(link=link, result=apply_safely(replica.machine, state, command)[1])
-        scanned = {untagged(one)[1] for one in pipelines.commands_of(command) if one[0] == "SCAN"}
-        orders = {database: self._keep_order(state, database) for database in scanned}
-        result = yield from walk(machine, state, asked_of(machine, command), orders)
+        commands = pipelines.commands_of(command)
+        names = {one[0] for one in commands}
+        if WALKING.isdisjoint(names):
+            _, result = (yield from in_thread(partial(apply_safely, whole, state, asked)))()
+        elif (HEAVY - WALKING).isdisjoint(names):
+            scanned = {untagged(one)[1] for one in commands if one[0] == "SCAN"}
+            orders = {database: self._keep_order(state, database) for database in scanned}
+            result = yield from walk(machine, state, asked, orders)
+        else:  # A costly command is one step.
+            result = (yield from in_thread(partial(_end_of, walk(machine, state, asked, {}))))()
         return Chosen(link=link, result=told_by(machine, result))
 
     def close(self) -> None:
@@ -125,3 +135,11 @@ class LongReads:
         log, self._orders = self._change_log, {}
         log.followers = tuple(each for each in log.followers if each != self._add_keys)
         self._letting_go.cancel()
+
+
+def _end_of(steps: Steps[Result]) -> Any:
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return end.value

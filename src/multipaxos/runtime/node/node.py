@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -28,6 +29,7 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.alarms import alarms_of
+from multipaxos.runtime.node.background import LinkThread
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.contact import Contact
 from multipaxos.runtime.node.file_watch import KeyWatch, UsersWatch
@@ -152,6 +154,7 @@ class Node:
             value_bytes_max=self.value_bytes_max,
             is_plain=self.is_plain,
             trace=observer if observer.sinks else None,
+            stopwatch=time.thread_time,
         )
         self.driver = self.requests.driver = Driver(
             self.replica,
@@ -183,6 +186,7 @@ class Node:
                 is_restored=options.is_restored,
             ),
         )
+        self._link_thread = replica.background = LinkThread(self.driver, reactor, time.thread_time)
         self.messenger.on_envelopes = self.driver.receive
         observer.began = lambda: self.driver.event_began
         self._majority = MajorityCheck(replica, self.last_heard, clock.seconds)
@@ -220,6 +224,7 @@ class Node:
         """Stop receiving and sending, and close the storage; the reactor closes the sockets."""
         is_running = self._started_at is not None and not self.driver.halted
         self.driver.stop()
+        self._link_thread.cancel()
         self.clock.stop()
         self.key_watch.stop()
         self.users_watch.stop()
@@ -299,10 +304,10 @@ class Node:
         return Chosen(link=replica.instance - 1, result=told_by(machine, result))
 
     def stale_steps(self, command: Command) -> Steps[Chosen] | None:
-        """Return the steps of a stale read if *command* scans all keys, otherwise None."""
-        if self.replica.memoryless or not self.requests.long_reads.takes(command):
-            return None
-        return self.requests.long_reads.steps(command)
+        """Return the steps of a stale read if *command* may take long, otherwise None."""
+        long_reads = self.requests.long_reads
+        is_long = long_reads.takes(command) or not self.requests.is_cheap(command)
+        return long_reads.steps(command) if is_long and not self.replica.memoryless else None
 
     def status(self) -> str:
         """Return the server's status as JSON."""

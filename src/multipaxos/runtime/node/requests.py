@@ -11,6 +11,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown,
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.execution import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.machines.keyed import HEAVY, TAKING
+from multipaxos.machines.keyspace.work import abandoning
 from multipaxos.machines.pipelines import NAMES, commands_of, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
@@ -24,6 +25,7 @@ from multipaxos.machines.versions.earlier import (
     without_limits,
 )
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
@@ -35,11 +37,12 @@ from multipaxos.runtime.node.trials import (
     HUGE_ELEMENT_BYTES,
     LONG_ELEMENT_BYTES,
     ON_COLLECTIONS,
+    TRIAL_SECONDS,
     WORK_TOGETHER,
     Trial,
     element_bytes,
     is_light,
-    try_out,
+    trial_of,
 )
 from multipaxos.system.memory import Headroom, memory_bytes
 from multipaxos.trace import TraceObserver
@@ -79,9 +82,10 @@ class Requests:
     Hands what arrives in one turn of the reactor to the protocol, as one event.
 
     State: the callbacks that wait for each request; the requests gathered for the next event;
-    the costly requests that wait for their turn, and those under way; the long
-    ones that were abandoned; the sources of coalesced requests; whether :meth:`hand_over` is
-    scheduled; and the traced requests that have not returned.
+    the costly requests that wait for their turn, and those under way; what cancels each that is
+    *aside*, as a long read or for a long trial; the long ones that were abandoned; the sources of
+    coalesced requests; whether :meth:`hand_over` is scheduled; and the traced requests that have
+    not returned.
     """
 
     driver: Driver
@@ -97,16 +101,17 @@ class Requests:
         is_plain: bool,
         value_bytes_max: int = VALUE_BYTES_DEFAULT,
         trace: TraceObserver | None = None,
+        stopwatch: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """
-        Serve *replica*.
+        Serve *replica*, and time trials by the *stopwatch*.
 
         If *is_plain* is true, requests are never coalesced. The *trace* gets requests as the
         protocol does, so a coalesced request is one call.
         """
         self.headroom = Headroom(memory_bytes())
         self._replica = replica
-        self._clock = clock
+        self._clock, self._slices, self._stopwatch = clock, slices, stopwatch
         self._trace = trace
         self._traced: dict[RequestID, Command] = {}
         self._last_read = RequestID(client_id("reader"), 0)
@@ -114,6 +119,7 @@ class Requests:
         self._gathered: list[_Request] = []
         self._costly: dict[RequestID, _Request] = {}
         self._costs: dict[RequestID, int] = {}
+        self._aside: dict[RequestID, Callable[[], None]] = {}
         self._abandoned: dict[RequestID, int] = {}
         self._is_plain = is_plain
         self._own_bound = str(value_bytes_max)
@@ -156,7 +162,7 @@ class Requests:
         if (
             self.driver.is_busy
             and self._replica.machine.is_read(command)
-            and self._is_cheap(command)
+            and self.is_cheap(command)
             and (found := self.read_at_once({request_id: command}))
         ):
             outcome = Chosen(link=self._replica.instance - 1, result=found[request_id])
@@ -226,7 +232,7 @@ class Requests:
             return [dict([item]) for item in commands.items()]
         if self.are_light(commands.values()):
             return [commands]
-        costly = [key for key, command in commands.items() if not self._is_cheap(command)]
+        costly = [key for key, command in commands.items() if not self.is_cheap(command)]
         return [*({key: commands.pop(key)} for key in costly), commands]
 
     def affordable(self, commands: Sequence[Command]) -> int:
@@ -235,7 +241,7 @@ class Requests:
             return len(commands)
         if self._element_bytes(commands) > HUGE_ELEMENT_BYTES:
             return 1
-        return max(1, try_out(self._replica, commands, WORK_TOGETHER).finished)
+        return max(1, self._try_out(commands, WORK_TOGETHER).finished)
 
     def are_light(self, commands: Collection[Command]) -> bool:
         """Tell whether *commands* are cheap whatever they do, so that they need no trial."""
@@ -248,11 +254,22 @@ class Requests:
         replica = self._replica
         return element_bytes(replica.snapshot.value, commands) if replica.machine.is_built_in else 0
 
-    def _is_cheap(self, command: Command) -> bool:
+    def is_cheap(self, command: Command) -> bool:
+        """Tell whether *command* takes so little time that it need never wait for others."""
+        if len(command) > WORDS_MAX and self._replica.machine.is_built_in:
+            return False
         may_be_long = not ON_COLLECTIONS.isdisjoint(command)
         if may_be_long and self._element_bytes(commands_of(command)) > LONG_ELEMENT_BYTES:
             return False
-        return is_light(command) or bool(try_out(self._replica, [command], FREE_WORK).finished)
+        return is_light(command) or bool(trial_of(self._replica, [command], FREE_WORK)().finished)
+
+    def _try_out(self, commands: Sequence[Command], work_max: int, limit: int = 0) -> Trial:
+        """Run *commands* for a moment; those that take longer are not finished."""
+        if len(commands[0]) > WORDS_MAX:
+            return Trial(finished=0)
+        deadline = self._stopwatch() + TRIAL_SECONDS
+        trial = trial_of(self._replica, commands, work_max, limit=limit)
+        return abandoning(lambda: self._stopwatch() > deadline).run(trial)
 
     def _in_turn(self, requests: list[_Request]) -> list[_Request]:
         """
@@ -263,8 +280,10 @@ class Requests:
         """
         ready, is_pop_costly = [], False
         for request in requests:
+            if request[0] in self._aside:
+                continue  # A retry.
             is_behind = is_pop_costly and request[1][0] in TAKING  # Waiters keep their order.
-            if request[0] in self._costs or (not is_behind and self._is_cheap(request[1])):
+            if request[0] in self._costs or (not is_behind and self.is_cheap(request[1])):
                 ready.append(request)
             else:
                 self._costly[request[0]] = request
@@ -272,38 +291,61 @@ class Requests:
         room = WORK_TOGETHER - sum(self._costs.values()) if self._costly else 0
         while self._costly and room > 0:
             request = request_id, command, _ = self._costly.pop(next(iter(self._costly)))
-            is_unbounded = command[0] in NAMES and not is_bounded(self._replica.machine)
-            work_max = work_allowed(command) if is_unbounded else WORK_TOGETHER
-            trial = try_out(self._replica, [command], work_max)
-            if is_unbounded and not trial.finished:
+            machine = self._replica.machine
+            if command[0] not in NAMES or is_bounded(machine):
+                trial = self._try_out([command], WORK_TOGETHER)
+            elif not (
+                trial := trial_of(self._replica, [command], work_allowed(command))()
+            ).finished:
                 self.answer(Answer(request_id=request_id, outcome=TOO_COSTLY_FOR_OLDER))
-            else:
-                self._costs[request_id] = trial.spent
-                room -= trial.spent
+                continue
+            self._costs[request_id] = trial.spent if trial.finished else WORK_TOGETHER
+            room -= self._costs[request_id]
+            if trial.finished or not (machine.is_built_in and machine.is_read(command)):
                 ready.append(request)
+            else:
+                self._aside[request_id] = partial(self.long_reads.end, request_id)
+                self.long_reads.begin(request_id, command, partial(self._conclude, request_id))
         return ready
 
     def _note_end(self, request_id: RequestID) -> None:
         self._abandoned.pop(request_id, None)
+        if cancel := self._aside.pop(request_id, None):
+            cancel()
         if self._costs.pop(request_id, None) is not None and self._costly:
             self._plan(0)
 
     def _that_fit(self, requests: list[_Request], size: int) -> list[_Request]:
         """Return *requests*, but refuse writes once a state of *size* has no room to grow."""
-        fitting, room = [], self.headroom.room(size)
+        fitting, room, limit = [], self.headroom.room(size), self.headroom.state_bytes_max
         for request in requests:
             request_id, command, _ = request
             # No unit of work builds more than two bytes.
-            is_tight = room <= 0 or not (is_light(command) or room > 2 * work_allowed(command))
-            trial, limit = Trial(finished=0), self.headroom.state_bytes_max
-            if is_tight:
-                trial = try_out(self._replica, [command], work_allowed(command), limit=limit)
-            if trial.growth > max(0, room + trial.reserve):
-                self.answer(Answer(request_id=request_id, outcome=SHORT_OF_MEMORY))
-            else:
+            if room > 0 and (is_light(command) or room > 2 * work_allowed(command)):
+                fitting.append(request)
+            elif not (trial := self._try_out([command], work_allowed(command), limit)).finished:
+                steps = in_thread(
+                    trial_of(self._replica, [command], work_allowed(command), limit=limit)
+                )
+                self._aside[request_id] = self._slices.begin(steps, partial(self._tried, request))
+            elif self._admits(request_id, trial, room):
                 room -= max(0, trial.growth)
                 fitting.append(request)
         return fitting
+
+    def _tried(self, request: _Request, trial: Callable[[], Trial]) -> None:
+        """Propose *request* if its long *trial* shows that it fits."""
+        replica, is_wanted = self._replica, self._aside.pop(request[0], None)
+        room = self.headroom.room(replica.snapshot.tally().bytes)
+        if is_wanted and self._admits(request[0], trial(), room):
+            self.driver.run(replica.propose_updates, self._understood([request]))
+
+    def _admits(self, request_id: RequestID, trial: Trial, room: int) -> bool:
+        """Tell whether the growth in *trial* fits into *room*; if not, refuse the request."""
+        fits = trial.growth <= max(0, room + trial.reserve)
+        if not fits:
+            self.answer(Answer(request_id=request_id, outcome=SHORT_OF_MEMORY))
+        return fits
 
     def _understood(self, requests: list[_Request]) -> list[_Request]:
         """Return *requests* in a form that all servers know: older ones may still be members."""
@@ -337,10 +379,13 @@ class Requests:
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""
         request_id, outcome, machine = answer.request_id, answer.outcome, self._replica.machine
-        if self._costs or self._abandoned:
-            self._note_end(request_id)
         if machine.version < NEWEST_VERSION and isinstance(outcome, Chosen):
             outcome = Chosen(link=outcome.link, result=told_by(machine, outcome.result))
+        self._conclude(request_id, outcome)
+
+    def _conclude(self, request_id: RequestID, outcome: Outcome) -> None:
+        if self._costs or self._abandoned:
+            self._note_end(request_id)
         if self._traced:
             self._trace_return(request_id, outcome)
         for source in self._sources:
@@ -359,6 +404,8 @@ class Requests:
             self.long_reads.end(request_id)
             # One that waits for its turn is unknown to the protocol. A retry brings it back.
             self._costly.pop(request_id, None)
+            if request_id in self._aside:
+                self._note_end(request_id)
             update = self._replica.queue.get(request_id)
             if update is not None and update.characters > LONG_CHARACTERS:
                 self._abandoned[request_id] = update.characters

@@ -4,7 +4,7 @@ Trials: a server runs a request on its own state and drops the outcome, to learn
 That decides only when a request is proposed, and whether at all, so servers need not agree on it.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain
 from operator import itemgetter
@@ -18,15 +18,17 @@ from multipaxos.machines.keyspace.databases import entries_of, untagged
 from multipaxos.machines.keyspace.entries import text_at
 from multipaxos.machines.keyspace.pages import HEAD, Head
 from multipaxos.machines.keyspace.reserve import reserve_for
-from multipaxos.machines.keyspace.work import TooCostlyError
+from multipaxos.machines.keyspace.work import LOOK_WORK, AbandonedError, TooCostlyError
 from multipaxos.machines.pipelines import EXPECT, NAMES, parts_of
 from multipaxos.machines.state_machine import Command, State
 from multipaxos.machines.versions.earlier import FIFTH
 
-FREE_WORK = 100_000
+FREE_WORK = LOOK_WORK
 """A request that spends no more than this never waits for others."""
 WORK_TOGETHER = 20_000_000
 """What a server's requests under way may spend, unless one alone spends more."""
+TRIAL_SECONDS = 0.03
+"""A trial that takes longer is abandoned, and its request counts as costly."""
 LONG_ELEMENT_BYTES = 8192
 """No command is cheap on a collection whose elements are longer than this on average ..."""
 HUGE_ELEMENT_BYTES = 256 * 1024
@@ -72,26 +74,32 @@ class Trial(NamedTuple):
     reserve: int = 0
 
 
-def try_out(
+def trial_of(
     replica: BaseReplicatedValue, commands: Sequence[Command], work_max: int, *, limit: int = 0
-) -> Trial:
+) -> Callable[[], Trial]:
     """
-    Run *commands* until they have spent *work_max*. Of a user's machine, nothing is learned.
+    Return a trial of *commands* on the present state, which any thread may run.
 
-    *limit* is the size of a state that is full, if the reserve is wanted.
+    It ends when they have spent *work_max*, or are abandoned. Of a user's machine, nothing is
+    learned. *limit* is the size of a state that is full, if the reserve is wanted.
     """
-    machine = inner(replica.machine.at(replica.time_to_read_at()))
+    whole, before = replica.machine, replica.snapshot.tally()
+    machine = inner(whole.at(replica.time_to_read_at()))
     if not isinstance(machine, KeyedMachine):
-        return Trial(len(commands))
-    keys, finished = machine.keyspace_of(replica.snapshot.value, replica.snapshot.tally()), 0
-    keys.work_max = work_max
-    with suppress(TooCostlyError):
-        for command in commands:
-            if command[0] not in NAMES or replica.machine.refusal(command) is None:
-                run(machine, keys, command)
-            finished += 1
-    growth, reserve = keys.growth - keys.exempt, 0
-    if limit and finished == len(commands) and growth > 0:
-        named = replica.machine.keys_of_all(commands) or ()
-        reserve = reserve_for(replica.snapshot.value, keys, named, machine.time, limit)
-    return Trial(finished, keys.spent, growth, reserve)
+        return lambda: Trial(len(commands))
+
+    def try_out() -> Trial:
+        keys, finished = machine.keyspace_of(before.state, before), 0
+        keys.work_max = work_max
+        with suppress(TooCostlyError, AbandonedError):
+            for command in commands:
+                if command[0] not in NAMES or whole.refusal(command) is None:
+                    run(machine, keys, command)
+                finished += 1
+        growth, reserve = keys.growth - keys.exempt, 0
+        if limit and finished == len(commands) and growth > 0:
+            named = whole.keys_of_all(commands) or ()
+            reserve = reserve_for(before.state, keys, named, machine.time, limit)
+        return Trial(finished, keys.spent, growth, reserve)
+
+    return try_out

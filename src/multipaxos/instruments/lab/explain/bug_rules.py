@@ -53,6 +53,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "no-second-look": ("local-read", "pause", "answer"),
     "read-past-a-link": ("local-read", "answer"),
     "read-from-anybody": ("local-read", "answer"),
+    "read-before-applied": ("local-read", "answer"),
     "retry-without-id": ("request", "answer"),
     "age-of-newest-try": ("request", "answer"),
     "newest-client-lost": ("request", "answer"),

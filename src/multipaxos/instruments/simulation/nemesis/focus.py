@@ -38,7 +38,7 @@ class Focus:
     *distances* seconds apart. If it *is_complete*, they have all strategies and usual quorums,
     so the fast path is open. If it *flushes*, many writes are FLUSHDB. A share *stale_votes* of
     the requests to accept leaves such votes behind. *ends* are the ways in which a minority may
-    stay away, if not the usual ones.
+    stay away, if not the usual ones. Some links take up to *applying_seconds* to apply.
     """
 
     settings: Mapping[str, float]
@@ -55,6 +55,7 @@ class Focus:
     weight: int = 1
     flushes: bool = False
     stale_votes: float = 0.0
+    applying_seconds: float = 0.0
     ends: tuple[Gone | None, ...] = (None,)
     triggers: tuple[Trigger, ...]
     faults: tuple[FaultKind, ...]
@@ -147,6 +148,21 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         ),
         outages=(0.01, 0.3, 0.3),
         plan={"seconds": 1.5, "rate": 80.0, "clients": 6},
+    ),
+    "applying": Focus(
+        settings={**_BRISK, "catch_up_seconds": 0.05},
+        strategies=("master",),
+        is_complete=True,
+        applying_seconds=0.5,
+        stale_votes=0.1,
+        distances=(0.0001, 0.003),
+        messages=(Accept, Accepted),
+        delay_seconds=0.02,
+        aimed=0.3,
+        triggers=(Trigger.BIDS, Trigger.IS_MASTER),
+        faults=(FaultKind.CRASH, FaultKind.PAUSE, FaultKind.PARTITION),
+        outages=(0.01, 0.3),
+        plan={"state": "dictionary", "seconds": 4.0, "rate": 30.0, "clients": 5},
     ),
     "scripts": Focus(
         settings={**_BRISK, "lease_seconds": 0.25, "catch_up_seconds": 0.1},
@@ -257,6 +273,7 @@ def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConf
         churns=focus.entries > 0,
         flushes=focus.flushes,
         stale_votes=focus.stale_votes,
+        applying_seconds=focus.applying_seconds,
         gone=source.choice("gone", focus.ends),
         patience=PATIENCE,
         are_loyal=True,

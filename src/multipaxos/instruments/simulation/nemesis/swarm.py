@@ -151,6 +151,7 @@ class SwarmConfig:
     Only a focus sets the rest. *hindrances* affect some kinds of message. *are_loyal* is true if
     clients stay with a server that works, *churns* if every write changes the entries, and
     *flushes* if many writes are FLUSHDB. *stale_votes* and *gone* go into the :class:`FaultPlan`.
+    Some links take up to *applying_seconds* to apply.
     """
 
     limits: Mapping[str, int] = field(default_factory=dict)
@@ -174,6 +175,7 @@ class SwarmConfig:
     flushes: bool = False
     stale_votes: float = 0.0
     gone: Gone | None = None
+    applying_seconds: float = 0.0
 
     def equipment(
         self, strategies: Sequence[str], settings: Settings, *, bug: str | None, inherited: bool

@@ -11,7 +11,7 @@ from multipaxos.machines.keyspace.pages import STREAM
 from multipaxos.machines.pipelines import knows_databases
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.logins import Attempt, Login
-from multipaxos.runtime.node.long_reads import LOOK, MAY_WALK
+from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -183,7 +183,7 @@ class Dispatcher:
         service = self._port.service
         if not isinstance(question, ReadStale):
             self._output.send(reply_at_once(question, self._port, self._intake.caller))
-        elif question.command[0] in MAY_WALK and (steps := service.stale_steps(question.command)):
+        elif steps := service.stale_steps(question.command):
             self.end_waiting = service.slices.begin(steps, self._read_ended)
         else:
             self._read_ended(service.read_stale(question.command))

@@ -1,0 +1,103 @@
+"""
+A link that takes long is applied in the background, while its server answers and renewals go on.
+
+States are immutable and the machine is pure, so a link's effect can be worked out anywhere, even
+before the link is chosen. Until that is done, the server learns nothing: it stays an acceptor in
+its instance, and keeps the messages about later ones. To its peers and clients, the news of the
+decision is merely late, which is always safe. A master's reads go on as during any link in flight:
+those of the link's keys wait, and the others need the lease (Linearizable, I11). The effect is used
+only if this very instance chooses that link (ResolvedMeansChosen).
+"""
+
+from abc import abstractmethod
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from composable_paxos import PaxosInstance, Resolution
+from multipaxos.chain.evaluation import ScriptEvaluation
+from multipaxos.chain.ledger import Effect
+from multipaxos.chain.links import Link, Updates, keep_charter
+from multipaxos.chain.messages import Envelope
+
+KEPT_MESSAGES_MAX = 32
+"""Further messages are lost. The server then catches up as usual."""
+
+_UNFORESEEN = None, None, None
+
+
+class LongLinks(ScriptEvaluation):
+    """
+    Works out a link's effect before it is learned; in the *background* if that takes long.
+
+    State:
+
+    - *_foreseen*: an instance's roles, a link, and what that link would do there.
+    - *_applying*: the roles and the link whose effect is being worked out, and since when.
+    - *_kept_messages*: the messages that wait for that.
+    - *_peers_done_at*: the time by which the peers should have applied the last long link.
+    """
+
+    _foreseen: tuple[PaxosInstance | None, Link | None, Any] = _UNFORESEEN
+    _applying: tuple[PaxosInstance, Link, float] | None = None
+    _kept_messages: tuple[Envelope, ...] = ()
+    _peers_done_at = -inf
+
+    @property
+    def is_applying(self) -> bool:
+        """Whether a link is being applied in the background."""
+        return self._applying is not None
+
+    def is_patient_at(self, now: float) -> bool:
+        """Tell whether a long link explains a lack of progress. The peers get twice our time."""
+        return self.is_applying or now < self._peers_done_at
+
+    def may_learn(self, link: Link) -> bool:
+        """Tell whether *link* can be learned at once; if not, work in the background has begun."""
+        if self.background is None or self._applying:
+            return not self._applying
+        if type(link) is Updates and keep_charter(link.updates):
+            self._work_out(link)
+        return not self._applying
+
+    def keep_for_later(self, envelope: Envelope) -> None:
+        """Receive *envelope* again when the work in the background has ended."""
+        self._kept_messages = (*self._kept_messages, envelope)[:KEPT_MESSAGES_MAX]
+
+    def link_applied(self, effect: Callable[[], Effect]) -> None:
+        """Handle the end of the work in the background, which returns its *effect* or raises."""
+        assert self._applying is not None, "only work that has begun can end"
+        (paxos, link, began), self._applying = self._applying, None
+        self._foreseen = paxos, link, effect()
+        self._peers_done_at = self.now + (self.now - began)
+        kept, self._kept_messages = self._kept_messages, ()
+        if self.paxos.resolution and self.may_learn(self.paxos.resolution.value):
+            self.resolve(self.paxos.resolution)
+        for envelope in kept:
+            self.receive(envelope)
+
+    def _work_out(self, link: Updates) -> None:
+        """Foresee the effect of *link*, or begin to. A user's machine may be slow, or print."""
+        paxos, foreseen, _ = self._foreseen
+        if self.machine.is_built_in and not (paxos is self.paxos and foreseen == link):
+            work, background = self._application_of(link), self.background
+            effect = work() if background is None else background.attempt(work, link.updates)
+            if background is None or effect:
+                self._foreseen = self.paxos, link, effect
+            else:
+                self._applying = self.paxos, link, self.now
+                background.begin(work, self.link_applied)
+
+    def _effect_of(self, link: Link) -> Effect:
+        """Return what *link* does, which this instance has chosen."""
+        (paxos, foreseen, effect), self._foreseen = self._foreseen, _UNFORESEEN
+        is_known = paxos is self.paxos and (foreseen is link or foreseen == link)
+        return effect if is_known else self._application_of(link)()
+
+    @abstractmethod
+    def resolve(self, resolution: Resolution) -> None:
+        """Learn the chosen link; see :class:`BaseReplicatedValue`."""
+
+    @abstractmethod
+    def receive(self, envelope: Envelope) -> None:
+        """Handle a message; see :class:`BaseReplicatedValue`."""

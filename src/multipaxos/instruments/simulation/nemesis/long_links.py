@@ -1,0 +1,52 @@
+"""Long links: some take a while to apply, at each server a different one."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from random import Random
+from typing import TypeVar
+
+from multipaxos.chain.links import Update
+from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
+
+T = TypeVar("T")
+
+LONG = 0.15
+"""The share of links that take long at a server."""
+
+
+@dataclass(eq=False)
+class SimulatedBackground:
+    """A :class:`~multipaxos.chain.evaluation.Background`. Updates take their *seconds* there."""
+
+    server: SimulatedServer
+    seconds: Callable[[Iterable[Update]], float]
+    _last_seconds: float = 0.0
+
+    def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
+        """Return the result of *work*, if its *updates* take no time."""
+        self._last_seconds = self.seconds(updates)
+        return None if self._last_seconds else work()
+
+    def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
+        """Run *event* when the work that was just attempted has had its time."""
+        assert self.server.driver is not None
+        ended = partial(self.server.driver.run, event, work)
+        self.server.clock.call_later(self._last_seconds, ended)
+
+
+class SlowApplication:
+    """Watches *cluster*, and lets links take up to *seconds_max* *until* some time."""
+
+    def __init__(self, cluster: SimulatedCluster, *, seconds_max: float, until: float) -> None:
+        """Draw from the cluster's seed."""
+        self._time, self._seconds_max, self._until = cluster.time, seconds_max, until
+        self._rng = Random(f"{cluster.seed}/long links")
+
+    def process_began(self, server: SimulatedServer) -> None:
+        """Give the new process its background."""
+        server.replica.background = SimulatedBackground(server, self._draw_seconds)
+
+    def _draw_seconds(self, _updates: Iterable[Update]) -> float:
+        is_long = self._time.now < self._until and self._rng.random() < LONG
+        return self._seconds_max * self._rng.random() ** 3 if is_long else 0.0

@@ -1,0 +1,45 @@
+"""
+Work of the state machine that may take long: it is tried at once, and else done in a thread.
+
+Commands are pure functions of an immutable state, so they can be dropped halfway and run again.
+"""
+
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from threading import Thread
+from typing import TypeVar
+
+from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.machines.keyspace.work import abandoning
+from multipaxos.runtime.loop.slices import SLICE_SECONDS
+
+T = TypeVar("T")
+
+WORDS_MAX = 16 * 1024
+"""Commands with more words are not tried at once: cheap ones record no work, so none ends them."""
+
+
+def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
+    """
+    Do *work* in a thread. The result is a function that returns or raises what *work* did.
+
+    Each step leaves the interpreter to that thread. If the steps are dropped, so is the work.
+    """
+    outcome, is_dropped = Future[T](), False
+
+    def run() -> None:
+        try:
+            outcome.set_result(abandoning(lambda: is_dropped).run(work))
+        except Exception as error:  # noqa: BLE001 - the reactor's thread raises it
+            outcome.set_exception(error)
+
+    try:
+        Thread(target=run, name="multipaxos-work", daemon=True).start()
+    except RuntimeError:  # The system allows no further thread.
+        return work
+    try:
+        while wait([outcome], SLICE_SECONDS).not_done:
+            yield
+    finally:
+        is_dropped = True
+    return outcome.result

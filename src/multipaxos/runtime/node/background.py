@@ -1,0 +1,60 @@
+"""Where a real server applies long links; see :mod:`multipaxos.chain.long_links`."""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from math import inf
+from typing import TypeVar
+
+from multipaxos.chain.links import Update
+from multipaxos.machines.keyspace.work import AbandonedError, abandoning
+from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.slices import Slices
+
+T = TypeVar("T")
+
+PATIENCE_SECONDS = 0.1
+"""Links that take longer begin again in a thread."""
+WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.005
+"""For a while after that, they get less time, so that a bulk load is not applied twice."""
+
+
+class LinkThread:
+    """
+    A :class:`~multipaxos.chain.evaluation.Background` for the protocol of *driver*.
+
+    The links of one event share their time, since a catch-up brings many. State: that event, and
+    when its costly work began on the *stopwatch*; the last event that ran out of patience; and
+    *cancel*, which drops the work in the thread.
+    """
+
+    def __init__(self, driver: Driver, clock: Scheduler, stopwatch: Callable[[], float]) -> None:
+        """Use slices of its own, so that a link never waits for its turn."""
+        self._driver, self._slices, self._stopwatch = driver, Slices(clock), stopwatch
+        self._hurried = abandoning(self._is_late)
+        self._event = self._began = self._late_event = -inf
+        self.cancel: Callable[[], None] = lambda: None
+
+    def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
+        """Return the result of *work* on *updates*, unless it takes long."""
+        words = 0
+        for update in updates:
+            words += len(update.command)
+        try:
+            return None if words > WORDS_MAX else self._hurried.run(work)
+        except AbandonedError:
+            return None
+
+    def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
+        """Do *work* in a thread, and then give its outcome to *event*."""
+        self.cancel = self._slices.begin(in_thread(work), partial(self._driver.run, event))
+
+    def _is_late(self) -> bool:
+        event = self._driver.event_began
+        if self._event != event:
+            self._event, self._began = event, self._stopwatch()
+        seconds = self._stopwatch() - self._began
+        if seconds > PATIENCE_SECONDS:
+            self._late_event = event
+        return seconds > WARY_PATIENCE_SECONDS and event < self._late_event + WARY_SECONDS

@@ -1,0 +1,125 @@
+"""While a link is applied in the background, the master stays, and answers what it can."""
+
+from collections import Counter
+from collections.abc import Iterable
+from functools import partial
+
+import pytest
+from tests.simulation.test_focus import plan_of
+from tests.strategies.support import others
+
+from multipaxos.chain.links import Update
+from multipaxos.chain.messages import CatchUp, Decided, Envelope
+from multipaxos.composition import SHORTCUTS, strategy_names
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.nemesis.long_links import SimulatedBackground
+from multipaxos.instruments.simulation.network import NetworkModel
+from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.machines.dictionary import Dictionary
+
+LONG = ("INCR", "long")
+
+
+class Slow:
+    """A *cluster* whose *master* and followers take so many *seconds* for LONG; what they sent."""
+
+    def __init__(self, *seconds: float, delay: float = 1e-4, without: tuple[str, ...] = ()) -> None:
+        """Run until there is a master."""
+        self.kinds = Counter[type]()
+        cluster = self.cluster = SimulatedCluster(
+            "ABCDE"[: len(seconds)],
+            founded=True,
+            machine=Dictionary(),
+            strategies=strategy_names(master=True, without=without),
+            weather=NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay),
+            observers=[self],
+            traced=False,
+        )
+        cluster.start()
+        cluster.run_for(3)
+        (self.master,) = cluster.trusting()
+        self.uids = [self.master, *others(cluster, self.master)]
+        for uid, own in zip(self.uids, seconds, strict=True):
+            server = cluster.servers[uid]
+            server.replica.background = SimulatedBackground(server, partial(_seconds_for, own))
+        self.kinds.clear()
+
+    def sent(self, envelope: Envelope) -> None:
+        """Count *envelope*."""
+        self.kinds[type(envelope.message)] += 1
+
+    def values(self) -> set[str]:
+        """Return what the servers have for the key of LONG."""
+        return {server.replica.snapshot.value.get("long") for server in self.cluster.live()}
+
+
+def _seconds_for(seconds: float, updates: Iterable[Update]) -> float:
+    return seconds * any(update.command == LONG for update in updates)
+
+
+@pytest.mark.parametrize("delay", [1e-4, 0.02], ids=["near", "distant"])
+@pytest.mark.parametrize("asked", [0, -1], ids=["master", "follower"])
+@pytest.mark.parametrize("seconds", [(6,), (4, 7, 7), (7, 4, 4), (5, 4, 7, 6, 7)], ids=str)
+def test_renewals_and_reads_of_other_keys_go_on(
+    seconds: tuple[float, ...], asked: int, delay: float
+) -> None:
+    """Writes wait, and so do reads of the link's keys. Nobody is sent the link a second time."""
+    slow = Slow(*seconds, delay=delay)
+    cluster, uid = slow.cluster, slow.uids[asked]
+    long = cluster.submit(uid, LONG)
+    cluster.run_for(0.2)
+    write, read = cluster.submit(slow.master, ("INCR", "n")), cluster.submit(uid, ("GET", "long"))
+
+    for step in range(30):
+        other = cluster.submit(uid, ("GET", "other"))
+        cluster.run_for(0.25)
+        assert (other.answered, cluster.trusting()) == (True, [slow.master])
+        assert step > 12 or not (long.answered or write.answered or read.answered)
+
+    assert (long.result, write.result, read.result, slow.values()) == (1, 1, "1", {"1"})
+    assert slow.kinds[CatchUp] == slow.kinds[Decided] == 0
+
+
+@pytest.mark.parametrize("without", ["heartbeats", SHORTCUTS])
+def test_a_master_that_renews_by_links_is_not_deposed(without: str) -> None:
+    """Its lease runs out, but the others know why, and give it time for a new one."""
+    slow = Slow(5, 4, 4, without=(without,))
+
+    slow.cluster.submit(slow.master, LONG)
+    slow.cluster.run_for(6)
+
+    assert (slow.cluster.trusting(), slow.values()) == ([slow.master], {"1"})
+
+
+def test_a_master_that_dies_meanwhile_is_replaced() -> None:
+    """The link is applied once, and its work is not done again."""
+    slow = Slow(3, 3, 3)
+    call = slow.cluster.submit(slow.uids[1], LONG)
+    slow.cluster.run_for(1)
+
+    slow.cluster.crash(slow.master)
+    slow.cluster.run_for(6.5)
+
+    assert (call.result, slow.values(), len(slow.cluster.trusting())) == (1, {"1"}, 1)
+
+
+def test_a_server_catches_up_through_long_links() -> None:
+    """It goes on with the rest of the message each time."""
+    slow = Slow(0, 0, 1)
+    slow.cluster.partition(slow.uids[:2], slow.uids[2:])
+    for command in (LONG, ("INCR", "n"), LONG):
+        slow.cluster.submit(slow.master, command)
+        slow.cluster.run_for(0.01)
+
+    slow.cluster.heal()
+    slow.cluster.run_for(2)
+    assert slow.values() == {"1", "2"}
+    slow.cluster.run_for(1)
+    assert slow.values() == {"2"}
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize("seed", range(2))
+def test_random_runs_with_long_links_keep_all_invariants(seed: int) -> None:
+    """Servers crash, pause and are cut off while they apply."""
+    assert RandomRun(plan_of("applying", seed, seconds=2.0)).play().answered > 5
