@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from functools import partial
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -20,11 +21,11 @@ from multipaxos import Value, connect
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import CommandError, OtherServerError, RefusedError
 from multipaxos.client.member_list import Member, MemberList
-from multipaxos.client.reconfiguration import Access, reconfigure
+from multipaxos.client.reconfiguration import Access, charter_of, reconfigure
 from multipaxos.client.servers import Servers
 from multipaxos.client.session import LEARN_AFTER_SECONDS, LEARN_SECONDS
 from multipaxos.client.shell import finish
-from multipaxos.machines.charter import CHANGED_MEANWHILE
+from multipaxos.machines.charter import CHANGED_MEANWHILE, amend
 from multipaxos.machines.state_machine import Command, Failure
 
 SENT_AWAY = b"-REFUSED a is not a member of the cluster: ask b or c\r\n"
@@ -341,3 +342,25 @@ def test_a_change_is_not_retried_after_a_concurrent_change() -> None:
 
     with pytest.raises(CommandError, match="the members or rules changed at link 5"):
         server.remove_b()
+
+
+CHANGES = [("ADD", "D", "d:9", "d:4"), ("REPLACE", "B", "E", "e:9", "e:4"), ("REMOVE", "C")]
+
+
+@pytest.mark.parametrize("first, second", [*permutations(CHANGES, 2)])
+def test_of_two_changes_that_both_saw_none_pending_the_chain_takes_one(
+    first: Command, second: Command
+) -> None:
+    """Each names the members that its client has checked, so that check cannot be overtaken."""
+    before = member_list(3, "A", "B", "C")
+    charter, _ = amend(charter_of(before), 5, ("MULTIPAXOS", "MEMBERS", first[0], "3", *first[1:]))
+    assert charter is not None
+    after = member_list(5, *(one.uid if one.birth else one.uid.lower() for one in charter.members))
+    server = Changing(before, after)
+
+    async def execute(command: Command) -> Outcome:
+        return Chosen(link=6, result=amend(charter, 6, command)[1])
+
+    access = Access(server.look, execute, server.pause)
+    with pytest.raises(CommandError, match="changed at link 5"):
+        finish(reconfigure(access, ("MEMBERS", *second), force=True, patience_seconds=1))

@@ -47,7 +47,8 @@ def watched() -> Iterator[tuple[Accepted, Clock]]:
     ):
         clock: Any = Clock()
         port = SimpleNamespace(transport=lambda _: None)
-        Keepalive(clock).cover(port)
+        clock.logged = []
+        Keepalive(clock, lambda _, text, **_fields: clock.logged.append(text)).cover(port)
         port.transport(accepted)
         yield accepted, clock
 
@@ -61,7 +62,7 @@ def test_the_system_gives_up_on_a_silent_host_within_a_minute(
     idle, interval, count = (accepted.getsockopt(socket.IPPROTO_TCP, each) for each in options)
 
     assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-    assert idle + interval * count < 60
+    assert UNACKNOWLEDGED_SECONDS + LOOK_SECONDS < idle + interval * count < 60
     accepted.close()
     clock.advance(LOOK_SECONDS)
     assert clock.getDelayedCalls() == []
@@ -96,10 +97,11 @@ def test_a_host_that_acknowledges_nothing_loses_its_connection(
     clock.advance(LOOK_SECONDS)
     accepted.trouble = trouble
 
-    clock.advance(LOOK_SECONDS)
+    clock.pump([LOOK_SECONDS] * 2)
 
     try:
         has_ended = accepted.recv(1, socket.MSG_DONTWAIT) == b""
     except BlockingIOError:
         has_ended = False
     assert has_ended == is_ended
+    assert ["from 127.0.0.1:" in text for text in vars(clock)["logged"]] == [True] * is_ended

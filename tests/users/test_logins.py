@@ -237,6 +237,19 @@ def test_a_guesser_slows_only_the_first_login_at_its_own_host(site: Site) -> Non
     assert impatient.read() == []
 
 
+def test_more_connections_get_no_more_tries(site: Site) -> None:
+    """But a pool of connections with one password needs only one turn."""
+    for _ in range(FREE_MISTAKES):
+        Client(site).ask("AUTH", "x")
+    clients = [Client(site) for _ in range(5)]
+    for client, password in zip(clients, ("1", "root", "2", "root", "3"), strict=True):
+        client.send(("AUTH", password))
+
+    for expected in ([0], [1, 3], [2], [4]):
+        site.reactor.advance(DELAY_SECONDS)
+        assert [place for place, client in enumerate(clients) if client.read()] == expected
+
+
 def test_a_user_who_is_removed_during_the_delay_is_refused(site: Site) -> None:
     """The verdict counts when it is told."""
     for _ in range(FREE_MISTAKES):

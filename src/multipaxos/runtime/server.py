@@ -71,7 +71,7 @@ class Server(Node):
             connections_max=make_room_for(CONNECTIONS_MAX),
         )
         self.port.channels.census.tell = self._tell_peers
-        self._keepalive = Keepalive(self.reactor)
+        self._keepalive = Keepalive(self.reactor, self.log.alert)
         self._tcp: Any = None
         self._http = ExitStack()
 

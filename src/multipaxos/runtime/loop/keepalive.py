@@ -9,16 +9,19 @@ merely pauses reading. So we ask the system now and then which connections get n
 import socket
 import struct
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from multipaxos.configuration.address import Address
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 
 IDLE_SECONDS, PROBE_SECONDS, PROBES = 20, 10, 3
 """A silent connection is probed after so long, then at this interval, and so many times."""
 UNACKNOWLEDGED_SECONDS = 45
 """A host that has acknowledged nothing for so long, although it was asked PROBES times, is gone."""
-LOOK_SECONDS = 5.0
+LOOK_SECONDS = 3.0
+"""One look comes before the system gives up by itself, which nobody would log."""
 TCP_RTO_MAX_MS = 44
 """Since Linux 6.15, this option bounds the time between probes of a client that does not read."""
 
@@ -44,9 +47,9 @@ class Keepalive:
     State: the sockets, and the timer of the next look, which runs while there are any.
     """
 
-    def __init__(self, clock: Scheduler) -> None:
-        """Begin without ports."""
-        self._clock = clock
+    def __init__(self, clock: Scheduler, alert: Callable[..., None]) -> None:
+        """Begin without ports. *alert* logs the connections that it ends."""
+        self._clock, self._alert = clock, alert
         self._sockets: dict[int, socket.socket] = {}
         self._look = Timeout()
 
@@ -79,12 +82,20 @@ class Keepalive:
 
     def _end_vanished(self) -> None:
         self._sockets = {at: each for at, each in self._sockets.items() if each.fileno() == at}
-        for handle in self._sockets.values():
+        ended = []
+        for at, handle in tuple(self._sockets.items()):
             with suppress(OSError):
                 if _has_vanished(handle):
+                    del self._sockets[at]
+                    ended.append(handle.getpeername())
                     # Whoever reads or writes the socket will find it closed.
                     handle.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
                     handle.shutdown(socket.SHUT_RDWR)
+        if ended:
+            count, address = len(ended), str(Address(host=ended[0][0], port=ended[0][1]))
+            which = f"{count} connections, the first" if count > 1 else "a connection"
+            text = f"ends {which} from {address}: its host no longer answers"
+            self._alert("host vanished", text, count=count, address=address)
         if self._sockets:
             self._look.set(self._clock, LOOK_SECONDS, self._end_vanished)
 

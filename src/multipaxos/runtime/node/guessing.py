@@ -3,7 +3,7 @@ Slows down those who guess passwords, and locks nobody out.
 
 To delay only refusals would achieve little: a guesser would take the silence for the refusal. So at
 a host that keeps sending wrong passwords, right ones wait as well, unless their user has logged in
-from there before. Attempts wait side by side, so a flood cannot make anybody's wait longer.
+from there before. The passwords for one user take turns, so more connections get no more verdicts.
 """
 
 from collections import OrderedDict
@@ -17,7 +17,7 @@ V = TypeVar("V")
 FREE_MISTAKES = 5
 """So many wrong passwords of a host are refused at once."""
 DELAY_SECONDS = 0.5
-"""After that, a verdict takes this long. A client with a short timeout must still get it."""
+"""After that, each password takes this long. A client with a short timeout must still get in."""
 FORGET_SECONDS = 60.0
 """A host's mistakes are forgotten this long after its last."""
 HOSTS_MAX = 4096

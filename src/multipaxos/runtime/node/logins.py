@@ -90,7 +90,7 @@ class Logins:
         self._mismatches: set[tuple[str, bytes]] = set()
         self._waiting: dict[tuple[str, str], deque[Attempt]] = {}
         self._guessing = Guessing(reactor.seconds)
-        self._delayed: dict[Attempt, Timeout] = {}
+        self._delayed: dict[tuple[str, str], tuple[Timeout, dict[Attempt, Proof]]] = {}
         self._is_hashing = False
         self._unlogged = 0
         self._last_wrong: dict[str, str | None] = {}
@@ -114,8 +114,9 @@ class Logins:
     def close(self) -> None:
         """Forget the attempts, and cancel the timers."""
         self._waiting.clear()
-        for attempt in tuple(self._delayed):
-            self.withdraw(attempt)
+        while self._delayed:
+            _, (turn, _) = self._delayed.popitem()
+            turn.cancel()
         if self._quiet is not None:
             self._quiet.cancel()
 
@@ -138,8 +139,7 @@ class Logins:
 
     def withdraw(self, attempt: Attempt) -> bool:
         """Forget *attempt*; tell whether it was waiting for its verdict."""
-        if attempt in self._delayed:
-            self._delayed.pop(attempt).cancel()
+        if (delayed := self._delayed.get(_line_of(attempt))) and delayed[1].pop(attempt, None):
             return True
         line = self._waiting.get(_line_of(attempt), deque())
         if is_waiting := attempt in line:
@@ -198,13 +198,30 @@ class Logins:
         if not is_right:
             self._count_wrong(attempt)
         if self._guessing.must_wait(host_of(attempt.address), attempt.user, is_right=is_right):
-            delay = self._delayed[attempt] = Timeout()
-            delay.set(self._reactor, DELAY_SECONDS, partial(self._tell, attempt, proof))
+            self._delay(attempt, proof)
         else:
             self._tell(attempt, proof)
 
+    def _delay(self, attempt: Attempt, proof: Proof) -> None:
+        line = _line_of(attempt)
+        if line not in self._delayed:
+            self._delayed[line] = (turn := Timeout()), {}
+            turn.set(self._reactor, DELAY_SECONDS, partial(self._tell_next, line))
+        self._delayed[line][1][attempt] = proof
+
+    def _tell_next(self, line: tuple[str, str]) -> None:
+        """Give the oldest password in *line* its verdict, on all connections that offer it."""
+        turn, attempts = self._delayed[line]
+        oldest = next((attempt.password for attempt in attempts), b"")
+        for attempt in [one for one in attempts if compare_digest(one.password, oldest)]:
+            if proof := attempts.pop(attempt, None):
+                self._tell(attempt, proof)
+        if attempts:
+            turn.set(self._reactor, DELAY_SECONDS, partial(self._tell_next, line))
+        else:
+            self._delayed.pop(line, None)
+
     def _tell(self, attempt: Attempt, proof: Proof) -> None:
-        self._delayed.pop(attempt, None)
         login = self._login(attempt.user, proof)
         if login is not None:
             self._guessing.logged_in(host_of(attempt.address), attempt.user)
