@@ -122,6 +122,7 @@ def compare(ports: Sequence[int], options: argparse.Namespace) -> None:
 
 def drain(name: str, ports: Sequence[int], count: int, *call: Any) -> None:
     """Have a follower run the script in *call*, which moves *count* elements, beside others."""
+    ports = sorted(ports, key=lambda port: Redis(port=port).role()[0] != b"master")
     master: Any = Redis(port=ports[0], socket_timeout=None)
 
     def longest_wait(*command: str) -> float:
@@ -149,7 +150,6 @@ def drain(name: str, ports: Sequence[int], count: int, *call: Any) -> None:
 
 def drain_backlogs(ports: Sequence[int], count: int) -> None:
     """Print how long *count* due tasks and returned messages take."""
-    ports = sorted(ports, key=lambda port: Redis(port=port).role()[0] != b"master")
     client, ids = Redis(port=ports[0], socket_timeout=None), [uuid4().hex for _ in range(count)]
     in_order = sorted(ids)  # That loads much faster.
     for first in range(0, count, LOADED_TOGETHER):

@@ -251,7 +251,7 @@ UNION = "SUNION" + " s" * 50
 
 def hurried() -> tuple[Requests, Clock]:
     """Return a server that finds all costly commands slow, and holds the set of UNION."""
-    stopwatch = partial(next, count())
+    stopwatch = partial(next, count(1000))
     requests, reactor = serving(stopwatch=stopwatch)
     outcomes_of(requests, reactor, f"SADD s {'x' * 8000}")
     requests.driver.replica.background = LinkThread(requests.driver, reactor, stopwatch)

@@ -259,12 +259,8 @@ class Driver:
             self.host.on_charter(outbox.charter)
         for link in outbox.learned:
             self.host.on_learned(link)
-        if outbox.save is None:
+        if outbox.save is None or self._save(outbox, outbox.save):
             self._release(outbox, started_at)
-        elif self._save(outbox, outbox.save):
-            self._release(outbox, started_at)
-            if not (self.halted or self.is_saving):
-                self.replica.work_ahead()
 
     def _save(self, outbox: Outbox, save: Save) -> bool:
         """Perform the effects that overtake *save*, then save; return whether both completed."""
@@ -323,6 +319,8 @@ class Driver:
         if outbox.halt is not None:
             self.halted_for_good = True
             self.halt(outbox.halt)
+        if outbox.save and not (self.halted or self.is_saving):
+            self.replica.work_ahead()
 
     def _send(self, envelopes: Iterable[Envelope]) -> None:
         for envelope in envelopes if self.alarm is None else map(self.alarm.with_count, envelopes):
@@ -448,8 +446,6 @@ class Driver:
                     _report(outbox, self.observer)
                 return
             self._release(outbox, self.event_began)
-            if not (self.halted or self.is_saving):
-                self.replica.work_ahead()
         except Exception:
             self._stop_for_fault()
             raise

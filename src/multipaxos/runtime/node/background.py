@@ -1,7 +1,6 @@
 """Where a real server applies long links; see :mod:`multipaxos.chain.long_links`."""
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from math import inf
 from typing import TypeVar
 
@@ -15,25 +14,23 @@ from multipaxos.runtime.loop.slices import Slices
 T = TypeVar("T")
 
 PATIENCE_SECONDS = 0.1
-"""Links that take longer begin again in a thread."""
-WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.005
-"""For a while after that, they get less time, so that a bulk load is not applied twice."""
+"""Once an event has taken this long, a costly link begins again in a thread."""
+WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.015
+"""For a while after that, events get less time, so that a bulk load is not applied twice."""
 
 
 class LinkThread:
     """
     A :class:`~multipaxos.chain.evaluation.Background` for the protocol of *driver*.
 
-    The links of one event share their time, since a catch-up brings many. State: that event, and
-    when its costly work began on the *stopwatch*; the last event that ran out of patience; and
-    *cancel*, which drops the work in the thread.
+    State: the last event that ran out of patience; and *cancel*, which drops the thread's work.
     """
 
-    def __init__(self, driver: Driver, clock: Scheduler, stopwatch: Callable[[], float]) -> None:
-        """Use slices of its own, so that a link never waits for its turn."""
-        self._driver, self._slices, self._stopwatch = driver, Slices(clock), stopwatch
+    def __init__(self, driver: Driver, clock: Scheduler, seconds: Callable[[], float]) -> None:
+        """Read the driver's clock by *seconds*. With slices of its own, a link never waits."""
+        self._driver, self._slices, self._seconds = driver, Slices(clock), seconds
         self._hurried = abandoning(self._is_late)
-        self._event = self._began = self._late_event = -inf
+        self._late_event = -inf
         self.cancel: Callable[[], None] = lambda: None
 
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
@@ -48,13 +45,13 @@ class LinkThread:
 
     def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
         """Do *work* in a thread, and then give its outcome to *event*."""
-        self.cancel = self._slices.begin(in_thread(work), partial(self._driver.run, event))
+        self.cancel = self._slices.begin(
+            in_thread(work), lambda done: self._driver.run(event, done)
+        )
 
     def _is_late(self) -> bool:
         event = self._driver.event_began
-        if self._event != event:
-            self._event, self._began = event, self._stopwatch()
-        seconds = self._stopwatch() - self._began
+        seconds = self._seconds() - event
         if seconds > PATIENCE_SECONDS:
             self._late_event = event
         return seconds > WARY_PATIENCE_SECONDS and event < self._late_event + WARY_SECONDS

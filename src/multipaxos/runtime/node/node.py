@@ -3,7 +3,6 @@
 import json
 import os
 import sys
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -154,7 +153,7 @@ class Node:
             value_bytes_max=self.value_bytes_max,
             is_plain=self.is_plain,
             trace=observer if observer.sinks else None,
-            stopwatch=time.thread_time,
+            stopwatch=clock.seconds,
         )
         self.driver = self.requests.driver = Driver(
             self.replica,
@@ -186,7 +185,7 @@ class Node:
                 is_restored=options.is_restored,
             ),
         )
-        self._link_thread = replica.background = LinkThread(self.driver, reactor, time.thread_time)
+        self._link_thread = replica.background = LinkThread(self.driver, reactor, clock.seconds)
         self.messenger.on_envelopes = self.driver.receive
         observer.began = lambda: self.driver.event_began
         self._majority = MajorityCheck(replica, self.last_heard, clock.seconds)
