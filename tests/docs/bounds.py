@@ -43,10 +43,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "characters."
         ),
         (
-            "The [work](quota.md#costly-commands) of a transaction: <machines.execution.WORK_MAX> "
-            "units for each <machines.execution.SHORT_CHARACTERS> characters in it, and "
-            "<machines.execution.WORK_OF_LONGEST> in all. It builds at most "
-            "<machines.execution.BUILT_BYTES_MAX> bytes, and 4 for each of its characters."
+            "What a transaction builds beyond its own size: <machines.execution.BUILT_BYTES_MAX> "
+            "bytes. Its [work](quota.md#costly-commands) is limited too."
         ),
         (
             "Characters in a key: <machines.declaring.syntax.KEY_CHARACTERS_MAX>; in a `KEYS` or "
@@ -56,11 +54,6 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "An element, field or member of a [collection](explanation/collections.md): as a "
             "value, but at most <machines.collections.kinds.ELEMENT_BYTES_MAX> bytes. Only the "
             "quota limits their number."
-        ),
-        (
-            "The [work](explanation/collections.md#what-it-costs) of one command on collections: "
-            "<machines.keyspace.work.CHARGE_MAX> units, and <machines.keyspace.work.GIVEN_WORK> "
-            "more for each of its characters."
         ),
         "Characters in a stamp: <machines.commands.lifetimes.STAMP_CHARACTERS_MAX>.",
         "An integer for `INCR`: <machines.keyspace.entries.INTEGER_MAX>.",
@@ -275,6 +268,9 @@ INTERNAL = frozenset(
         "TRIMMED_BYTES_MAX",
         "WAITING_MAX",
         "WORK_MAX",
+        "CHARGE_MAX",
+        "WORDS_MAX",
+        "KEPT_MESSAGES_MAX",
         "GARBAGE_BYTES_MAX",
         "THREADS_MAX",
         "CONFLICTS_MAX",

@@ -245,7 +245,7 @@ def test_more_connections_get_no_more_tries(site: Site) -> None:
     for client, password in zip(clients, ("1", "root", "2", "root", "3"), strict=True):
         client.send(("AUTH", password))
 
-    for expected in ([0], [1, 3], [2], [4]):
+    for expected in ([0], [0, 1, 3], [0, 1, 2, 3], [0, 1, 2, 3, 4]):
         site.reactor.advance(DELAY_SECONDS)
         assert [place for place, client in enumerate(clients) if client.read()] == expected
 

@@ -75,7 +75,7 @@ from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO
 from multipaxos.machines.versions import earlier
 
 WORK_MAX = 150_000_000
-"""What a request may spend, in about nanoseconds. All servers do nothing else meanwhile."""
+"""What a request may spend, in about nanoseconds. All other writes wait meanwhile."""
 SHORT_CHARACTERS = 64 * 1024
 """A longer request may spend more in proportion ..."""
 WORK_OF_LONGEST = 100 * WORK_MAX

@@ -24,7 +24,7 @@ MEMORY_BYTES_MAX = 256 * 2**20
 DATA_BYTES_MAX = 64 * 2**20
 """The limit on a script's writes and its reply together, as they travel in a link."""
 WORK_MAX = 3_000_000_000
-"""What its writes may spend, in about nanoseconds. All servers do nothing else meanwhile."""
+"""What its writes may spend, in about nanoseconds. All other writes wait meanwhile."""
 
 UNKNOWN_DIGEST = ""
 """Stands for a script that the server that was asked does not have."""
