@@ -84,6 +84,10 @@ _FILLING_OF = {
     for table in _TABLES
     for name in table
 }
+_FILLING_OF |= {
+    name: [(b"RPUSH", b"al", b"2", b"1", b"", b"-.5", b"1.0"), *FILLINGS[1:2], *FILLINGS[5:8:2]]
+    for name in ("SORT", "SORT_RO")
+}
 
 
 def fillings_for(name: str) -> list[Words]:
@@ -106,6 +110,9 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     "cursor": (b"0",),
     "timeout": (b"0.001", b"0.001", b".001", b"1e-3", b"-1"),
     "channel": KEYS,
+    "template": (b"#", b"*", b"*", b"none", b"*h->a", b"*h->", b"q/x:*", b"\xc3*"),
+    "encoding": (b"u1", b"u8", b"i5", b"i16", b"u63", b"i64"),
+    "position": (b"0", b"3", b"#1", b"#2", b"70"),
     "type": (b"string", b"list", b"zset"),
     **dict.fromkeys(("element", "pivot", "member", "field"), MEMBERS),
     **dict.fromkeys(("score", "weight"), SCORES),

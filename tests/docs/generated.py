@@ -247,6 +247,8 @@ _OF_COLLECTIONS = [
             for one in (lists, hashes, sets, sorted_sets, sorted_set_ranges, blocking_pops)
         )
     ),
+    "SORT",
+    "SORT_RO",
     *ON_STREAMS,
 ]
 

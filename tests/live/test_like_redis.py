@@ -170,7 +170,7 @@ def waits_long(command: Words) -> bool:
     return wait is not None and wait.seconds != 0.001
 
 
-def for_both(command: Words) -> list[Words]:  # noqa: PLR0911 - a case for each kind
+def for_both(command: Words) -> list[Words]:  # noqa: C901, PLR0911 - a case for each kind
     """Return what to send for *command* so that Redis should agree, which may be nothing."""
     declared = SERVED[command[0].decode()]
     syntax, key = declared.syntax, command[1 + (command[0] == b"ZRANGESTORE") :][:1]
@@ -194,6 +194,11 @@ def for_both(command: Words) -> list[Words]:  # noqa: PLR0911 - a case for each 
         options = dict(zip(command[cursor + 1 :: 2], command[cursor + 2 :: 2], strict=True))
         words = chain.from_iterable((options | {b"COUNT": b"1000"}).items())
         return [(*command[:cursor], b"0", *words)]
+    if command[0].startswith(b"SORT") and b"BY" in command:
+        # Redis leaves open the order of a set, and that of equal texts.
+        return [command] * (not key[0].endswith(b"s") and b"ALPHA" not in command)
+    if command[0].startswith(b"SORT") and b"ALPHA" in command and b"STORE" not in command:
+        return []  # Redis compares by its locale, and only up to a zero byte.
     if command[0] == b"MEMORY":  # Nothing is sampled, so the option is ignored.
         return [command[:3]] * (not fault_of(command))
     if b"LEX" in b"".join(command):  # Only members with the same score have an order by bytes.
@@ -308,11 +313,14 @@ def test_a_command_of_collections_reads_if_it_does_in_redis(redis: Redis) -> Non
 
 
 def test_what_is_left_out_says_so(redis: Redis) -> None:
-    """Each command that Redis has for a kind of data is served, or its error names the reason."""
-    for kind in ("list", "hash", "set", "sortedset", "stream", "geo", "bitmap", "hyperloglog"):
-        (names,) = redis.send([(b"ACL", b"CAT", kind.encode())])
-        for name in {one.decode().upper().partition("|")[0] for one in names} - NOT_FOR_USERS:
-            assert (name in SERVED) != bool(reason_for(name)), name
+    """Each command of Redis is served, or its error names the reason."""
+    (names,) = redis.send([(b"COMMAND", b"LIST")])
+    for whole in {one.decode().upper() for one in names} - NOT_FOR_USERS:
+        name, _, word = whole.partition("|")
+        if not word:
+            assert (name in SERVED or name in TABLE) != bool(reason_for(name)), name
+        elif name in ("CLIENT", "CONFIG", "PUBSUB", "SCRIPT") and word != "HELP":
+            assert (word in TABLE[name]) != bool(reason_for(whole)), whole
 
 
 def in_newer_script(store: Any, commands: Sequence[Words]) -> list[Any]:
@@ -380,6 +388,7 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
 DIGEST = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
 ARGUMENTS = {
     "AUTH": ["secret"],
+    "CLIENT KILL": ["ID 999999", "nowhere:1"],
     "CLIENT SETNAME": ["me"],
     "COMMAND DOCS": ["nothing"],
     "COMMAND GETKEYS": ["mset a 1 b 2"],

@@ -368,6 +368,19 @@ def test_a_follower_reads_in_one_round_trip_and_writes_in_two() -> None:
     assert result_of(contested) == "10"
 
 
+def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
+    """A follower may already have acknowledged a write to one of them."""
+    cluster, master = distant()
+    cluster.submit(master, ("RPUSH", "names", "n"))
+    cluster.run_for(1)
+    stream(cluster, master, 10)
+
+    read = cluster.submit(master, ("SORT_RO", "names", "ALPHA", "GET", "*"))
+    stream(cluster, master, 20)
+
+    assert result_of(read) == ("10",)
+
+
 @pytest.mark.parametrize(
     "strategies",
     [strategy_names(master=True, without=(name,)) for name in ("pipelining", SHORTCUTS)],

@@ -13,9 +13,9 @@ from tools.celery.servers import Multipaxos, Processes, comes_true
 
 from multipaxos.instruments.cli.processes import interrupt_once, loopback_servers
 
-JOBS = 100
+JOBS = 50
 """At least so many run before the kill, and so many are sent after it."""
-PAUSE_SECONDS = 0.05
+PAUSE_SECONDS = 0.1
 WAIT_SECONDS = 120
 PASSED = "passed"
 

@@ -61,6 +61,8 @@ COMMANDS: Commands = earlier.VERSIONS[-1].commands
 
 WALKING = frozenset(name for name, declared in COMMANDS.items() if declared.walks)
 """Those that visit all keys."""
+READING_MORE = frozenset(name for name, declared in COMMANDS.items() if declared.also_reads)
+"""Those that name keys, but may read others too."""
 HEAVY = frozenset(name for name, declared in COMMANDS.items() if not declared.is_light)
 """Those whose work may grow with the state."""
 CLEARING = frozenset(name for name, declared in COMMANDS.items() if declared.clears)

@@ -8,7 +8,7 @@ from typing_extensions import override
 
 from multipaxos.machines.declaring.syntax import without_limit
 from multipaxos.machines.execution import is_bounded
-from multipaxos.machines.keyed import DRAWN, KeyedMachine
+from multipaxos.machines.keyed import DRAWN, READING_MORE, KeyedMachine
 from multipaxos.machines.keyspace.databases import TAGS, stored_name, tagged, untagged
 from multipaxos.machines.keyspace.entries import Entry, Expiry, Span, by_key, text_at
 from multipaxos.machines.keyspace.flat import flat
@@ -107,7 +107,7 @@ class Workspace(Keyspace):
             total += work or 0
             if is_joinable:
                 last_on[name] = joined[-1][0]
-            elif (keys := self.machine.keys_of_all([write])) is None:
+            elif (keys := self.machine.keys_of_all([write])) is None or write[0] in READING_MORE:
                 last_on.clear()
             else:
                 for key in keys:

@@ -10,6 +10,7 @@ from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DurableState, EarlyVote, Link, Update, keep_charter
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.keyed import READING_MORE
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.speed.transfer import OutgoingSnapshot
@@ -115,7 +116,10 @@ class SpeedHooks(BaseReplicatedValue):
 
     def avoids(self, read: Command, changing: frozenset[str] | None) -> bool:
         """Return whether *read* avoids the *changing* keys; one without keys reads them all."""
-        keys = [self.machine.keys(command) for command in commands_of(read)] or [()]
+        keys = [
+            () if command[0] in READING_MORE else self.machine.keys(command)
+            for command in commands_of(read)
+        ] or [()]
         return changing is not None and all(keys) and all(map(changing.isdisjoint, keys))
 
     # -- helping -----------------------------------------------------------------------------------

@@ -9,12 +9,13 @@ A function that yields is a *walk*: it visits all keys, and may be paused at eac
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from inspect import isgeneratorfunction
 from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
-from multipaxos.machines.declaring.syntax import KINDS, LIMIT, NUMKEYS, Kind, Syntax, without_limit
+from multipaxos.machines.declaring.syntax import KINDS, LIMIT, Kind, Syntax, without_limit
 from multipaxos.machines.keyspace.codings import Coding
 from multipaxos.machines.keyspace.databases import TAG, untagged
 from multipaxos.machines.keyspace.entries import Entries
@@ -44,6 +45,7 @@ class Declaration:
     - *shape*: its reply is more than plain, or has another *shape_with* an optional word.
     - *is_exempt*: it ends or passes on a hold, so the quota never refuses it.
     - *publishes*: it changes no key, but counts as a write.
+    - *also_reads*: gets its arguments, and returns the prefixes of further keys that it reads.
     - *waits*: tells whether its client has to wait for another's write anyway.
     - *announces*: returns what watchers are told beside its changes.
     """
@@ -61,6 +63,7 @@ class Declaration:
     shape_with: Mapping[str, Shape] = field(default_factory=dict)
     is_exempt: bool = False
     publishes: bool = False
+    also_reads: Callable[..., list[str]] | None = None
     waits: Callable[[Entries, Command], bool] | None = None
     announces: Callable[[Entries, Entries, Command, Coding], tuple[Change, ...]] | None = None
 
@@ -87,13 +90,20 @@ class Declaration:
         self.plain_words = 0 if self.is_exempt or self.builds else self.syntax.plain_words
         self.crosses = " database" in self.usage
         self.has_one_key = not self.crosses and (
-            self.form.first_key == self.form.last_key == 0 and NUMKEYS not in self.syntax.needed
+            self.form.first_key == self.form.last_key == 0 and type(self.form) is CommandForm
         )
         self.clears = not (self.reads or self.publishes) and self.form.first_key is None
 
     def is_as_declared(self, command: Command) -> bool:
         """Tell whether *command* has all arguments, a register's key too, but no limit or tag."""
         return len(command) > len(self.syntax.needed) and not command[-1].startswith(_ADDED)
+
+    def prefixes_read_by(self, command: Command) -> list[str]:
+        """Return the prefixes of the keys that *command* reads without naming them."""
+        if self.also_reads is not None:
+            with suppress(FailedError):
+                return self.also_reads(*self.syntax.parse(without_limit(untagged(command)[0])[0]))
+        return []
 
     def shape_of(self, command: Command) -> Shape:
         """Return the shape of the reply to the valid *command*."""

@@ -15,6 +15,7 @@ from typing import NamedTuple, NoReturn
 from multipaxos.machines import pipelines
 from multipaxos.machines.commands import (
     all_keys,
+    bit_fields,
     blocking_pops,
     hashes,
     lifetimes,
@@ -24,6 +25,7 @@ from multipaxos.machines.commands import (
     sets,
     sorted_set_ranges,
     sorted_sets,
+    sorting,
     stream_groups,
     stream_reports,
     streams,
@@ -91,6 +93,8 @@ _MODULES = (
     streams,
     stream_groups,
     stream_reports,
+    sorting,
+    bit_fields,
 )
 _TODAY = Table({name: one for module in _MODULES for name, one in module.COMMANDS.items()})
 VERSIONS = [Version(_TODAY, TODAY)]

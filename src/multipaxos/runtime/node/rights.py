@@ -140,7 +140,9 @@ class Rights:
         declared = COMMANDS.get(command[0]) if machine.is_built_in else None
         keys, reads = machine.keys(command), machine.is_read(command)
         if keys and not (declared and declared.walks):
-            return self.refusal_of_names(keys, reads=reads)
+            prefixes = declared.prefixes_read_by(command) if declared else ()
+            faults = (self.refusal_of_prefix(prefix, reads=True) for prefix in prefixes)
+            return self.refusal_of_names(keys, reads=reads) or next(filter(None, faults), None)
         command, database = untagged(command)
         used = DATABASES if declared and command[0] == FLUSHALL else [database]
         prefix = _prefix_of(command, declared) if declared and not keys else EVERY_KEY

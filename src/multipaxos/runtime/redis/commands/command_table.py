@@ -146,7 +146,8 @@ class Table(dict[str, dict[str, Entry]]):
             first, *arguments = request.arguments
             subcommand = shown(first).upper()
             if not subcommand or subcommand not in rows:
-                raise RefusedError(f"ERR unknown subcommand '{shown(first)}'.")
+                reason = reason_for(f"{request.name}|{subcommand}")
+                raise RefusedError(f"ERR unknown subcommand '{shown(first)}'. {reason}".rstrip())
             request = request._replace(name=f"{request.name}|{subcommand}", arguments=arguments)
         if subcommand not in rows or not rows[subcommand].form.fits(len(request.arguments)):
             raise RefusedError(

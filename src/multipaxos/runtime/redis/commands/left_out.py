@@ -5,19 +5,39 @@ _COMMANDS = {
         "GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER "
         "GEORADIUSBYMEMBER_RO GEOSEARCH GEOSEARCHSTORE"
     ),
-    "there are no bitmaps here": "BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS GETBIT SETBIT",
+    "there are no bitmaps here, but for BITFIELD": "BITCOUNT BITOP BITPOS GETBIT SETBIT",
     "there are no HyperLogLogs here": "PFADD PFCOUNT PFMERGE",
     "there are no functions here: use EVAL": "FCALL FCALL_RO FUNCTION",
-    "there are no shards here": "CLUSTER",
+    "there are no shards here": "ASKING CLUSTER READONLY READWRITE RESTORE-ASKING",
     "only whole keys expire here": (
         "HEXPIRE HEXPIREAT HEXPIRETIME HGETEX HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL "
         "HSETEX HTTL"
     ),
-    "there is no sorting here: use a sorted set or a script": "SORT SORT_RO",
     "there are no Redis encodings here": "DUMP MIGRATE OBJECT RESTORE",
-    "every write is on a majority's disks before its reply": "BGSAVE SAVE WAIT WAITAOF",
+    "every write is on a majority's disks before its reply": (
+        "BGREWRITEAOF BGSAVE LASTSAVE SAVE WAIT WAITAOF"
+    ),
     "users are kept in a file here": "ACL",
     "databases cannot be swapped here: use MOVE": "SWAPDB",
+    "servers replicate by Paxos here": "FAILOVER PSYNC REPLCONF REPLICAOF SLAVEOF SYNC",
+    "there are no modules here": "MODULE",
+    "there is no client-side caching here": (
+        "CLIENT|CACHING CLIENT|GETREDIR CLIENT|TRACKING CLIENT|TRACKINGINFO"
+    ),
+    "no key is evicted here": "CLIENT|NO-TOUCH",
+    "a connection can only be closed here: use CLIENT KILL": (
+        "CLIENT|NO-EVICT CLIENT|PAUSE CLIENT|UNBLOCK CLIENT|UNPAUSE"
+    ),
+    "every request gets its reply here": "CLIENT|REPLY",
+    "settings are kept in a file here, and there are no keyspace notifications": (
+        "CONFIG|REWRITE CONFIG|SET"
+    ),
+    "Redis' diagnostics are missing here: use the metrics or the audit log": (
+        "CONFIG|RESETSTAT DEBUG LATENCY LOLWUT MONITOR SCRIPT|DEBUG SLOWLOG"
+    ),
+    "a signal stops a server here": "SHUTDOWN",
+    "strings cannot be compared here: use a script": "LCS",
+    "its name is GETRANGE here": "SUBSTR",
 }
 _REASONS = {name: f"({why})" for why, names in _COMMANDS.items() for name in names.split()}
 

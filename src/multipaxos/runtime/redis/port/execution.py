@@ -9,7 +9,7 @@ from immutables import Map
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
 from multipaxos.machines.commands import locks
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyed import COMMANDS, READING_MORE
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.redis.commands import resp
@@ -39,7 +39,7 @@ PREMISE_CHARACTERS = 16 * 1024
 _REPEATABLE = frozenset(
     name for name, one in COMMANDS.items() if one.reads and one.is_light and not one.tells_time
 )
-_SEEING_MORE = frozenset({*locks.COMMANDS, *pipelines.NAMES})
+_SEEING_MORE = frozenset({*locks.COMMANDS, *pipelines.NAMES, *READING_MORE})
 """The commands that name keys, but may read others too."""
 
 # ------------------------------------------------------------------------------------- watched keys

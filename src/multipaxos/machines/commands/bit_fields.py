@@ -1,0 +1,121 @@
+"""BITFIELD: integers of any width inside a string. Sidekiq keeps its histograms in them."""
+
+from typing import NamedTuple
+
+from multipaxos.machines.commands.strings import STRING_BYTES_MAX
+from multipaxos.machines.declaring.clauses import Clause, Clauses
+from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.syntax import integer, whole
+from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.state_machine import FailedError, Result
+
+FIELD_WORK = 8000
+"""The work of reading or changing a field."""
+NO_OFFSET = "ERR bit offset is not an integer or out of range"
+
+_WIDTHS = {"i": range(1, 65), "u": range(1, 64)}
+
+COMMANDS = Table()
+
+
+class Field(NamedTuple):
+    """An integer of *width* bits, from *least* on, that begins at the bit *offset*."""
+
+    width: int
+    least: int
+    offset: int
+
+    @property
+    def span(self) -> slice:
+        """The bytes that it touches."""
+        return slice(self.offset // 8, (self.offset + self.width + 7) // 8)
+
+    def read(self, string: bytearray) -> int:
+        """Return its number in *string*, which continues with zeros."""
+        part = string[self.span].ljust(self.span.stop - self.span.start, b"\0")
+        return self._wrapped(int.from_bytes(part) >> self._bits_after)
+
+    def write(self, string: bytearray, number: int) -> None:
+        """Store *number* in *string*, which is long enough."""
+        part, flipped = string[self.span], (self.read(string) ^ number) % 2**self.width
+        bits = int.from_bytes(part) ^ (flipped << self._bits_after)
+        string[self.span] = bits.to_bytes(len(part))
+
+    def fitted(self, number: int, overflow: str) -> int | None:
+        """Return what it holds in place of *number*; None if that *overflow* is to fail."""
+        if overflow == "SAT":
+            return max(self.least, min(number, self.least + (1 << self.width) - 1))
+        wrapped = self._wrapped(number)
+        return None if overflow == "FAIL" and wrapped != number else wrapped
+
+    @property
+    def _bits_after(self) -> int:
+        return -(self.offset + self.width) % 8
+
+    def _wrapped(self, number: int) -> int:
+        return (number - self.least) % (1 << self.width) + self.least
+
+
+def _encoding(word: str) -> tuple[int, int]:
+    """Return the width and the least number of a type such as ``u8``."""
+    width = integer(word[1:]) or 0
+    if width not in _WIDTHS.get(word[:1], ()):
+        raise FailedError(
+            "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported "
+            "but i64 is."
+        )
+    return width, -(1 << (width - 1)) if word[0] == "i" else 0
+
+
+def _field(encoding: tuple[int, int], position: str) -> Field:
+    """Return the field at *position*, which counts bits, or fields after a ``#``."""
+    count = integer(position.removeprefix("#"))
+    offset = -1 if count is None else count * (encoding[0] if position.startswith("#") else 1)
+    if not 0 <= offset < 8 * STRING_BYTES_MAX:
+        raise FailedError(NO_OFFSET)
+    return Field(*encoding, offset)
+
+
+_KINDS = {"encoding": _encoding, "number": whole}
+
+
+@COMMANDS.reads("BITFIELD_RO key [GET encoding position]", parser=Clauses, kinds=_KINDS)
+@COMMANDS.writes(
+    "BITFIELD key [GET encoding position] [SET encoding position number] "
+    "[INCRBY encoding position increment] [OVERFLOW WRAP|SAT|FAIL]",
+    parser=Clauses,
+    kinds=_KINDS,
+)
+def _bit_field(keys: Keyspace, key: str, *clauses: Clause) -> Result:
+    keys.charge(FIELD_WORK * len(clauses))
+    operations, overflow = [], "WRAP"
+    for word, *arguments in clauses:
+        if word == "OVERFLOW":
+            (overflow,) = arguments
+        else:
+            operations.append((word, _field(*arguments[:2]), arguments[-1], overflow))
+    end = max((field.span.stop for word, field, *_ in operations if word != "GET"), default=0)
+    old = keys.read(key)
+    if end > keys.size_max:
+        raise FailedError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+    keys.spend(max(end, len(old)))
+    string = bytearray(old.ljust(end, b"\0"))
+    results = tuple([_operate(string, *operation) for operation in operations])
+    if end:
+        keys.write(key, bytes(string), added=len(string))
+    return results
+
+
+def _operate(string: bytearray, word: str, field: Field, number: int, overflow: str) -> int | None:
+    old = field.read(string)
+    if word == "GET":
+        return old
+    if word == "INCRBY":
+        number += old
+    elif not field.least:
+        number %= 2**64  # As in Redis, a negative number is too high for an unsigned field.
+    new = field.fitted(number, overflow)
+    if new is None:
+        return None
+    field.write(string, new)
+    return old if word == "SET" else new

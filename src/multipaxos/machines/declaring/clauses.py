@@ -1,0 +1,64 @@
+"""Usage lines whose options may be repeated, and whose order matters: SORT's and BITFIELD's."""
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Any, TypeAlias
+
+from typing_extensions import override
+
+from multipaxos.machines.declaring.grammar import Given, Grammar, SearchingForm
+from multipaxos.machines.declaring.syntax import SYNTAX
+from multipaxos.machines.state_machine import Command, CommandForm, FailedError
+
+Clause: TypeAlias = tuple[Any, ...]
+"""An option's word in capitals, and its converted arguments."""
+
+
+class Clauses(Grammar):
+    """
+    Parses a key and any number of options. The function gets the key, and a clause for each.
+
+    >>> Clauses("CUT key [AT start] [ALL]").parse(("CUT", "k", "at", "1", "all", "at", "2"))
+    ['k', ('AT', 1), ('ALL',), ('AT', 2)]
+    """
+
+    @override
+    def form(self, *, reads: bool, tells_time: bool) -> CommandForm:
+        return SearchingForm(
+            usage=self.usage,
+            reads=reads,
+            tells_time=tells_time,
+            arguments_min=1,
+            arguments_max=None,
+            first_key=0,
+            grammar=self,
+        )
+
+    @override
+    def parse(self, command: Command) -> Sequence[Any]:
+        clauses = [
+            (word, *(self._kind(name)(argument) for name, argument in arguments))
+            for word, arguments in self._clauses_in(command)
+        ]
+        return [self._kind("key")(command[1]), *clauses]
+
+    @override
+    def split(self, command: Command) -> Given:
+        """Return a list of words for each name. All keys have the name ``key``."""
+        given = {"key": [*command[1:2]]}
+        for _, arguments in self._clauses_in(command):
+            for name, argument in arguments:
+                given.setdefault("key" if name.endswith("key") else name, []).append(argument)
+        return given
+
+    def _clauses_in(self, command: Command) -> Iterator[tuple[str, list[tuple[str, str]]]]:
+        if len(command) == 1:
+            raise self._wrong_number()
+        options: Any = self.variants[0][-1]
+        left = iter(command[2:])
+        for word in map(str.upper, left):
+            names = options.get(word, ())[1:]
+            arguments = [*zip(names, islice(left, len(names)), strict=False)]
+            if word not in options or len(arguments) < len(names):
+                raise FailedError(SYNTAX)
+            yield word, arguments
