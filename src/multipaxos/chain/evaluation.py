@@ -18,6 +18,11 @@ from typing_extensions import override
 
 from multipaxos.chain.ledger import Effect, apply_link, outcome_so_far
 from multipaxos.chain.links import Link, Snapshot, Update, Updates, updates_in
+from multipaxos.chain.proxy_sessions import (
+    NO_SESSIONS,
+    OF_PROXY,
+    size_of,
+)
 from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.machines.execution import Application
 from multipaxos.machines.pipelines import SCRIPT
@@ -91,6 +96,7 @@ class ScriptEvaluation(RequestQueue):
             updates |= {one.request_id: one for one in islice(waiting, SCRIPTS_TOGETHER)}
         scripts, others = self._new_scripts(updates.values(), before)
         done = evaluator.evaluate(scripts, before, before.time + link.passed) if scripts else []
+        done = _up_to_a_refusal(done, before)
         # No earlier link holds these requests. To say so keeps this link from forgetting them.
         first = [Update(request_id=s.request_id, command=c, since=number) for s, c, _ in done]
         link = replace(link, updates=(*first, *filterfalse(evaluator.is_held, others)))
@@ -154,11 +160,24 @@ class ScriptEvaluation(RequestQueue):
         others = []
         for update in updates:
             is_script = update.command[0] == SCRIPT
-            if is_script and not outcome_so_far(update, before.sessions, before.forgotten_before):
+            if is_script and not outcome_so_far(
+                update, before.sessions, before.forgotten_before, before.proxies
+            ):
                 scripts.setdefault(update.request_id.client, update)
             else:
                 others.append(update)
         return [*scripts.values()][: self.sessions_max], others
+
+
+def _up_to_a_refusal(done: list[Evaluated], before: Snapshot) -> list[Evaluated]:
+    """Leave out the scripts that build on one whose reply a proxy's session may not keep."""
+    taken = 0
+    for count, (script, effects, _) in enumerate(done, 1):
+        if script.client[:1] == OF_PROXY and (size := size_of(effects[3 : 2 + int(effects[1])])):
+            taken += size
+            if taken > (before.proxies or NO_SESSIONS).room():
+                return done[:count]
+    return done
 
 
 def has_scripts(updates: Iterable[Update]) -> bool:

@@ -15,6 +15,9 @@ from typing import Annotated, Any, TypeAlias, Union, get_args, get_origin, get_t
 
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import DecidedLink, Founding, Link, RequestID, Snapshot, Update
+from multipaxos.chain.proxy_sessions import (
+    OF_PROXY,
+)
 from multipaxos.machines.charter import UID_LENGTH_MAX
 
 INTEGER_MAX = 2**53 - 1
@@ -23,7 +26,7 @@ NUMBER_MAX = 10**9
 """The highest proposal number: eleven days of a thousand rounds a second on one link."""
 CLIENT_LENGTH_MAX = 40
 UID_PATTERN = rf"\A[A-Za-z0-9_-]{{1,{UID_LENGTH_MAX}}}\Z"
-CLIENT_PATTERN = rf"\A[A-Za-z0-9_.:-]{{1,{CLIENT_LENGTH_MAX}}}\Z"
+CLIENT_PATTERN = rf"\A{OF_PROXY}?[A-Za-z0-9_.:-]{{1,{CLIENT_LENGTH_MAX}}}\Z"
 
 SCALARS = (bool, int, float, str)
 RECORDS: tuple[Any, ...] = (ProposalID, RequestID, Update, Link, Founding, DecidedLink, Snapshot)

@@ -19,6 +19,12 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
+from multipaxos.chain.proxy_sessions import (
+    NO_SESSIONS,
+    OF_PROXY,
+    ProxySession,
+    ProxySessions,
+)
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
 from multipaxos.machines.execution import Application, apply_within, flushed_by
 from multipaxos.machines.keyed import TAKING
@@ -89,15 +95,21 @@ def charter_of(founding: Founding) -> Charter | None:
 
 
 def outcome_so_far(
-    update: Update, sessions: Mapping[str, Session], forgotten_before: int
+    update: Update,
+    sessions: Mapping[str, Session | ProxySession],
+    forgotten_before: int,
+    proxies: ProxySessions | None = None,
 ) -> Outcome | None:
     """
     Return what became of *update* in the links so far; None if it is certainly not in them.
 
-    *sessions* and *forgotten_before* are those of the :class:`Snapshot` after them.
+    The other arguments are those of the :class:`Snapshot` after them.
     """
     client, sequence = update.request_id
     session = sessions.get(client)
+    if session is None and client[:1] == OF_PROXY:
+        sessions, forgotten_before = proxies or NO_SESSIONS
+        session = sessions.get(client)
     if session is None:
         # If it was applied and forgotten, that was in a link from *since* on.
         return None if update.since >= forgotten_before else FORGOTTEN
@@ -118,7 +130,7 @@ def _apply_updates(
     known: Sequence[Application],
 ) -> Effect:
     tally, charter, forgotten_before = snapshot.tally(), snapshot.charter, snapshot.forgotten_before
-    first, kept, foreseen = tally, snapshot.sessions, iter(known)
+    first, kept, foreseen, proxies = tally, snapshot.sessions, iter(known), snapshot.proxies
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
     sessions = kept.copy() if type(kept) is dict else dict(kept)
     time = snapshot.time + link.passed
@@ -132,9 +144,18 @@ def _apply_updates(
     for update in link.updates:
         request_id, command = update.request_id, update.command
         is_read = machine.is_read(command)
-        outcome = None if is_read else outcome_so_far(update, sessions, forgotten_before)
-        if outcome is None:
-            result: Result
+        outcome = None if is_read else outcome_so_far(update, sessions, forgotten_before, proxies)
+        result: Result
+        if outcome is None and request_id.client[:1] == OF_PROXY and not is_read:
+            tried = next(foreseen, None) or apply_within(quota_mib, machine, tally, command, time)
+            proxies, refusal = (proxies or NO_SESSIONS).after(
+                *request_id, tried[1], link=number, time=time
+            )
+            tally, result, changing = (tally, refusal, ()) if refusal else tried
+            applied += changing
+            done += () if refusal else (command,)
+            outcome = Chosen(link=number, result=result)
+        elif outcome is None:
             if command[0] == MULTIPAXOS:
                 charter, result = amend(charter, number, command)
             elif update.since <= changed_at and is_too_late(machine, command):
@@ -173,6 +194,7 @@ def _apply_updates(
         digest=0 if charter is None else digest,
         time=time,
         tag=link.tag,
+        proxies=proxies,
         known=tally,
         retimed=() if is_routine else flushed or named,
     )

@@ -9,6 +9,9 @@ from typing import NamedTuple, Self, TypeAlias
 from typing_extensions import override
 
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
+from multipaxos.chain.proxy_sessions import (
+    ProxySessions,
+)
 from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
 from multipaxos.machines.keyspace.databases import Flushed
@@ -238,6 +241,8 @@ class Snapshot:
     digest: int = 0
     time: int = 0
     tag: str = ""
+    proxies: ProxySessions | None = None
+    """The sessions of proxies, once one has written."""
     known: Tally | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
     """The tally of *value*, or of an older one, if there is any yet."""
     retimed: tuple[str, ...] | Flushed | None = field(

@@ -118,7 +118,9 @@ class RequestQueue(ChainPosition):
 
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
         """Answer *update*, and drop it, if the links of *snapshot* tell its outcome."""
-        outcome = outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
+        outcome = outcome_so_far(
+            update, snapshot.sessions, snapshot.forgotten_before, snapshot.proxies
+        )
         if outcome is None or self.machine.is_read(update.command):
             return False
         was_queued = self.queue.pop(update.request_id, None) is not None

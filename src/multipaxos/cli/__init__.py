@@ -23,6 +23,7 @@ SECTIONS = {
         "shell": (CLI, "Type commands at a prompt, or pipe them in."),
         "history": (CLI, "Show the newest entries of the shared log."),
         "client": (CLI, "Propose a value, and wait until it is chosen."),
+        "proxy": (CLI, "Give Redis clients one address that survives failovers."),
         "cluster": (INSTRUMENTS, "Run a whole cluster on this machine."),
     },
     "For operators, to run a cluster": {

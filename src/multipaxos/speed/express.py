@@ -225,7 +225,9 @@ class Express(
             if (
                 self.machine.is_read(update.command)
                 or not self.fits_link(update)
-                or outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
+                or outcome_so_far(
+                    update, snapshot.sessions, snapshot.forgotten_before, snapshot.proxies
+                )
             ):
                 return False
         return len(self.queue) + len(updates) <= self.queue_max

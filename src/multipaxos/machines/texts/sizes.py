@@ -53,10 +53,11 @@ def fits_message(content: Result, bytes_max: int) -> bool:
     if characters > bytes_max:
         return False
     # Each item of a list counts as a character, so nearly all contents need no closer look.
-    return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or _bytes_of(content) <= bytes_max
+    return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or bytes_of_content(content) <= bytes_max
 
 
-def _bytes_of(content: Result) -> int:
+def bytes_of_content(content: Result) -> int:
+    """Return how many bytes *content*, a command or a result, takes as JSON."""
     match content:
         case str():
             return bytes_in_message(content)
@@ -66,7 +67,7 @@ def _bytes_of(content: Result) -> int:
             # Each text has two quotes, and a comma or a bracket after it.
             return bytes_in_message("".join(content)) + 3 * len(content) - 1  # type: ignore[arg-type]
         case tuple():
-            return sum(map(_bytes_of, content)) + max(1, len(content)) + 1
+            return sum(map(bytes_of_content, content)) + max(1, len(content)) + 1
         case _:
             return len(str(content))
 

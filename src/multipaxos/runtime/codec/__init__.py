@@ -35,6 +35,7 @@ import msgspec
 from multipaxos.chain.fields import CLIENT_PATTERN
 from multipaxos.chain.links import DurableState, Snapshot
 from multipaxos.chain.messages import Envelope
+from multipaxos.chain.proxy_sessions import OF_PROXY
 from multipaxos.configuration.limits import (
     VALUE_BYTES_DEFAULT,
     VALUE_BYTES_MAX,
@@ -127,7 +128,7 @@ def value_bytes(value: str) -> int:
 
 def is_client_id(text: str) -> bool:
     """Return whether *text* can name a client: 1 to 40 letters, digits, ``_-.:``."""
-    return re.search(CLIENT_PATTERN, text) is not None
+    return re.search(CLIENT_PATTERN, text) is not None and text[0] != OF_PROXY
 
 
 def encode_envelope(envelope: Envelope) -> bytes:

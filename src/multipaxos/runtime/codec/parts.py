@@ -17,6 +17,10 @@ import msgspec
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain import links
 from multipaxos.chain.links import DurableState
+from multipaxos.chain.proxy_sessions import (
+    ProxySession,
+    ProxySessions,
+)
 from multipaxos.machines import charter
 from multipaxos.machines.json_values import freeze, result_from_plain, result_to_plain, thaw
 from multipaxos.machines.state_machine import Result, State
@@ -199,6 +203,12 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
         for client, session in snapshot.sessions.items()
     )
     plain = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
+    if (proxies := snapshot.proxies) is not None:
+        rows = tuple(
+            (client, *session._replace(result=result_to_plain(session.result)))
+            for client, session in proxies.sessions.items()
+        )
+        plain = plain.replaced(proxies=(rows, proxies.forgotten_before))
     return convert(plain, wire.Snapshot)
 
 
@@ -217,7 +227,17 @@ def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
         digest=snapshot.digest,
         time=snapshot.time,
         tag=snapshot.tag,
+        proxies=snapshot.proxies and _proxies_from_wire(*snapshot.proxies),
     )
+
+
+def _proxies_from_wire(rows: tuple[wire.ProxyRow, ...], forgotten_before: int) -> ProxySessions:
+    _check_unique("session", (client for client, *_ in rows))
+    sessions = {
+        client: ProxySession(sequence, link, result_from_wire(result), time, size)
+        for client, sequence, link, result, time, size in rows
+    }
+    return ProxySessions(sessions, forgotten_before)
 
 
 def votes_to_wire(state: DurableState) -> wire.Votes:

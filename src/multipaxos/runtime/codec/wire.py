@@ -50,6 +50,8 @@ Result: TypeAlias = Any
 """``true``, ``"text"``, ``7``, ``["a",null]``, ``{"error":"ERR …"}``; the rest is checked later."""
 SessionRow: TypeAlias = tuple[Client, Integer, Integer, Result]
 """``["client",7,12,true]``: the client's newest request, its link and its result."""
+ProxyRow: TypeAlias = tuple[Client, Integer, Integer, Result, Integer, Integer]
+"""The same for a proxy's session, followed by the chain's time and the bytes that count."""
 
 
 class Part(Struct, forbid_unknown_fields=True, kw_only=True):
@@ -154,6 +156,7 @@ class Snapshot(Part, omit_defaults=True):
     digest: Digest = 0
     time: Integer = 0
     tag: ChainId = ""
+    proxies: tuple[tuple[ProxyRow, ...], Integer] | None = None
 
 
 class EarlyVote(Part):

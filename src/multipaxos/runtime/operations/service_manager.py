@@ -74,6 +74,14 @@ class ServiceManager:
             self._server = server
             self._check(server, reactor)
 
+    def follow_proxy(self, why_not_ready: Callable[[], str | None], reactor: Scheduler) -> None:
+        """Keep reporting on a proxy. It has started once it listens: commands wait there."""
+        if self.is_there:
+            why_not, seconds = why_not_ready(), min(LOOK_SECONDS, self.beat_seconds)
+            self._notify("READY=1", "WATCHDOG=1")
+            self.say("Serving." if why_not is None else f"Not ready: {why_not}.")
+            reactor.callLater(seconds, lambda: self.follow_proxy(why_not_ready, reactor))
+
     def say(self, status: str) -> None:
         """Set the *status* line that the manager displays."""
         if status != self._status and self._notify(f"STATUS={printable(status)}"):

@@ -243,6 +243,12 @@ class Subscribe:
     ends: bool
 
 
+class Relayed(NamedTuple):
+    """Serve the messages of a proxy, which are *packed* together."""
+
+    packed: bytes
+
+
 class Ask(NamedTuple):
     """Have the port answer the command *name*, which has these *words*."""
 
@@ -268,7 +274,17 @@ Question: TypeAlias = resp.Reply | ReadStale | Ask
 """An action that a transaction may hold, and that needs no link. A reply is sent as it is."""
 
 Action: TypeAlias = (
-    Question | Become | LogIn | Propose | Block | Evaluate | Subscribe | Watch | WatchKeys | Quit
+    Question
+    | Become
+    | LogIn
+    | Propose
+    | Block
+    | Evaluate
+    | Subscribe
+    | Watch
+    | WatchKeys
+    | Quit
+    | Relayed
 )
 
 Queued: TypeAlias = tuple[()] | tuple["Queued", Action]

@@ -68,12 +68,17 @@ class Intake(RequestReader):
 
     def __init__(self, rules: Rules, caller: ConnectionState) -> None:
         """Start with an empty buffer, for this *caller*."""
-        self.rules = rules
+        super().__init__()
         self.ahead: deque[Action] = deque()
+        self.caller = caller
+        self.use(rules)
+
+    def use(self, rules: Rules) -> None:
+        """Read by these *rules* from now on."""
+        self.rules = rules
         self._limits_of_trusted = limits_for(rules.value_bytes_max)
         self.bytes_max = self._limits_of_trusted.request_bytes_max
-        super().__init__()
-        self.become(caller)
+        self.become(self.caller)
 
     def become(self, caller: ConnectionState) -> None:
         """Switch to *caller*. Nothing may have been read ahead."""

@@ -37,6 +37,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Propose,
     ReadStale,
     RefusedError,
+    Relayed,
     Rules,
     Watch,
 )
@@ -137,6 +138,11 @@ def _propose(request: Request) -> Action:
         encoding=None,
         is_packed=request.caller.is_packed,
     )
+
+
+@COMMANDS.serves("MULTIPAXOS PROXY messages", needs=LOGIN)
+def _relay(request: Request) -> Action:
+    return Relayed(request.arguments[0])
 
 
 @COMMANDS.serves("MULTIPAXOS PACKED", needs=LOGIN)

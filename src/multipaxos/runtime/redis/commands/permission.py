@@ -30,6 +30,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Quit,
     ReadStale,
     RefusedError,
+    Relayed,
     Subscribe,
     Watch,
     WatchKeys,
@@ -71,8 +72,8 @@ def permitted(  # noqa: C901 - a case for each action
             _listening(names, rights, "pattern" if kind is NameKind.PATTERN else "channel")
         case Ask("PUBSUB|NUMSUB" | "PUBSUB|SHARDNUMSUB", names):
             require(rights.refusal_of_keys(names, reads=True))
-        case Subscribe() | bytes() | Ask() | Become() | LogIn() | Quit():
-            pass  # These name no keys. The actions of a transaction were checked one by one.
+        case Subscribe() | bytes() | Ask() | Become() | LogIn() | Quit() | Relayed():
+            pass  # These name no keys. What a transaction or a proxy brings is checked by itself.
         case _:
             assert_never(action)
     return action

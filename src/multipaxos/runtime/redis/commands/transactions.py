@@ -28,6 +28,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Quit,
     ReadStale,
     RefusedError,
+    Relayed,
     Subscribe,
     Watch,
     WatchKeys,
@@ -50,7 +51,7 @@ TOO_MUCH_QUEUED = resp.error(
     "do nothing"
 )
 
-_ALONE = LogIn, Subscribe, Watch, Quit
+_ALONE = LogIn, Subscribe, Watch, Quit, Relayed
 """Actions not allowed in a transaction: they change its rights, or use the protocol directly."""
 _ASKED_ALONE = {f"MULTIPAXOS|{word}" for word in ("HELLO", "BACKUP", "RECOVER", "HANDOVER")}
 

@@ -126,8 +126,7 @@ class Channels:
             return
         if self.queue.held_bytes > UNDELIVERED_BYTES_MAX:
             self.queue.shed(self._drop_all("messages come faster than they can be delivered"))
-        size = sum(WORD_BYTES * len(one) + sum(map(len, one)) for one in requests)
-        self.queue.add(self._deliver(messages_in(machine, requests)), JOB_BYTES + size)
+        self.queue.add(self._deliver(messages_in(machine, requests)), size_of_requests(requests))
 
     def receivers(self, verb: str, channel: str) -> Iterator[int]:
         """Yield how many subscriptions the command *verb* reaches, some in each step."""
@@ -286,7 +285,7 @@ class Subscriber:
         kind, caller = action.kind, self.intake.caller
         known = self._channels.patterns_of[caller.login.user]
         adds_patterns = kind is PATTERN and not action.ends
-        if adds_patterns and (excess := _excess_of(known.keys() | action.names)):
+        if adds_patterns and (excess := excess_of(known.keys() | action.names)):
             on_reply(resp.error(f"REFUSED {excess}"))
             return
         verb = resp.bulk(f"{kind}{'un' * action.ends}subscribe")
@@ -357,7 +356,12 @@ class Subscriber:
             self._channels.remove(self, kind, name, user)
 
 
-def _excess_of(patterns: Collection[str]) -> str | None:
+def size_of_requests(requests: Iterable[Command]) -> int:
+    """Return about how much memory a link with these *requests* takes while it is kept."""
+    return JOB_BYTES + sum(WORD_BYTES * len(one) + sum(map(len, one)) for one in requests)
+
+
+def excess_of(patterns: Collection[str]) -> str | None:
     """Say which limit is exceeded if one user has all these *patterns*."""
     if len(patterns) > PATTERNS_MAX:
         return f"a user has at most {PATTERNS_MAX} distinct patterns at a server"

@@ -28,6 +28,8 @@ def list_clients(port: PortContext, words: Sequence[str]) -> str:
             callers = [each for each in callers if each.number in numbers]
         case [_, *_]:
             raise RefusedError(SYNTAX)
+        case _:
+            callers += (one for named in port.named_at_proxies.values() for one in named.values())
     return "".join(f"{client_line(each)}\n" for each in callers)
 
 

@@ -1,5 +1,6 @@
 """One client's connection. Requests are answered in order."""
 
+from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
@@ -72,6 +73,8 @@ class ClientConnection(Protocol):
     One request or pipeline is served at a time, which keeps the replies in order.
     """
 
+    make_dispatcher = Dispatcher
+
     def __init__(self, port: PortContext) -> None:
         """Create a connection for *port*, not yet connected."""
         self.port = port
@@ -97,22 +100,10 @@ class ClientConnection(Protocol):
     def connectionMade(self) -> None:
         """Set up the connection."""
         self.tcp = cast("TcpTransport", self.transport)
-        self.tcp.setTcpNoDelay(True)
+        with suppress(OSError):  # A Unix socket has no such option.
+            self.tcp.setTcpNoDelay(True)
         self.output = Output(self.tcp, self.port.service.slices, self._long_reply_ended)
-        self.subscriber = Subscriber(
-            self.port.channels,
-            self.intake,
-            self.output,
-            on_turn=self._push_messages,
-            close=self.close,
-        )
-        self._dispatcher = Dispatcher(
-            self.proposals,
-            self.output,
-            self.subscriber,
-            on_push=self._begin_silence,
-            close=self.close,
-        )
+        self._assemble()
         # As a producer, we are paused when the client stops reading its replies.
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
         self.port.connections.add(self)
@@ -124,6 +115,23 @@ class ClientConnection(Protocol):
         )
         self.intake.become(caller)
         self._silence.set(self.port.clock, IDLE_SECONDS_MAX, self._check_silence)
+
+    def _assemble(self) -> None:
+        self.subscriber = Subscriber(
+            self.port.channels,
+            self.intake,
+            self.output,
+            on_turn=self._push_messages,
+            close=self.close,
+        )
+        self._dispatcher = self.make_dispatcher(
+            self.proposals,
+            self.output,
+            self.subscriber,
+            on_push=self._begin_silence,
+            on_full=self._count_memory,
+            close=self.close,
+        )
 
     def handshakeCompleted(self) -> None:  # noqa: N802 - Twisted's name
         """Log in as the user that has the client's certificate, if any."""
@@ -341,6 +349,8 @@ class ClientConnection(Protocol):
         held += self._served_bytes + self.subscriber.held_bytes
         if self._dispatcher.waiter is not None:
             held += KEY_BYTES * len(self._dispatcher.waiter.wait.keys)
+        if self._dispatcher.relay is not None:
+            held += self._dispatcher.relay.held_bytes
         self.port.budget.hold(self, 0 if self._is_closing else held)
         if self.subscriber.backlog_bytes > BACKLOG_BYTES_MAX:
             self.port.budget.evict(self)
@@ -423,4 +433,4 @@ class ClientConnection(Protocol):
 
 def _address_text(address: Any) -> str:
     """Format one end of a connection as ``host:port``."""
-    return str(Address(host=getattr(address, "host", ""), port=getattr(address, "port", 0)))
+    return str(Address(host=getattr(address, "host", "unix"), port=getattr(address, "port", 0)))

@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
+from functools import cached_property
 from operator import methodcaller
 from typing import Any, TypeAlias
 
@@ -18,6 +19,7 @@ from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
 from multipaxos.runtime.redis.port.budget import Budget
 from multipaxos.runtime.redis.port.channels import Channels
+from multipaxos.runtime.redis.port.message_log import MessageLog
 from multipaxos.runtime.redis.port.recorder import Recorder
 from multipaxos.runtime.redis.port.waiters import Waiters
 from multipaxos.runtime.redis.port.watched_keys import WatchedKeys
@@ -66,6 +68,7 @@ class PortContext:
         self._telling = Slices(self.clock)
         self._to_be_told: OrderedDict[Callable[[], None], None] = OrderedDict()
         self.connections: set[Any] = set()
+        self.named_at_proxies: dict[object, dict[int, ConnectionState]] = {}
         self.backups: set[object] = set()
         self.budget: Budget[Any] = Budget(
             int(CLIENTS_SHARE * memory_bytes()), methodcaller("evict")
@@ -76,6 +79,11 @@ class PortContext:
         self.io_worker: Any = None
         """The IoWorker, if there is one. Like the connections, it imports this module."""
         self.requests = self.opened = self.turned_away = 0
+
+    @cached_property
+    def message_log(self) -> MessageLog:
+        """The newest messages, from the first time that a proxy connects."""
+        return MessageLog(self.service)
 
     def callers(self) -> Iterable[ConnectionState]:
         """Return the caller of each connection."""

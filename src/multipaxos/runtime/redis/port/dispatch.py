@@ -24,6 +24,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Question,
     Quit,
     ReadStale,
+    Relayed,
     Subscribe,
     Watch,
     WatchKeys,
@@ -42,6 +43,7 @@ from multipaxos.runtime.redis.port.execution import (
 )
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
+from multipaxos.runtime.redis.port.relay import Relay
 from multipaxos.runtime.redis.port.replies import answer, not_done, reply_at_once, stale_reply
 from multipaxos.runtime.redis.port.waiters import Waiter
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
@@ -64,14 +66,16 @@ class Dispatcher:
         subscriber: Subscriber,
         *,
         on_push: Callable[[], None],
+        on_full: Callable[[], None],
         close: Callable[[], None],
     ) -> None:
-        """*on_push* hears of each push."""
+        """*on_push* hears of each push, and *on_full* of each answer that a proxy does not read."""
         self._port, self._intake = proposals.port, proposals.intake
         self._proposals, self._output, self._subscriber = proposals, output, subscriber
-        self._on_push, self._close = on_push, close
+        self._on_push, self._on_full, self._close = on_push, on_full, close
         self._backups = BackupSender(proposals, output)
         self.feed: WatchFeed | None = None
+        self.relay: Relay | None = None
         self.waiter: Waiter | None = None
         self.end_waiting: Callable[[], object] | None = None
 
@@ -83,6 +87,10 @@ class Dispatcher:
         match action:
             case Propose():
                 self._propose(action)
+            case Relayed(packed):
+                if self.relay is None:
+                    self.relay = Relay(self._port, self._intake, self._output, self._on_full)
+                self.relay.receive(packed)
             case Become():
                 self._become(action)
             case Ask("EXEC"):
@@ -113,6 +121,8 @@ class Dispatcher:
         """Push nothing more to the client."""
         self._subscriber.stop()
         self._end_watch()
+        if self.relay is not None:
+            self.relay.stop()
 
     def stop_waiting(self) -> None:
         """Cancel what the client waits for at this server."""

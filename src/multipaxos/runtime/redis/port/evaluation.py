@@ -41,10 +41,15 @@ def job_of(
         job.size += action.size
         if source is not None:
             task.sources[step.digest] = source
+    count_subscribers(task, channels)
+    return job
+
+
+def count_subscribers(task: Task, channels: Channels) -> None:
+    """Tell *task* what its PUBLISH is to return."""
     if channels.census:
         counts = (_subscribers(task, channels.census, kind) for kind in NameKind)
         task.channels, task.patterns, task.shard_channels = counts
-    return job
 
 
 def _subscribers(task: Task, census: Census, kind: NameKind) -> dict[str, int]:

@@ -25,7 +25,7 @@ RETRY_SECONDS = 1.0
 
 OnOutcome: TypeAlias = Callable[[Outcome], None]
 
-_NOTHING = note("multipaxos:withdrawn", "")
+NOTHING = note("multipaxos:withdrawn", "")
 
 
 @dataclass(slots=True, eq=False)
@@ -68,7 +68,7 @@ class Pops:
         """Keep *pop* from being applied, or else undo it."""
         pop.on_outcome = None
         if not (pop.is_answered or self._server.replica.machine.is_read(pop.command)):
-            self._server.requests.submit(pop.request_id, _NOTHING, lambda _: None, since=pop.since)
+            self._server.requests.submit(pop.request_id, NOTHING, lambda _: None, since=pop.since)
 
     def _end(self, pop: Pop, outcome: Outcome) -> None:
         self._ids.release(pop.request_id)

@@ -32,7 +32,7 @@ class ClientPort(PortContext, Factory):
         """Return a new connection; above the limit, one that only reports an error."""
         if len(self.connections) >= self.rules.connections_max:
             self.turned_away += 1
-            return _OneTooMany()
+            return OneTooMany()
         return ClientConnection(self)
 
     def found_cut_off(self, reason: str) -> None:
@@ -66,7 +66,7 @@ class ClientPort(PortContext, Factory):
         self.dismiss({each for each in self.connections if each.intake.caller.is_revoked})
 
 
-class _OneTooMany(Protocol):
+class OneTooMany(Protocol):
     """A connection above the limit: it gets an error and is closed."""
 
     @override

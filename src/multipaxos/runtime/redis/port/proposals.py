@@ -82,6 +82,10 @@ class Proposals:
         """Submit *command*, and reply with what *reply_to* makes of its outcome."""
         self._submit(command, [Propose(None, command, None)], reply_to)
 
+    def submit_with_id(self, propose: Propose, reply_to: ReplyTo) -> None:
+        """Do the same under the id that *propose* has."""
+        self._submit(propose.command, [propose], reply_to)
+
     def run(self, job: Job, reply_to: ReplyTo) -> None:
         """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
         caller, recorder = self.intake.caller, self.port.recorder

@@ -172,7 +172,7 @@ def info_of(port: PortContext) -> Info:
             "number_of_cached_scripts": cached_scripts,
         },
         "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
-        "Replication": _replication(role),
+        "Replication": replication(role),
         "Cluster": {"cluster_enabled": 0},
         "Keyspace": {f"db{n}": f"keys={keys[n]},expires={expires[n]},avg_ttl=0" for n in keys},
         "Multipaxos": {
@@ -250,7 +250,8 @@ def role_reply(role: Role) -> resp.Reply:
     )
 
 
-def _replication(role: Role) -> dict[str, object]:
+def replication(role: Role) -> dict[str, object]:
+    """Return that section of INFO."""
     if role.is_master:
         return {"role": "master", "connected_slaves": 0, "master_repl_offset": role.link}
     master = role.master or NO_MASTER

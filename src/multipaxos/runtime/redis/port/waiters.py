@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.machines.commands.waits import Wait, Want, looks_for, pinned, wait_of
 from multipaxos.machines.keyspace.codings import TODAY
 from multipaxos.machines.keyspace.databases import entries_of, split_name
@@ -43,7 +43,7 @@ class Waiter:
     """
     A client whose *command* has this *wait*. *on_outcome* gets its end: None if nothing was found.
 
-    Unless it *takes*, it gets True in place of its pop.
+    A proxy's client pops by itself: *give_turn* gets the function to call if that finds nothing.
 
     *record* begins to record one of its pops. State: its *pop*, if one is under way; whether this
     server's state *is_current*, that is no older than the wait; and whether its time *is_up*.
@@ -53,7 +53,7 @@ class Waiter:
     wait: Wait
     on_outcome: Callable[[Outcome | None], None]
     record: Callable[[], OnOutcome]
-    takes: bool = True
+    give_turn: Callable[[OnOutcome], None] | None = None
     pop: Pop | None = None
     is_current: bool = False
     is_up: bool = False
@@ -204,12 +204,12 @@ class Waiters:
         if looks := looks_for(waiter.command):
             looked = partial(self._pin, waiter)
             waiter.pop = self._pops.submit(pack(looks, reads=True), lambda _: None, looked)
-        elif waiter.takes:
+        elif waiter.give_turn is None:
             popped = partial(self._popped, waiter)
             waiter.pop = self._pops.submit(waiter.command, waiter.record(), popped)
         else:
-            self._end(waiter, Chosen(link=self._server.instance - 1, result=True))
-            return
+            waiter.pop = Pop(RequestID("", 0), waiter.command, 0, None, is_answered=True)
+            waiter.give_turn(partial(self._popped, waiter))
         self._popping[waiter] = len(waiter.wait.keys)
         self._new.pop(waiter, None)
 

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from functools import partial
 from itertools import islice
 
+from typing_extensions import override
+
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Update
 from multipaxos.machines.pipelines import is_effects, knows_effects, knows_transactions
 from multipaxos.machines.state_machine import Command
@@ -41,20 +43,16 @@ def announcement(source: bytes) -> Command:
     return note(TOPIC, text_of(source))
 
 
-class Scripts:
+class ScriptRequests:
     """
     Submits the jobs of each turn of the reactor as a request, which whoever proposes it will run.
 
     State: the *cache*; the *waiting* jobs; how many requests are *under way*; the free ids.
     """
 
-    def __init__(self, server: Node, threads: Threads | None = None) -> None:
-        """Serve *server*, and give its protocol a runner. No thread starts before a script does."""
-        self.cache = SourceCache()
-        self._server = server
-        self._threads = threads = threads or Threads(server.value_bytes_max)
-        self._runner = server.replica.evaluator = ScriptRunner(server, self.cache, threads)
-        self._conditional = ConditionalScripts(server, threads, self._answer)
+    def __init__(self, server: Node, cache: SourceCache) -> None:
+        """Submit to *server*."""
+        self.cache, self._server = cache, server
         self._waiting: deque[Job] = deque()
         self._under_way = 0
         self._is_planned = False
@@ -69,23 +67,9 @@ class Scripts:
             self._answer(job, Refused(reason=Stop.DATA.refusal))
         elif job.task.lacks(job.sources) or not knows_transactions(replica.machine):
             # This server may have yet to learn the link that has brought the script.
-            self._server.requests.looks.submit(LOOK, partial(self._caught_up, job))
+            self._catch_up(job)
         else:
             self._queue(job)
-
-    def learn(self, transaction: Update) -> None:
-        """Take the note in a *transaction* of the chain, if it has one."""
-        if not is_effects(transaction.command):
-            self._conditional.learn(transaction)
-            text = text_of_note(TOPIC, transaction.command)
-            if text is not None:
-                self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
-
-    def close(self) -> None:
-        """Stop all scripts."""
-        self._runner.close()
-        self._conditional.close()
-        self._threads.close()
 
     def _caught_up(self, job: Job, outcome: Outcome) -> None:
         if not (isinstance(outcome, Chosen) and knows_transactions(self._server.replica.machine)):
@@ -97,12 +81,12 @@ class Scripts:
                 step.digest = UNKNOWN_DIGEST
         self._queue(job)
 
+    def _catch_up(self, job: Job) -> None:
+        self._server.requests.looks.submit(LOOK, partial(self._caught_up, job))
+
     def _queue(self, job: Job) -> None:
-        if knows_effects(self._server.replica.machine):
-            self._waiting.append(job)
-            self._plan()
-        else:
-            self._conditional.add(job)
+        self._waiting.append(job)
+        self._plan()
 
     def _plan(self) -> None:
         if self._waiting and not self._is_planned:
@@ -158,3 +142,35 @@ class Scripts:
         elif job.may_have_run(outcome):
             job.on_writes(log_entries("EVAL", job.task.keys(), 0), outcome)
         job.finish(outcome)
+
+
+class Scripts(ScriptRequests):
+    """A server's scripts: it also runs them, and learns their sources from the chain."""
+
+    def __init__(self, server: Node, threads: Threads | None = None) -> None:
+        """Serve *server*, and give its protocol a runner. No thread starts before a script does."""
+        super().__init__(server, SourceCache())
+        self._threads = threads = threads or Threads(server.value_bytes_max)
+        self._runner = server.replica.evaluator = ScriptRunner(server, self.cache, threads)
+        self._conditional = ConditionalScripts(server, threads, self._answer)
+
+    def learn(self, transaction: Update) -> None:
+        """Take the note in a *transaction* of the chain, if it has one."""
+        if not is_effects(transaction.command):
+            self._conditional.learn(transaction)
+            text = text_of_note(TOPIC, transaction.command)
+            if text is not None:
+                self.cache.add(digest_of(bytes_of(text)), bytes_of(text))
+
+    def close(self) -> None:
+        """Stop all scripts."""
+        self._runner.close()
+        self._conditional.close()
+        self._threads.close()
+
+    @override
+    def _queue(self, job: Job) -> None:
+        if knows_effects(self._server.replica.machine):
+            super()._queue(job)
+        else:
+            self._conditional.add(job)

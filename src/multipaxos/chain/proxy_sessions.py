@@ -1,0 +1,76 @@
+"""
+The sessions of proxies. They keep whole results, and no other client can evict them.
+
+A session's next request releases its result, as in RIFL (Lee et al., SOSP 2015). A request whose
+result could not be kept has no effect. That refusal is its result, so no copy has an effect either.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.machines.texts.sizes import TOO_LARGE, bytes_of_content, fits_message
+
+OF_PROXY = "/"
+"""Begins the name of a proxy's session. No other client can spell it."""
+SESSIONS_MAX = 4096
+KEPT_SECONDS = 300
+"""A session is dropped this long after its last request, by the chain's time."""
+FREE_BYTES = 4096
+"""A result of this size as JSON is always kept ..."""
+BYTES_MAX = 32 * 2**20
+"""... and the longer ones take this much together. All sessions must fit one message."""
+
+NO_ROOM = Failure("REFUSED busy: the servers keep too many long replies; nothing was written")
+TOO_LONG_TO_KEEP = Failure(
+    f"REFUSED through a proxy, the reply to a write has at most {BYTES_MAX // 2**20} MiB; "
+    "nothing was written"
+)
+
+
+class ProxySession(NamedTuple):
+    """The newest request: its *sequence*, *link*, *result*, *time*, and the *size* that counts."""
+
+    sequence: int
+    link: int
+    result: Result
+    time: int
+    size: int
+
+
+def size_of(result: Result) -> int:
+    """Return what *result* counts against BYTES_MAX."""
+    if result == TOO_LARGE:
+        return BYTES_MAX + 1
+    return 0 if fits_message(result, FREE_BYTES) else bytes_of_content(result)
+
+
+class ProxySessions(NamedTuple):
+    """The *sessions*, oldest first. Requests in links below *forgotten_before* may be missing."""
+
+    sessions: Mapping[str, ProxySession] = {}
+    forgotten_before: int = 0
+
+    def room(self) -> int:
+        """Return how much of BYTES_MAX is free."""
+        return BYTES_MAX - sum(session.size for session in self.sessions.values())
+
+    def after(
+        self, client: str, sequence: int, result: Result, *, link: int, time: int
+    ) -> tuple["ProxySessions", Failure | None]:
+        """Record a request. Also return the refusal that replaces its *result*, if any."""
+        sessions, forgotten_before = dict(self.sessions), self.forgotten_before
+        sessions.pop(client, None)
+        for name, oldest in self.sessions.items():
+            if len(sessions) < SESSIONS_MAX and time - oldest.time < KEPT_SECONDS * 10**6:
+                break
+            if sessions.pop(name, None):
+                forgotten_before = oldest.link + 1
+        after, size, refusal = ProxySessions(sessions, forgotten_before), size_of(result), None
+        if size and size > after.room():
+            size, refusal = 0, TOO_LONG_TO_KEEP if size > BYTES_MAX else NO_ROOM
+        sessions[client] = ProxySession(sequence, link, refusal or result, time, size)
+        return after, refusal
+
+
+NO_SESSIONS = ProxySessions()

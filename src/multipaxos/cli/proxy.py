@@ -1,0 +1,85 @@
+"""``multipaxos proxy``: one address for Redis clients, which survives the loss of any server."""
+
+from pathlib import Path
+
+import click
+
+from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.parameters import Parsed, host_and_port, option, real_number
+from multipaxos.cli.targets import Targets, cluster_options
+from multipaxos.client.servers import Servers
+from multipaxos.configuration.address import Address, parse_address
+from multipaxos.configuration.server_defaults import LOG_FORMATS
+from multipaxos.configuration.users import DEFAULT_USER
+
+TIMEOUT_SECONDS_MAX = 120
+"""Well below the time for which the servers keep a reply."""
+
+
+def _address_or_path(text: str) -> Address | Path:
+    return Path(text) if "/" in text else parse_address(text, "the address")
+
+
+@click.command()
+@option(
+    "--listen",
+    metavar="ADDRESS",
+    type=Parsed(_address_or_path),
+    default="127.0.0.1:6379",
+    help="Where clients connect: HOST:PORT, or the path of a Unix socket, with a slash.",
+)
+@option(
+    "--metrics",
+    metavar="HOST:PORT",
+    type=host_and_port,
+    help="Serve metrics and health checks over HTTP.",
+)
+@option(
+    "--log-format",
+    type=click.Choice(LOG_FORMATS),
+    default="text",
+    help="Print lines for people, or JSON objects with time, level, event and more.",
+)
+@cluster_options(
+    has_json=False,
+    timeout=option(
+        "--timeout",
+        "timeout_seconds",
+        metavar="SECONDS",
+        type=real_number(
+            f"a number of seconds above 0 and at most {TIMEOUT_SECONDS_MAX}",
+            lambda seconds: 0 < seconds <= TIMEOUT_SECONDS_MAX,
+        ),
+        default=30,
+        help="How long a command waits while the cluster has no majority.",
+    ),
+)
+def proxy(
+    targets: Targets, listen: Address | Path, metrics: Address | None, log_format: str
+) -> None:
+    """
+    Give Redis clients one address that survives failovers.
+
+    Run it beside the application. Clients log in with their own passwords; the proxy uses its own
+    only to watch the servers.
+    """
+    from multipaxos.proxy.process import ProxyOptions, ProxyProcess
+    from multipaxos.runtime.ports import NotStartedError
+
+    config = targets.config
+    user, password = config.client_user or DEFAULT_USER, config.client_password
+    options = ProxyOptions(
+        servers=Servers([one.endpoint for one in targets.servers.values()], targets.identities),
+        tls=config.tls,
+        own=() if password is None else (user, password.encode()),
+        listen=listen,
+        metrics=metrics,
+        timeout_seconds=targets.timeout_seconds,
+        log_format=log_format,
+    )
+    try:
+        process = ProxyProcess(options)
+    except NotStartedError as error:
+        raise BadInputError(f"The proxy {error}.") from error
+    process.run()
+    click.get_current_context().exit(process.exit_code)

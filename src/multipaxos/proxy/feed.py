@@ -1,0 +1,151 @@
+"""
+Fetches the messages for a proxy's subscribers, from whichever server.
+
+Each call asks for all messages after the link at which the last answer ended, and links are the
+same at all servers. A subscription begins or ends here only between two answers, and the server has
+heard of a new one by then. So a subscriber gets each message once and in order, unless no server
+has them all any more. Then it is disconnected.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+from typing_extensions import override
+
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.client.servers import Endpoint
+from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.proxy.upstream import Call, Upstream
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.redis.commands.actions import NameKind, Subscribe
+from multipaxos.runtime.redis.commands.relayed import GAP, Audiences, Listen
+from multipaxos.runtime.redis.port.channels import PATTERN, Channels, Subscriber
+
+
+class Change(NamedTuple):
+    """The *job* that performs an *action*, and the function that *refuses* it instead."""
+
+    action: Subscribe
+    job: Steps[None]
+    refuse: Callable[[Refused | Unknown], None]
+
+
+class Feed(Channels):
+    """
+    Channels whose messages come through an upstream.
+
+    State: the link *after* which messages are yet to come; the call, and the changes that wait for
+    it or for the next; the subscriptions that these will add; the names whose counts the server
+    has yet to hear; and the servers that have reported a gap.
+    """
+
+    def __init__(
+        self,
+        service: Any,
+        upstream: Upstream,
+        clock: Scheduler,
+        soon: Callable[[Callable[[], None]], None],
+    ) -> None:
+        """Fetch nothing until somebody subscribes."""
+        super().__init__(service, clock, soon)
+        # The servers count the subscribers, ours too.
+        self.census = type(self.census)({}, clock)
+        self.after: int | None = None
+        self._upstream = upstream
+        self._call: Call | None = None
+        self._asked: list[Change] = []
+        self._next: list[Change] = []
+        self._coming: Counter[tuple[NameKind, str]] = Counter()
+        self._untold: dict[tuple[NameKind, str], None] = {}
+        self._lacking: set[Endpoint] = set()
+
+    def change(self, change: Change) -> None:
+        """Perform *change* after all messages that the server has now."""
+        self._expect(change.action, 1)
+        self._next.append(change)
+        if not self._asked:
+            self._listen()
+
+    @override
+    def remove(self, subscriber: Subscriber, kind: NameKind, name: str, user: str) -> None:
+        super().remove(subscriber, kind, name, user)
+        self._untold[kind, name] = None
+        self._upstream.flush_soon()
+
+    def tell_all(self) -> None:
+        """Let the next notices hold all counts: the server is new."""
+        present = ((kind, name) for kind, names in self.audiences.items() for name in names)
+        self._untold = dict.fromkeys((*present, *self._coming))
+
+    def notices(self) -> Iterator[Audiences]:
+        """Yield the counts that may have changed."""
+        counts = [
+            (kind, name, len(self.audiences[kind].get(name, ())) + self._coming[kind, name])
+            for kind, name in self._untold
+        ]
+        self._untold.clear()
+        if counts:
+            yield Audiences(counts)
+
+    def _expect(self, action: Subscribe, more: int) -> None:
+        for key in () if action.ends else [(action.kind, name) for name in action.names]:
+            self._coming[key] += more
+            self._untold[key] = None
+            if not self._coming[key]:
+                del self._coming[key]
+        self._upstream.flush_soon()
+
+    def _listen(self) -> None:
+        if self._call is not None:
+            self._upstream.cancel(self._call)
+        self._call, self._asked, self._next = None, self._asked + self._next, []
+        if self._asked or self:
+            make = partial(Listen, after=self.after, waits=not self._asked)
+            self._call = self._upstream.add(Call(make, self._heard))
+        else:
+            self.after = None
+
+    def _heard(self, outcome: Outcome) -> None:
+        if isinstance(outcome, Chosen):
+            messages: Any = outcome.result
+            self.after = outcome.link
+            self._lacking.clear()
+            self.publish(self._server.machine, messages)
+            for change in tuple(self._asked):
+                self.queue.add(self._perform(change))
+            self._asked = []
+        elif outcome == GAP and self._has_other_server():
+            self._upstream.shun()
+        elif self._upstream.why_not:
+            self._refuse(outcome, lambda _: True)
+        elif outcome == GAP or isinstance(outcome, Unknown):
+            self._begin_anew(outcome.reason)
+        elif not self._refuse(outcome, lambda one: one.kind is PATTERN and not one.ends):
+            self._refuse(outcome, lambda _: True)
+            self._begin_anew(outcome.reason)
+        self._listen()
+
+    def _perform(self, change: Change) -> Steps[None]:
+        yield from change.job
+        self._expect(change.action, -1)
+
+    def _refuse(self, outcome: Refused | Unknown, is_meant: Callable[[Subscribe], bool]) -> bool:
+        """Refuse some of the changes that wait; tell whether there were any."""
+        waiting, self._next = self._asked + self._next, []
+        self._asked = [change for change in waiting if not is_meant(change.action)]
+        for change in waiting:
+            if is_meant(change.action):
+                self._expect(change.action, -1)
+                change.refuse(outcome)
+        return len(waiting) > len(self._asked)
+
+    def _has_other_server(self) -> bool:
+        assert self._upstream.current is not None, "it has just answered"
+        self._lacking.add(self._upstream.current.server)
+        return any(line.server not in self._lacking for line in self._upstream.usable())
+
+    def _begin_anew(self, why: str) -> None:
+        self.after = None
+        self.interrupt(why)

@@ -1,0 +1,186 @@
+"""The proxy's program: sockets, signals, its log, and the service manager."""
+
+import gc
+import logging
+import os
+import select
+import signal
+import socket
+from dataclasses import dataclass, field
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.error import CannotListenError
+from twisted.logger import globalLogBeginner
+
+from multipaxos.client.servers import Servers
+from multipaxos.client.tls import RenewedContext
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.proxy.line import Credentials, Surroundings
+from multipaxos.proxy.proxy import Proxy
+from multipaxos.proxy.wires import TcpWire, TlsWire
+from multipaxos.runtime.loop.garbage_collection import THRESHOLDS
+from multipaxos.runtime.loop.keepalive import Keepalive
+from multipaxos.runtime.loop.lean_reactor import import_reactor
+from multipaxos.runtime.loop.timers import make_count
+from multipaxos.runtime.node.operator_log import LOGGER, release
+from multipaxos.runtime.node.request_ids import client_id
+from multipaxos.runtime.operations.json_log import MESSAGE, line_of_json, speak_json
+from multipaxos.runtime.operations.log_output import free_output
+from multipaxos.runtime.operations.printed_log import print_log
+from multipaxos.runtime.operations.service_manager import ServiceManager
+from multipaxos.runtime.peers.resolver import look_up_own
+from multipaxos.runtime.ports import NotStartedError
+from multipaxos.runtime.redis.io_worker import IoWorker
+from multipaxos.runtime.redis.port.context import CONNECTIONS_MAX
+from multipaxos.runtime.redis.port.file_limit import make_room_for
+from multipaxos.runtime.server import BACKLOG
+from multipaxos.trace import printable
+
+FINISHING_SECONDS_MAX = 10.0
+"""A stopping proxy waits this long for what is under way: enough for a failover."""
+LOOK_SECONDS = 0.02
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProxyOptions:
+    """What ``multipaxos proxy`` was given."""
+
+    servers: Servers
+    tls: TlsFiles | None
+    own: Credentials = field(repr=False)
+    listen: Address | Path
+    metrics: Address | None
+    timeout_seconds: float
+    log_format: str
+
+
+class _Log:
+    def note(self, event: str, text: str, **fields: object) -> None:
+        self._log(logging.INFO, event, text, fields)
+
+    def alert(self, event: str, text: str, **fields: object) -> None:
+        self._log(logging.WARNING, event, text, fields)
+
+    def _log(self, level: int, event: str, text: str, fields: object) -> None:
+        extra = {"event": event, "text": text, "fields": fields}
+        LOGGER.log(level, "the proxy %s", printable(text, length_max=2000), extra=extra)
+
+
+class ProxyProcess:
+    """Runs a proxy until a signal or a fault ends it. State: the *exit_code*."""
+
+    def __init__(self, options: ProxyOptions) -> None:
+        """Open the sockets, or raise NotStartedError or ConfigError."""
+        self.exit_code = 0
+        self._options, self._log = options, _Log()
+        self._reactor = reactor = import_reactor()
+        make_count(reactor)
+        self._manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
+        self._keepalive = Keepalive(reactor)
+        wire = TcpWire if options.tls is None else partial(TlsWire, RenewedContext(options.tls))
+        around = Surroundings(
+            name=client_id("proxy"),
+            servers=options.servers,
+            clock=reactor,
+            dial=partial(wire, reactor),
+            log=self._log,
+            timeout_seconds=options.timeout_seconds,
+        )
+        self._proxy = Proxy(
+            around,
+            own=options.own,
+            connections_max=make_room_for(CONNECTIONS_MAX),
+            make_worker=lambda at: (
+                IoWorker(at, on_served=None) if hasattr(select, "epoll") else None
+            ),
+        )
+        if options.metrics is not None:
+            from multipaxos.proxy.readings import ProxyReadings  # noqa: PLC0415 - slow import
+            from multipaxos.runtime.monitoring.http_port import HttpPort  # noqa: PLC0415
+
+            readings: Any = ProxyReadings(self._proxy)
+            self._listen(options.metrics, HttpPort(readings, reactor=reactor))
+        self._listening = self._listen(options.listen, self._proxy)
+
+    def run(self) -> None:
+        """Serve clients. SIGINT and SIGTERM stop it cleanly, and a second signal at once."""
+        self._begin_log()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda *_: self._reactor.callFromThread(self._finish))
+        self._manager.follow_proxy(self._proxy.why_not_ready, self._reactor)
+        gc.freeze()
+        gc.set_threshold(THRESHOLDS[0])
+        self._reactor.run(installSignalHandlers=False)
+        self._log.note("stop", "has stopped")
+
+    def _begin_log(self) -> None:
+        if self._options.log_format == "json":
+            free_output(lambda words: line_of_json("proxy", "warning", MESSAGE, words, {}))
+            speak_json("proxy")
+        else:
+            free_output()
+        print_log()
+        observer: Any = self._watch_log
+        globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False, discardBuffer=True)
+        address, allowed = str(self._options.listen), self._proxy.shared.connections_max
+        text = f"listens at {address}, with release {release()}"
+        self._log.note("start", text, address=address, release=release())
+        if not ip_address(getattr(self._listening.getHost(), "host", "::1")).is_loopback:
+            self._log.alert("exposed", "takes passwords and data from other hosts without TLS")
+        if allowed < CONNECTIONS_MAX:
+            self._log.alert("files", f"takes only {allowed} clients: raise the limit of open files")
+
+    def _watch_log(self, event: dict[str, Any]) -> None:
+        """End at an exception: a client might otherwise wait for ever, or get another's reply."""
+        if (failure := event.get("log_failure")) is not None:
+            LOGGER.error("This is a bug, please report it:\n%s", failure.getTraceback())
+            self.exit_code = 1
+            self._reactor.callLater(0, self._reactor.crash)
+
+    def _listen(self, address: Address | Path, factory: Any) -> Any:
+        try:
+            if isinstance(address, Path):
+                _remove_if_stale(address)
+                return self._reactor.listenUNIX(str(address), factory, BACKLOG, mode=0o660)
+            _, (host, port) = look_up_own(address)
+            listening = self._reactor.listenTCP(port, factory, backlog=BACKLOG, interface=host)
+        except (OSError, CannotListenError) as error:
+            cause = getattr(error, "socketError", error)
+            raise NotStartedError(
+                f"cannot listen at {address}: {cause.strerror or cause}"
+            ) from error
+        self._keepalive.cover(listening)
+        return listening
+
+    def _finish(self) -> None:
+        if self._proxy.is_stopping:
+            self._ends_at = 0.0
+            return
+        self._ends_at = self._reactor.seconds() + FINISHING_SECONDS_MAX
+        self._manager.stop()
+        self._listening.stopListening()
+        self._proxy.finish()
+        self._await_end(was_finished=False)
+
+    def _await_end(self, *, was_finished: bool) -> None:
+        # It looks twice, because an answer may lead to another request in the next turn.
+        is_finished = self._proxy.is_finished
+        if (was_finished and is_finished) or self._reactor.seconds() >= self._ends_at:
+            self._proxy.close()
+            self._reactor.stop()
+        else:
+            self._reactor.callLater(LOOK_SECONDS, self._await_end, was_finished=is_finished)
+
+
+def _remove_if_stale(path: Path) -> None:
+    """Remove the socket that a killed proxy has left at *path*."""
+    if path.is_socket():
+        with socket.socket(socket.AF_UNIX) as probe:
+            try:
+                probe.connect(str(path))
+            except ConnectionRefusedError:
+                path.unlink()

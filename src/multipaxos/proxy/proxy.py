@@ -1,0 +1,147 @@
+"""The proxy as a whole: its clients and their accounts, without any socket."""
+
+from collections import Counter
+from collections.abc import Callable
+from itertools import count
+from operator import methodcaller
+from typing import Any
+
+from twisted.internet.interfaces import IAddress
+from twisted.internet.protocol import Factory, Protocol
+from typing_extensions import override
+
+from multipaxos.proxy.account import Account, Shared
+from multipaxos.proxy.connection import ProxyConnection
+from multipaxos.proxy.line import Credentials, Surroundings
+from multipaxos.runtime.loop.reactor import Timeout
+from multipaxos.runtime.node.logins import STRANGER
+from multipaxos.runtime.redis.port.budget import Budget
+from multipaxos.runtime.redis.port.context import CONNECTIONS_MAX
+from multipaxos.runtime.redis.port.port import OneTooMany
+from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
+
+ACCOUNTS_MAX = 64
+"""The limit on different logins. Each has a connection to every server."""
+CLIENT_BYTES_MAX = 256 * 2**20
+"""What all clients may hold together, unless the memory is small. The largest is then evicted."""
+LOOK_SECONDS = 1.0
+UNUSED_LOOKS = 60
+"""An account is closed when it has had no client for so long; a refused one at once."""
+
+
+class Proxy(Factory):
+    """
+    Accepts clients.
+
+    State: the *accounts*, and for how many looks each was unused; the counts of those that are
+    closed; and whether it was ready at the last look.
+    """
+
+    noisy = False
+
+    def __init__(
+        self,
+        around: Surroundings,
+        *,
+        own: Credentials = (),
+        connections_max: int = CONNECTIONS_MAX,
+        make_worker: Callable[[Account], object] = lambda _: None,
+    ) -> None:
+        """Connect to the servers. Its *own* login only watches them, and serves no client."""
+        bytes_max = min(CLIENT_BYTES_MAX, int(CLIENTS_SHARE * memory_bytes()))
+        budget = Budget[Any](bytes_max, methodcaller("evict"))
+        self.shared = Shared(around=around, connections_max=connections_max, budget=budget)
+        self.accounts: dict[Credentials, Account] = {}
+        self.is_stopping = False
+        self._around, self._own, self._make_worker = around, own, make_worker
+        self._numbers = count(1)
+        self._unused: Counter[Credentials] = Counter()
+        self._closed: Counter[str] = Counter()
+        self._was_ready: bool | None = None
+        self._timer = Timeout()
+        self._timer.set(around.clock, LOOK_SECONDS, self._look)
+        self._account_for(())
+        self._account_for(own)
+
+    @override
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:
+        """Return a new connection; above the limit, one that only reports an error."""
+        if len(self.shared.connections) >= self.shared.connections_max:
+            return OneTooMany()
+        return ProxyConnection(self.accounts[()], self._account_for)
+
+    def why_not_ready(self) -> str | None:
+        """Say why commands would have to wait; None if they need not."""
+        if self.is_stopping:
+            return "it is stopping"
+        admitted = [one for one in self.accounts.values() if one.login not in (None, STRANGER)]
+        upstream = (admitted or [self.accounts[self._own]])[0].upstream
+        # Without any login, all that it can know is that a server asks for one.
+        is_asked = not admitted and any(line.is_refused for line in upstream.lines.values())
+        if is_asked or any(one.upstream.why_not is None for one in admitted):
+            return None
+        return f"it can use no server: {upstream.reasons()}"
+
+    def counts(self) -> Counter[str]:
+        """Return how many commands, retries, timeouts and switches there were."""
+        return sum(map(_counts_of, self.accounts.values()), self._closed)
+
+    def finish(self) -> None:
+        """Close each connection as soon as its requests are answered."""
+        self.is_stopping = True
+        for connection in tuple(self.shared.connections):
+            connection.finish()
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether all clients are gone, and nothing is under way."""
+        is_idle = all(account.sessions.is_idle for account in self.accounts.values())
+        return is_idle and not self.shared.connections
+
+    def close(self) -> None:
+        """Close all connections now."""
+        self._timer.cancel()
+        for connection in tuple(self.shared.connections):
+            connection.abort()
+        for account in self.accounts.values():
+            account.close()
+
+    def _account_for(self, credentials: Credentials) -> Account | None:
+        if credentials not in self.accounts and len(self.accounts) < ACCOUNTS_MAX:
+            name = f"{self._around.name}.{next(self._numbers)}"
+            account = self.accounts[credentials] = Account(name, credentials, self.shared)
+            account.io_worker = self._make_worker(account)
+        self._unused.pop(credentials, None)
+        return self.accounts.get(credentials)
+
+    def _look(self) -> None:
+        self._timer.set(self._around.clock, LOOK_SECONDS, self._look)
+        self._close_unused()
+        why_not, log = self.why_not_ready(), self._around.log
+        if self._was_ready is not (why_not is None) and not self.is_stopping:
+            self._was_ready = why_not is None
+            if why_not is None:
+                log.note("ready", "is ready")
+            else:
+                log.alert("not ready", f"is not ready: {why_not}", reason=why_not)
+
+    def _close_unused(self) -> None:
+        used = {connection.port for connection in self.shared.connections}
+        for credentials, account in tuple(self.accounts.items()):
+            is_used = account in used or account.asking or not account.sessions.is_idle
+            if is_used or credentials in ((), self._own):
+                continue
+            self._unused[credentials] += 1
+            if self._unused[credentials] >= UNUSED_LOOKS or account.login in (None, STRANGER):
+                del self.accounts[credentials], self._unused[credentials]
+                self._closed += _counts_of(account)
+                account.close()
+
+
+def _counts_of(account: Account) -> Counter[str]:
+    return Counter(
+        commands=account.requests,
+        retries=account.upstream.retries,
+        timeouts=account.upstream.timeouts,
+        switches=account.switches,
+    )

@@ -1,0 +1,55 @@
+"""What a proxy's HTTP port shows."""
+
+from collections.abc import Iterator
+
+from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+from typing_extensions import override
+
+from multipaxos.proxy.proxy import Proxy
+
+COUNTERS = {
+    "commands": "Commands that clients have sent.",
+    "retries": "Requests that were sent again after a switch.",
+    "timeouts": "Requests that were given up.",
+    "switches": "How often a login has begun to use a server.",
+    "evictions": "Clients that were disconnected because they held too much memory.",
+}
+
+
+class ProxyReadings(Collector):
+    """The metrics and the health of *proxy*."""
+
+    title = "proxy"
+
+    def __init__(self, proxy: Proxy) -> None:
+        """Read *proxy* whenever somebody asks."""
+        self._proxy, self.why_not_ready = proxy, proxy.why_not_ready
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    def why_not_healthy(self) -> None:
+        """Find nothing wrong: a proxy that answers gains nothing from a restart."""
+
+    def render(self, accept: str) -> tuple[bytes, str]:
+        """Return the metrics in a format that the header *accept* allows, and its type."""
+        encode, content_type = choose_encoder(accept)
+        return encode(self._registry), content_type
+
+    @override
+    def collect(self) -> Iterator[Metric]:
+        proxy, shared = self._proxy, self._proxy.shared
+        counts = {**proxy.counts(), "evictions": shared.budget.evicted}
+        for name, text in COUNTERS.items():
+            yield CounterMetricFamily(f"multipaxos_proxy_{name}", text, counts.get(name, 0))
+        waiting = sum(account.upstream.requests for account in proxy.accounts.values())
+        for name, text, value in (
+            ("ready", "1 if a server can be used.", proxy.why_not_ready() is None),
+            ("clients", "Open connections of clients.", len(shared.connections)),
+            ("client_bytes", "Memory that large clients hold.", shared.budget.used_bytes),
+            ("pending_requests", "Requests that have no answer yet.", waiting),
+        ):
+            yield GaugeMetricFamily(f"multipaxos_proxy_{name}", text, value)

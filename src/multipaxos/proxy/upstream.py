@@ -1,0 +1,242 @@
+"""Chooses a server, and sends each call again until it has its outcome or its time is up."""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from itertools import chain, count
+from math import inf
+
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
+from multipaxos.client.request_state import SETTLED, TEMPORARY
+from multipaxos.client.servers import Endpoint, shown
+from multipaxos.proxy.line import Credentials, Line, Surroundings, Wire
+from multipaxos.runtime.loop.reactor import Timeout
+from multipaxos.runtime.node.contact import NO_MAJORITY, REASONS
+from multipaxos.runtime.redis.commands.relayed import NOT_UPGRADED, SUBMITTED_MAX, Answer, Message
+
+TICK_SECONDS = 0.1
+SHUN_SECONDS = 1.0
+"""For so long, any other server is preferred to one that could not help."""
+BYTES_UNDER_WAY = 4 * 2**20
+"""Further requests wait while those under way are this long."""
+LONG_BYTES = 64 * 1024
+"""A longer request is sent by itself."""
+RESTORED = Unknown(reason="the cluster was restored or recovered meanwhile")
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """
+    A call whose message *make* builds for each attempt, given its number.
+
+    One with a *size* waits for room among the requests under way. State: its *number*; how many
+    attempts are *open*, that is sent and not refused; and its *deadline* while it cannot go on.
+    """
+
+    make: Callable[[int], Message]
+    on_outcome: Callable[[Outcome], None]
+    is_write: bool = False
+    size: int = 0
+    number: int = 0
+    open: int = 0
+    deadline: float = inf
+
+
+class Upstream:
+    """
+    Has a line to every server, and sends all calls to the *current* one: the master, if it can.
+
+    State: the *lines*; the current wire and its chain; the *calls* under way, those of them that
+    are unsent, and those to be retried with their last outcome; the sizes of the requests among
+    them; the requests that are queued for room; and *why not* any server can be used, or None.
+    """
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        around: Surroundings,
+        *,
+        on_change: Callable[[], None],
+        on_switch: Callable[[], None],
+        notices: Callable[[], Iterable[Message]],
+    ) -> None:
+        """
+        Dial soon. *on_change* is called when the lines may have changed.
+
+        *notices* returns what precedes the next calls. After *on_switch* that must be everything.
+        """
+        self._credentials, self._around, self._clock = credentials, around, around.clock
+        self._on_change, self._on_switch, self._notices = on_change, on_switch, notices
+        self.lines: dict[Endpoint, Line] = {}
+        self.current: Line | None = None
+        self.why_not: str | None = NO_MAJORITY
+        self.calls: dict[int, Call] = {}
+        self.retries = self.timeouts = 0
+        self._wire: Wire | None = None
+        self._chain = ""
+        self._numbers = count(1)
+        self._unsent: dict[Call, None] = {}
+        self._retried: dict[Call, Refused | Unknown] = {}
+        self._sizes: dict[Call, int] = {}
+        self._queued: OrderedDict[Call, None] = OrderedDict()
+        self._is_planned = False
+        self._timer = Timeout()
+        self._timer.set(self._clock, 0, self._tick)
+
+    @property
+    def requests(self) -> int:
+        """How many requests have no outcome yet."""
+        return len(self._sizes) + len(self._queued)
+
+    def usable(self) -> list[Line]:
+        """Return the lines whose servers can be used now."""
+        return [line for line in self.lines.values() if line.why_not is None]
+
+    def reasons(self) -> str:
+        """Say of each server why it cannot be used."""
+        return "; ".join(f"{shown(at)}: {line.why_not}" for at, line in self.lines.items())
+
+    def add(self, call: Call) -> Call:
+        """Have *call* sent by the next :meth:`flush`."""
+        call.number = next(self._numbers)
+        if call.size:
+            self._queued[call] = None
+        else:
+            self.calls[call.number], self._unsent[call] = call, None
+            self.flush_soon()
+        return call
+
+    def cancel(self, call: Call) -> None:
+        """Forget *call*. The server may still answer it."""
+        self.calls.pop(call.number, None)
+        for table in (self._unsent, self._retried, self._sizes, self._queued):
+            table.pop(call, None)
+
+    def flush_soon(self) -> None:
+        """Flush in the clock's next turn."""
+        if not self._is_planned:
+            self._is_planned = True
+            self._clock.callLater(0, self.flush)
+
+    def flush(self) -> None:
+        """Send the notices and the calls, if there is a server for them."""
+        self._is_planned = False
+        if self.current is None or self.why_not:
+            return
+        room = BYTES_UNDER_WAY - sum(self._sizes.values())
+        while self._queued and room > 0 and len(self._sizes) < SUBMITTED_MAX:
+            call, _ = self._queued.popitem(last=False)
+            self.calls[call.number], self._unsent[call], self._sizes[call] = call, None, call.size
+            room -= call.size
+        calls, self._unsent, messages = self._unsent, {}, [*self._notices()]
+        for call in calls:
+            call.open += 1
+            messages.append(call.make(call.number))
+            if call.size > LONG_BYTES or len(messages) >= SUBMITTED_MAX:
+                self.current.send(messages)
+                messages = []
+        if messages:
+            self.current.send(messages)
+
+    def shun(self) -> None:
+        """Move on to another server, if one can be used."""
+        if self.current is not None:
+            self.current.shunned_until = self._clock.seconds() + SHUN_SECONDS
+            self._choose()
+
+    def close(self) -> None:
+        """Close all lines for good."""
+        self._timer.cancel()
+        self.current = None
+        while self.lines:
+            self.lines.popitem()[1].close("")
+
+    # -- which server ------------------------------------------------------------------------------
+
+    def _tick(self) -> None:
+        self._timer.set(self._clock, TICK_SECONDS, self._tick)
+        members = self._around.servers.endpoints
+        for server in [server for server in self.lines if server not in members]:
+            self.lines.pop(server).close("it is no longer a member")
+        for server in members:
+            if server not in self.lines:
+                self.lines[server] = Line(
+                    server,
+                    self._credentials,
+                    self._around,
+                    on_answer=self._answered,
+                    on_change=self._choose,
+                )
+            self.lines[server].tick()
+        self._choose()
+        self._retry_or_give_up()
+
+    def _choose(self) -> None:
+        best, was_down = max(self.usable(), key=self._rank, default=None), self.why_not
+        is_old = any(line.why_not == NOT_UPGRADED for line in self.lines.values())
+        self.why_not = None if best else NOT_UPGRADED if is_old else NO_MAJORITY
+        if best is not None and (best.wire is not self._wire or best.chain != self._chain):
+            self._switch(best)
+        if best is not None and was_down:
+            for call in chain(self.calls.values(), self._queued):
+                call.deadline = inf
+            self.flush_soon()
+        self._on_change()
+
+    def _rank(self, line: Line) -> tuple[bool, ...]:
+        is_master = line.status is not None and line.status.is_master
+        return line.shunned_until <= self._clock.seconds(), is_master, line.wire is self._wire
+
+    def _switch(self, line: Line) -> None:
+        if self.current is not None and self.current is not line and self.current.status:
+            self.current.close("the proxy has just left it")
+        self.current, self._wire = line, line.wire
+        sent = [call for call in self.calls.values() if call.open]
+        self.retries += sum(call in self._sizes for call in sent)
+        self._unsent, self._retried = dict.fromkeys(self.calls.values()), {}
+        known, self._chain = self._chain, line.chain
+        if known not in ("", line.chain):  # It may have a request's effect without its session.
+            for call in tuple(self.calls.values()):
+                self._end(call, RESTORED)
+        self._on_switch()
+        self.flush_soon()
+
+    # -- outcomes ----------------------------------------------------------------------------------
+
+    def _answered(self, answer: Answer) -> None:
+        call, outcome = self.calls.get(answer.number), answer.outcome()
+        if call is None or self.current is None:
+            return
+        if isinstance(outcome, Chosen):
+            self._around.servers.progress.hear(outcome.link + 1, self.current.server)
+            self._end(call, outcome)
+            return
+        call.open -= isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED
+        is_temporary = outcome.code in TEMPORARY or outcome.reason in REASONS
+        # A refusal says nothing about an earlier attempt, which may still be on its way.
+        is_open = isinstance(outcome, Unknown) or (call.is_write and call.open)
+        if outcome.code in SETTLED or not (is_temporary or is_open):
+            self._end(call, outcome)
+            return
+        self._retried[call] = outcome
+
+    def _retry_or_give_up(self) -> None:
+        now, stuck = self._clock.seconds(), {c: why.reason for c, why in self._retried.items()}
+        self._unsent.update(dict.fromkeys(self._retried))
+        self._retried.clear()
+        if self.why_not:
+            stuck = dict.fromkeys(chain(self.calls.values(), self._queued), self.why_not)
+        for call, reason in stuck.items():
+            call.deadline = min(call.deadline, now + self._around.timeout_seconds)
+            if now >= call.deadline or (reason == NOT_UPGRADED and not self._chain):
+                self.timeouts += bool(call.size)
+                unknown = Unknown(reason=f"it may or may not take effect: {reason}")
+                self._end(call, unknown if call.is_write and call.open else Refused(reason=reason))
+        self.flush()
+
+    def _end(self, call: Call, outcome: Outcome) -> None:
+        if call.number in self.calls or call in self._queued:  # A reply may cancel other calls.
+            self.cancel(call)
+            call.on_outcome(outcome)
+            if self._queued:
+                self.flush_soon()

@@ -1,0 +1,117 @@
+"""
+Blocking commands: a wait at a server that takes nothing, then an ordinary request.
+
+Only the wait can time out. So no client gets nil while its pop may still take an element.
+"""
+
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.machines.commands.waits import looks_for, pinned
+from multipaxos.machines.pipelines import pack
+from multipaxos.proxy.upstream import Call, Upstream
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.redis.commands.relayed import Await, Leave
+from multipaxos.runtime.redis.port.pops import Pop, Pops
+from multipaxos.runtime.redis.port.waiters import Waiter
+
+SHORTEST_SECONDS = 0.001
+
+
+class _Pops(Pops):
+    @override
+    def withdraw(self, pop: Pop) -> None:
+        """Drop *pop* unless it was sent; otherwise its element is put back."""
+        pop.on_outcome = None
+        self._server.requests.withdraw(pop.request_id)
+
+
+@dataclass(slots=True)
+class _Place:
+    ticket: int
+    ends_at: float
+    call: Call | None = None
+
+
+class Waits:
+    """
+    Takes the place of a server's :class:`~multipaxos.runtime.redis.port.waiters.Waiters`.
+
+    State: the place of each waiter, and the notices of those who have *left*.
+    """
+
+    def __init__(self, service: Any, upstream: Upstream, clock: Scheduler) -> None:
+        """Wait through *upstream*, and pop through the requests of *service*."""
+        self.left: list[Leave] = []
+        self._upstream, self._clock = upstream, clock
+        self._pops = _Pops(service, clock)
+        self._places: dict[Waiter, _Place] = {}
+        self._tickets = count(1)
+
+    def __len__(self) -> int:
+        """Return how many wait."""
+        return len(self._places)
+
+    def add(self, waiter: Waiter) -> None:
+        """Let *waiter* wait."""
+        ends_at = self._clock.seconds() + waiter.wait.seconds
+        self._places[waiter] = _Place(next(self._tickets), ends_at)
+        if looks := looks_for(waiter.command):
+            # At each server, ``$`` would stand for a later entry.
+            pin = partial(self._pin, waiter)
+            waiter.pop = self._pops.submit(pack(looks, reads=True), lambda _: None, pin)
+        else:
+            self._wait(waiter)
+
+    def remove(self, waiter: Waiter) -> None:
+        """End the wait of *waiter*, who takes nothing any more."""
+        place = self._places.pop(waiter)
+        if waiter.pop is not None:
+            self._pops.withdraw(waiter.pop)
+        if place.call is not None:
+            self._upstream.cancel(place.call)
+            if place.call.open:
+                self.left.append(Leave(place.ticket))
+                self._upstream.flush_soon()
+
+    def _pin(self, waiter: Waiter, outcome: Outcome) -> None:
+        if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
+            waiter.command = pinned(waiter.command, outcome.result)
+            outcome = Chosen(link=outcome.link, result=None)
+        self._popped(waiter, outcome)
+
+    def _wait(self, waiter: Waiter) -> None:
+        place = self._places[waiter]
+
+        def make(number: int) -> Await:
+            left = max(SHORTEST_SECONDS, place.ends_at - self._clock.seconds())
+            return Await(number, place.ticket, waiter.command, waiter.wait.seconds and left)
+
+        place.call = self._upstream.add(Call(make, partial(self._waited, waiter)))
+
+    def _waited(self, waiter: Waiter, outcome: Outcome) -> None:
+        if isinstance(outcome, Chosen) and outcome.result is True:
+            popped = partial(self._popped, waiter)
+            waiter.pop = self._pops.submit(waiter.command, lambda _: None, popped)
+        else:
+            self._end(waiter, outcome)
+
+    def _popped(self, waiter: Waiter, outcome: Outcome) -> None:
+        waiter.pop = None
+        if _is_nil(outcome) and not waiter.is_up:
+            self._wait(waiter)
+        else:
+            self._end(waiter, outcome)
+
+    def _end(self, waiter: Waiter, outcome: Outcome) -> None:
+        self.remove(waiter)
+        waiter.on_outcome(None if _is_nil(outcome) else outcome)
+
+
+def _is_nil(outcome: Outcome) -> bool:
+    return isinstance(outcome, Chosen) and outcome.result is None

@@ -1,0 +1,165 @@
+"""
+What a proxy and a server tell each other.
+
+The proxy sends ``MULTIPAXOS PROXY`` with a list of messages in MessagePack. The server sends bulk
+strings, each a :class:`Status` or an :class:`Answer`, in any order. A *call* has a number and gets
+one answer. It stands alone, so it can be sent again to any server. A *notice* gets no answer, and
+holds until the connection ends. A later release may add fields at the end.
+"""
+
+from typing import Annotated, Any, Self, TypeAlias
+
+from msgspec import Meta, Struct
+
+from multipaxos.chain.fields import INTEGER_MAX
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
+from multipaxos.machines.json_values import result_from_plain, result_to_plain
+from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.runtime.node.rights import Rights
+from multipaxos.runtime.redis.commands.actions import NameKind
+
+SUBMITTED_MAX = 128
+"""So many requests of one connection may be under way."""
+NOT_UPGRADED = (
+    "the proxy needs release 0.6 on all servers, 'multipaxos upgrade finish', and a built-in state "
+    "machine"
+)
+GAP = Refused(reason="no server has kept all messages since the last one", code=Code.FORGOTTEN)
+DIVIDE = Failure("REFUSED these replies are too long together")
+FORWARDED = ("INFO", "PUBSUB|", "SCRIPT|", "CLIENT|LIST", "MULTIPAXOS|STATUS")
+"""The beginnings of the names of the commands that a :class:`Question` may hold."""
+
+Count: TypeAlias = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
+Words: TypeAlias = Annotated[Command, Meta(min_length=1)]
+
+
+class Message(Struct, array_like=True, tag=True):
+    """Anything that is sent."""
+
+
+class Ping(Message):
+    """Asks for a :class:`Status`."""
+
+
+class Status(Message):
+    """
+    A server's *members* as MULTIPAXOS MEMBERS gives them, and *why not* to use it, if so.
+
+    The connection has these *rights*, and *is_open* if it needed no proof for them.
+    """
+
+    members: str
+    why_not: str | None
+    is_master: bool
+    machine: str
+    value_bytes_max: int
+    rights: Rights
+    is_open: bool
+
+
+# -------------------------------------------------------------------------------------------- calls
+
+
+class Submit(Message):
+    """A request with its id. If it *is_divisible*, long reads get DIVIDE as their result."""
+
+    number: int
+    client: Annotated[str, Meta(max_length=64)]
+    sequence: Count
+    since: Count
+    command: Words
+    is_divisible: bool
+
+
+class Await(Message):
+    """
+    Waits in line for a blocking *command*, and takes nothing; 0 *seconds* means for ever.
+
+    The result is True when the command is worth trying, or None when the time is up. After a vain
+    try, a call with the same *ticket* keeps the place in the line.
+    """
+
+    number: int
+    ticket: int
+    command: Words
+    seconds: Annotated[float, Meta(ge=0, le=1e19)]
+
+
+class Listen(Message):
+    """
+    Asks for the messages to the :class:`Audiences` *after* a link, or from now on.
+
+    The outcome has all of them up to its link, or is GAP. It replaces any earlier call of its kind.
+    """
+
+    number: int
+    after: int | None
+    waits: bool
+
+
+class Question(Message):
+    """A *request* that needs no link. The result is its reply, in this version of *resp*."""
+
+    number: int
+    request: Annotated[list[bytes], Meta(min_length=1, max_length=16 * 1024)]
+    resp: int
+
+
+class Sources(Message):
+    """Asks for those scripts with these *digests* that the server has."""
+
+    number: int
+    digests: list[str]
+
+
+class Answer(Message):
+    """The outcome of the call with this *number*: a *link* and a result, or else a reason."""
+
+    number: int
+    link: int | None
+    content: Any
+    is_unknown: bool = False
+    code: Code | None = None
+
+    @classmethod
+    def of(cls, number: int, outcome: Outcome) -> Self:
+        """Return the answer that tells *outcome*."""
+        if isinstance(outcome, Chosen):
+            return cls(number, outcome.link, result_to_plain(outcome.result))
+        return cls(number, None, outcome.reason, isinstance(outcome, Unknown), outcome.code)
+
+    def outcome(self) -> Outcome:
+        """Invert :meth:`of`."""
+        if self.link is not None:
+            return Chosen(link=self.link, result=result_from_plain(self.content))
+        return (Unknown if self.is_unknown else Refused)(reason=self.content, code=self.code)
+
+
+# ------------------------------------------------------------------------------------------ notices
+
+
+class Leave(Message):
+    """Gives up the place of *ticket* in its line."""
+
+    ticket: int
+
+
+class Audiences(Message):
+    """How many of the proxy's clients now subscribe to each of some names."""
+
+    counts: list[tuple[NameKind, str, Count]]
+
+
+_Printable: TypeAlias = Annotated[str, Meta(pattern=r"\A[!-~]{0,1024}\Z")]
+
+
+class Named(Message):
+    """For CLIENT LIST: the *name* of a *client* of this *proxy*; empty once it has none."""
+
+    proxy: _Printable
+    client: int
+    name: _Printable
+    address: _Printable
+
+
+Sent: TypeAlias = Ping | Submit | Await | Listen | Question | Sources | Leave | Audiences | Named
