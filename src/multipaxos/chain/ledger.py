@@ -121,7 +121,7 @@ def outcome_so_far(
     return Unknown(reason=reason, code=Code.SUPERSEDED)
 
 
-def _apply_updates(
+def _apply_updates(  # noqa: C901 - every write passes here, and a call would slow it
     snapshot: Snapshot,
     number: int,
     link: Updates,

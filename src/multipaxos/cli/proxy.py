@@ -16,8 +16,8 @@ TIMEOUT_SECONDS_MAX = 120
 """Well below the time for which the servers keep a reply."""
 
 
-def _address_or_path(text: str) -> Address | Path:
-    return Path(text) if "/" in text else parse_address(text, "the address")
+def _address_or_path(text: str, what: str) -> Address | Path:
+    return Path(text) if "/" in text else parse_address(text, what)
 
 
 @click.command()

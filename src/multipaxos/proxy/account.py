@@ -59,6 +59,7 @@ class _Service:
     def __init__(self, around: Surroundings, requests: Requests) -> None:
         self.reactor = self.clock = around.clock
         self.log, self.requests, self.slices = around.log, requests, Slices(around.clock)
+        self.change_log = SimpleNamespace(followers=())
         self._progress = around.servers.progress
 
     def role(self) -> Role:

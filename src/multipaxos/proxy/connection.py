@@ -9,12 +9,13 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.chain.links import Outcome, Refused
+from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.proxy.account import Account
 from multipaxos.proxy.feed import Change
 from multipaxos.proxy.line import Credentials
 from multipaxos.proxy.questions import ASK_A_SERVER, forward, is_forwarded, is_refused
 from multipaxos.proxy.requests import Divisible, must_divide
+from multipaxos.proxy.upstream import Call
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.logins import STRANGER
 from multipaxos.runtime.redis.commands import resp
@@ -26,7 +27,9 @@ from multipaxos.runtime.redis.commands.actions import (
     Propose,
     Queued,
     Subscribe,
+    WatchKeys,
 )
+from multipaxos.runtime.redis.commands.relayed import Changed
 from multipaxos.runtime.redis.commands.transactions import in_order
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.dispatch import WRONG_PASSWORD, Dispatcher
@@ -62,16 +65,25 @@ class _Proposals(Proposals):
 
 
 class _Dispatcher(Dispatcher):
+    """State, in addition: the number of switches at WATCH, and whether EXEC was tried since."""
+
     _port: Account
     connection: "ProxyConnection"
+    _switches, _has_tried = 0, False
 
     @override
     def perform(self, action: Action) -> None:
         caller = self._intake.caller
+        if type(action) is WatchKeys and not caller.watched:
+            self._switches, self._has_tried = self._port.switches, False
         if is_refused(action):
             self._output.send(ASK_A_SERVER)
         elif not isinstance(action, Ask):
             super().perform(action)
+        elif action.name == "EXEC" and caller.watched:
+            changed = partial(Changed, watched_at=dict(caller.watched_at))
+            upstream = self._port.upstream
+            self.end_waiting = partial(upstream.cancel, upstream.add(Call(changed, self._checked)))
         elif action.name == "EXEC":
             self._execute([*in_order(caller.queued)], 0)
         elif is_forwarded(action):
@@ -83,6 +95,19 @@ class _Dispatcher(Dispatcher):
         """End the wait with *reply*."""
         self.end_waiting = None
         self._proposals.on_reply(reply, None)
+
+    def _checked(self, outcome: Outcome) -> None:
+        """Go on with EXEC, as :mod:`multipaxos.runtime.redis.port.watched_keys` describes."""
+        caller, self.end_waiting = self._intake.caller, None
+        if not isinstance(outcome, Chosen):
+            self._intake.become(caller.without_transaction())
+            self.reply(not_done(outcome))
+            return
+        # Only the server that has seen the WATCH can tell that a second try is right.
+        if outcome.result or (self._has_tried and self._switches != self._port.switches):
+            self._intake.become(caller._replace(watched=None))
+        self._has_tried = True
+        self._execute([*in_order(caller.queued)], 0)
 
     def _execute(self, actions: list[Any], begin: int) -> None:
         """Replace the questions in a transaction by their replies, from *begin* on; then run it."""

@@ -149,7 +149,7 @@ class ProxyProcess:
             _, (host, port) = look_up_own(address)
             listening = self._reactor.listenTCP(port, factory, backlog=BACKLOG, interface=host)
         except (OSError, CannotListenError) as error:
-            cause = getattr(error, "socketError", error)
+            cause: Any = getattr(error, "socketError", error)
             raise NotStartedError(
                 f"cannot listen at {address}: {cause.strerror or cause}"
             ) from error

@@ -1,6 +1,6 @@
 """The proxy as a whole: its clients and their accounts, without any socket."""
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from itertools import count
 from operator import methodcaller
@@ -25,6 +25,8 @@ ACCOUNTS_MAX = 64
 CLIENT_BYTES_MAX = 256 * 2**20
 """What all clients may hold together, unless the memory is small. The largest is then evicted."""
 LOOK_SECONDS = 1.0
+REASONS_MAX = 32
+"""During one outage, none of so many reasons is logged twice."""
 UNUSED_LOOKS = 60
 """An account is closed when it has had no client for so long; a refused one at once."""
 
@@ -34,7 +36,7 @@ class Proxy(Factory):
     Accepts clients.
 
     State: the *accounts*, and for how many looks each was unused; the counts of those that are
-    closed; and whether it was ready at the last look.
+    closed; and what was logged of its readiness since that last changed.
     """
 
     noisy = False
@@ -57,7 +59,7 @@ class Proxy(Factory):
         self._numbers = count(1)
         self._unused: Counter[Credentials] = Counter()
         self._closed: Counter[str] = Counter()
-        self._was_ready: bool | None = None
+        self._logged: deque[str | None] = deque(maxlen=REASONS_MAX)
         self._timer = Timeout()
         self._timer.set(around.clock, LOOK_SECONDS, self._look)
         self._account_for(())
@@ -118,8 +120,10 @@ class Proxy(Factory):
         self._timer.set(self._around.clock, LOOK_SECONDS, self._look)
         self._close_unused()
         why_not, log = self.why_not_ready(), self._around.log
-        if self._was_ready is not (why_not is None) and not self.is_stopping:
-            self._was_ready = why_not is None
+        if why_not not in self._logged and not self.is_stopping:
+            if why_not is None or None in self._logged:
+                self._logged.clear()
+            self._logged.append(why_not)
             if why_not is None:
                 log.note("ready", "is ready")
             else:

@@ -11,6 +11,7 @@ from typing_extensions import override
 
 from multipaxos.client.servers import Endpoint
 from multipaxos.client.tls import RenewedContext
+from multipaxos.client.tls_errors import why_refused
 from multipaxos.proxy.line import Receiver
 from multipaxos.runtime.loop.reactor import send
 
@@ -47,7 +48,7 @@ class TcpWire(Protocol):
     @override
     def connectionMade(self) -> None:
         self._tcp = self.transport
-        self._tcp.setTcpNoDelay(True)  # type: ignore[union-attr]
+        self._tcp.setTcpNoDelay(True)
         self._establish()
 
     @override
@@ -94,7 +95,7 @@ class TlsWire(TcpWire):
                     self._receiver.receive(plain)
                 self._receiver.receive_close()
         except ssl.SSLError as error:
-            self._receiver.receive_close(f"TLS fails: {error}")
+            self._receiver.receive_close(why_refused(error) or f"TLS fails: {error}")
         if self._outgoing.pending:
             super()._write(self._outgoing.read())
 

@@ -112,6 +112,13 @@ class Sources(Message):
     digests: list[str]
 
 
+class Changed(Message):
+    """Asks whether the server has seen any key change after the link that it was *watched at*."""
+
+    number: int
+    watched_at: dict[str, int]
+
+
 class Answer(Message):
     """The outcome of the call with this *number*: a *link* and a result, or else a reason."""
 
@@ -162,4 +169,6 @@ class Named(Message):
     address: _Printable
 
 
-Sent: TypeAlias = Ping | Submit | Await | Listen | Question | Sources | Leave | Audiences | Named
+Sent: TypeAlias = (
+    Ping | Submit | Await | Listen | Question | Sources | Changed | Leave | Audiences | Named
+)

@@ -82,7 +82,8 @@ def _checked_alone(command: Command, rules: Rules, rights: Rights) -> Command:
 
 
 def _checked_condition(condition: Command, rules: Rules, rights: Rights) -> Command:
-    _require_form(condition[:3:2] == (EXPECT, "FINGERPRINT"))
+    _require_form(condition[2:] and condition[0] == EXPECT)
+    _require_form(rules.machine.is_read(read_of(condition)))
     return *condition[:2], *_checked_alone(read_of(condition), rules, rights)
 
 

@@ -20,13 +20,14 @@ class MessageLog:
     """
     Keeps the requests that may have published something. It begins when the first proxy connects.
 
-    State: the links with their time, size and requests; their total size; the newest link that was
-    heard; and the *listeners*. Invariant: no link after *complete_after* is missing.
+    State: the links with their time, size and requests; their total size; and the *listeners*.
+
+    Invariant: no link after *complete_after* is missing.
     """
 
     def __init__(self, server: Node) -> None:
         """Follow the links of *server* from now on."""
-        self.complete_after = self._heard = server.instance - 1
+        self.complete_after = server.instance - 1
         self.listeners: dict[Callable[[], None], None] = {}
         self._server = server
         self._links: deque[tuple[int, float, int, list[Command]]] = deque()
@@ -35,14 +36,12 @@ class MessageLog:
 
     def after(self, link: int | None) -> tuple[int, list[Command]]:
         """Return the newest link, and the requests up to it since *link*. Not during an event."""
-        if not self._server.driver.is_busy:  # Otherwise its links are yet to be heard of.
-            self._heard = self._server.instance - 1
-        link = self._heard if link is None else link
+        newest = self._server.instance - 1
+        link = newest if link is None else link
         later = [*takewhile(lambda kept: kept[0] > link, reversed(self._links))]
-        return max(link, self._heard), [one for *_, some in reversed(later) for one in some]
+        return max(link, newest), [one for *_, some in reversed(later) for one in some]
 
     def _hear(self, news: Changes | Applied, _: object) -> None:
-        self._heard = max(self._heard, news.link)
         if isinstance(news, Changes):
             self.complete_after = max(self.complete_after, news.link)
         elif requests := [*filter(may_publish, news.commands)]:

@@ -22,6 +22,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Propose,
     RefusedError,
 )
+from multipaxos.runtime.redis.commands.command_table import require
 from multipaxos.runtime.redis.commands.interpreter import Intake, interpret
 from multipaxos.runtime.redis.commands.relayed_checks import checked, checked_task
 from multipaxos.runtime.redis.commands.request_reader import limits_for
@@ -93,7 +94,7 @@ class Relay:
             while self._submitted:
                 self._submitted.popitem()[0].give_up()
 
-    def _serve(self, message: relayed.Sent) -> None:
+    def _serve(self, message: relayed.Sent) -> None:  # noqa: C901 - a case for each message
         match message:
             case relayed.Submit():
                 self._submit(message)
@@ -112,6 +113,10 @@ class Relay:
                 self._answer(number, Chosen(link=0, result=value_of(self._reply_to(message))))
             case relayed.Sources(number, digests):
                 self._answer(number, Chosen(link=0, result=self._sources(digests)))
+            case relayed.Changed(number, watched_at):
+                require(self._intake.caller.login.rights.refusal_of_names(watched_at, reads=True))
+                has_changed = self._port.watched_keys.may_have_changed(watched_at)
+                self._answer(number, Chosen(link=0, result=has_changed))
             case relayed.Named():
                 self._name(message)
 
@@ -138,6 +143,8 @@ class Relay:
             task.is_audited = port.recorder.is_auditing
             count_subscribers(task, port.channels)
         command = self._checked(call.command) if task is None else request_for(task)
+        if command[0] == "FINGERPRINT":
+            port.watched_keys.add(command[1:], port.service.change_log)
 
         def answer(outcome: Outcome) -> resp.Reply:
             self._submitted.pop(proposals, None)

@@ -1,0 +1,129 @@
+"""The real proxy, with redis-py as its client, in front of servers with TLS and a password."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, clear_away
+from tests.tls.certificates import Authority
+
+from multipaxos.instruments.cli.processes import loopback_servers, wait_until
+
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
+
+PLAIN: dict[str, Any] = {"retry": Retry(NoBackoff(), 0), "socket_timeout": WAIT_SECONDS_MAX}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
+    """Yield three secured servers."""
+    directory = tmp_path_factory.mktemp("proxy")
+    cluster = LiveCluster(directory, master=True)
+    Authority(directory).issue("server")
+    (directory / "password").touch(0o600)
+    (directory / "password").write_text("secret")
+    cluster.config_path.write_text(
+        f'client_password_file = "password"\n{cluster.config_path.read_text()}'
+        '[tls]\ncertificate_file = "server.crt"\nkey_file = "server.key"\nca_file = "ca.crt"\n'
+    )
+    try:
+        cluster.start(*UIDS, options=["--quiet"])
+        yield cluster
+    finally:
+        clear_away(cluster.started)
+
+
+@contextmanager
+def proxy(cluster: LiveCluster, *options: str) -> Iterator[Any]:
+    """Yield the process of a proxy."""
+    command = [sys.executable, "-m", "multipaxos", "proxy", "--config", str(cluster.config_path)]
+    command += ["--log-format", "json", "--timeout", "60", *options]
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def logged(process: Any, event: str) -> str:
+    """Wait for a line of the log about *event*, and return its text."""
+    return next(
+        str(one["text"]) for one in map(json.loads, process.stdout) if one["event"] == event
+    )
+
+
+def test_a_unix_socket_is_taken_over_only_from_a_dead_proxy(cluster: LiveCluster) -> None:
+    """The proxy lends its own password to nobody."""
+    path = str(cluster.directory / "s")
+    with proxy(cluster, "--listen", path) as first:
+        logged(first, "start")
+        with proxy(cluster, "--listen", path) as second:
+            assert "Address already in use" in second.stdout.read()
+            assert second.wait() == 2
+
+    with proxy(cluster, "--listen", path) as third:
+        logged(third, "start")
+        with redis.Redis(unix_socket_path=path, password="secret", **PLAIN) as client:
+            assert client.set("a", "b")
+        for password in (None, "wrong"):
+            stranger = redis.Redis(unix_socket_path=path, password=password, **PLAIN)
+            with stranger, pytest.raises(redis.AuthenticationError):
+                stranger.get("a")
+
+
+def test_it_says_why_it_does_not_trust_a_server(cluster: LiveCluster, tmp_path: Path) -> None:
+    """The certificate is verified."""
+    other = ["--tls-ca-file", str(Authority(tmp_path).file)]
+
+    with proxy(cluster, "--listen", str(cluster.directory / "t"), *other) as process:
+        while "certificate" not in logged(process, "not ready"):
+            pass
+
+
+def test_a_count_is_exact_while_masters_freeze_and_die(cluster: LiveCluster) -> None:
+    """One connection counts; then the proxy reports, and stops cleanly."""
+    listen, metrics = (one.client for one in loopback_servers("PQ").values())
+    counts: list[Any] = []
+
+    def count() -> None:
+        while not client.exists("end"):
+            counts.append(client.incr("n"))
+
+    def go_on() -> None:
+        goal = len(counts) + 30
+        assert wait_until(lambda: len(counts) > goal or counting.done(), seconds=WAIT_SECONDS_MAX)
+
+    with (
+        ThreadPoolExecutor() as threads,
+        proxy(cluster, "--listen", str(listen), "--metrics", str(metrics)) as process,
+        redis.Redis(*listen.endpoint, password="secret", **PLAIN) as client,
+    ):
+        logged(process, "start")
+        counting, info = threads.submit(count), client.execute_command
+        go_on()
+        (frozen := cluster.processes[info("INFO")["uid"]]).stop()
+        go_on()
+        frozen.go_on()
+        cluster.kill(info("INFO")["uid"])
+        go_on()
+        client.set("end", 1)
+        counting.result()
+        with urlopen(f"http://{metrics}/metrics") as page:
+            shown = page.read().decode()
+        process.terminate()
+
+        assert counts == [*range(1, len(counts) + 1)]
+        assert "multipaxos_proxy_timeouts_total 0.0" in shown
+        assert (logged(process, "stop"), process.wait()) == ("has stopped", 0)

@@ -1,0 +1,227 @@
+"""A proxy's clients notice nothing when a server fails, and are told the truth when most do."""
+
+from typing import Any
+
+import pytest
+from tests.proxy.wiring import TIMEOUT_SECONDS, Front
+from tests.waiting.cluster import Cluster, leave
+
+LONG = "x" * (2 * 2**20 - 2)
+COUNT = "return {redis.call('INCR', 'n'), string.rep('x', 100000)}"
+FAULTS = ("killed", "frozen", "cut off")
+
+
+def fail(cluster: Cluster, front: Front, fault: str = "killed") -> None:
+    """Let the server that the proxy uses fail."""
+    cluster.cut_off.add(uid := front.used)
+    if fault == "killed":
+        front.kill(uid)
+    elif fault == "frozen":
+        front.frozen.add(uid)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_command_takes_effect_once_and_soon(cluster: Cluster, front: Front, fault: str) -> None:
+    """The pause is under two seconds, and a copy that the old server gets late does nothing."""
+    client, began = front.connect(), cluster.reactor.seconds()
+
+    fail(cluster, front, fault)
+
+    assert [client.ask("INCR", "n"), client.ask("INCR", "n")] == [1, 2]
+    assert cluster.reactor.seconds() - began < 2
+    cluster.cut_off.clear()
+    front.dead.clear()
+    front.thaw()
+    cluster.run(2)
+    assert client.ask("GET", "n") == "2"
+    assert front.used == cluster.master
+
+
+@pytest.mark.parametrize(
+    "commands, replies",
+    [
+        ([("INCR", "n"), ("LPOP", "q")], [1, LONG]),
+        ([("EVAL", COUNT, "0")], [[1, "x" * 100_000]]),
+        ([("WATCH", "n"), ("MULTI",), ("INCR", "n"), ("EXEC",)], ["OK", "OK", "QUEUED", [1]]),
+        ([("BLPOP", "q", "0.1"), ("INCR", "n")], [["q", LONG], 1]),
+    ],
+    ids=["pipeline", "script", "transaction", "blocking pop"],
+)
+def test_the_true_reply_arrives_from_another_server(
+    cluster: Cluster, front: Front, commands: Any, replies: list[Any]
+) -> None:
+    """The server dies when the write is chosen, and before it answers."""
+    cluster.connect(cluster.master).ask("RPUSH", "q", LONG if "'q'" in str(commands) else "x")
+    client, master = front.connect(), cluster.servers[cluster.master].replica
+
+    client.send(*commands)
+    cluster.run_until(lambda: master.queue)
+    front.mute.add(front.used)
+    cluster.run()
+    assert master.snapshot.proxies is not None
+    fail(cluster, front)
+    cluster.run(2.5)
+
+    assert client.read() == replies
+    assert cluster.ask("GET n") == "1"
+
+
+def test_other_clients_do_not_evict_its_sessions(cluster: Cluster, front: Front) -> None:
+    """Neither a request that was applied is forgotten, nor one that has yet to arrive."""
+    cluster.ask("MULTIPAXOS RULES SET 0 sessions_max 16")
+    front.mute.add(front.used)
+    applied = front.connect("INCR n")
+    cluster.run(0.02)
+    front.frozen.add(front.used)
+    lost = front.connect("INCR n")
+
+    for number in range(20):
+        link = cluster.servers[cluster.master].instance
+        cluster.ask(f"MULTIPAXOS PROPOSE other{number} 1 {link} SET a b")
+    assert cluster.servers["A"].replica.snapshot.forgotten_before
+    assert not applied.read()
+    cluster.run(2)
+
+    assert (applied.read(), lost.read()) == ([1], [2])
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_waiters_go_on_waiting(cluster: Cluster, front: Front, fault: str) -> None:
+    """They keep their order and their timeouts, and ``$`` keeps its meaning."""
+    pops = [front.connect("BLPOP q 0") for _ in range(3)]
+    reader, timed = front.connect("XREAD BLOCK 0 STREAMS s $"), front.connect("BLPOP none 3")
+    cluster.run()
+
+    fail(cluster, front, fault)
+    cluster.connect(min({*"ABC"} - cluster.cut_off), "XADD s 1-1 a b", "RPUSH q 1 2")
+    cluster.run(2.8)
+
+    assert [one.read() for one in pops] == [[["q", "1"]], [["q", "2"]], []]
+    assert cluster.applied().count("BLPOP") == 2
+    assert (reader.read(), timed.read()) == ([[["s", [["1-1", ["a", "b"]]]]]], [])
+    cluster.run(0.2)
+    assert timed.read() == [None]
+
+
+def test_a_client_that_leaves_during_its_pop_takes_nothing(cluster: Cluster, front: Front) -> None:
+    """The element is put back, even if the server fails meanwhile."""
+    cluster.ask("RPUSH q 1 2")
+    client = front.connect("BLPOP q 0")
+    cluster.run_until(lambda: cluster.servers[cluster.master].replica.queue)
+
+    leave(client)
+    fail(cluster, front)
+    cluster.run(3)
+
+    assert "BLPOP" in cluster.applied()
+    assert cluster.ask("LRANGE q 0 -1") == ["1", "2"]
+
+
+def test_a_frozen_proxy_holds_up_no_line(cluster: Cluster, front: Front) -> None:
+    """Its client's turn passes to the next one."""
+    front.connect("BLPOP q 0")
+    cluster.run()
+    behind = cluster.connect(cluster.master, "BLPOP q 0")
+    front.frozen.update("ABC")
+
+    cluster.ask("RPUSH q 1")
+    cluster.run(1.2)
+
+    assert behind.read() == [["q", "1"]]
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_subscribers_miss_nothing(cluster: Cluster, front: Front, fault: str) -> None:
+    """They get each message once and in order, also those that came while the proxy was deaf."""
+    listeners = [front.connect(one) for one in ("SUBSCRIBE news", "PSUBSCRIBE n*")]
+    cluster.run()
+    assert front.ask("PUBLISH news 0") == 2
+
+    front.mute.add(front.used)
+    cluster.ask("PUBLISH news 1")
+    cluster.ask("PUBLISH other x")
+    fail(cluster, front, fault)
+    front.ask("PUBLISH news 2")
+    cluster.run(1)
+
+    assert [[one[-1] for one in each.read()[1:]] for each in listeners] == [["0", "1", "2"]] * 2
+
+
+@pytest.mark.parametrize("lacking", [1, 2])
+def test_subscribers_leave_only_if_no_server_has_their_messages(
+    cluster: Cluster, front: Front, lacking: int
+) -> None:
+    """There is never a gap in silence."""
+    listener = front.connect("SUBSCRIBE news")
+    cluster.run()
+    front.mute.add(front.used)
+    cluster.ask("PUBLISH news 1")
+    cluster.run()
+
+    for server in [cluster.servers[uid] for uid in cluster.followers[:lacking]]:
+        server.port.message_log.complete_after = server.instance - 1
+    fail(cluster, front)
+    front.ask("PUBLISH news 2")
+    cluster.run(1)
+
+    assert listener.transport.is_open() == (lacking == 1)
+    assert [one[-1] for one in listener.read()[1:]] == (["1", "2"] if lacking == 1 else [])
+
+
+def test_without_a_majority_errors_say_what_may_have_happened(
+    cluster: Cluster, front: Front
+) -> None:
+    """They come after the timeout. No connection ends, and the proxy recovers by itself."""
+    listener = front.connect("SUBSCRIBE news")
+    cluster.run()
+    cluster.cut_off.update("ABC")
+    sent, waiter = front.connect("INCR sent"), front.connect("BLPOP q 0")
+    cluster.run_until(front.proxy.why_not_ready)
+    later = [front.connect(one) for one in ("INCR later", "GET a", "SUBSCRIBE b", "INFO")]
+
+    cluster.run(TIMEOUT_SECONDS - 0.5)
+    assert not any(one.read() for one in (sent, *later))
+    cluster.run(1)
+
+    assert sent.read()[0].startswith("-UNKNOWN it may or may not take effect")
+    assert all(one.read()[0].startswith("-CLUSTERDOWN not done") for one in (waiter, *later))
+    cluster.cut_off.clear()
+    assert later[0].ask_all(("GET", "later"), ("PUBLISH", "news", "back")) == [None, 1]
+    cluster.run()
+    assert listener.read()[-1] == ["message", "news", "back"]
+
+
+def test_it_learns_the_other_members(cluster: Cluster) -> None:
+    """One server is enough to begin with."""
+    front = Front(cluster.servers, cluster.reactor, cluster.run_until, cluster.followers[0])
+
+    cluster.run(1)
+
+    assert front.used == cluster.master
+
+
+def test_a_script_follows_its_client_to_a_server_that_lacks_it(
+    cluster: Cluster, front: Front
+) -> None:
+    """It may have been loaded anywhere."""
+    digest = cluster.connect("A").ask("SCRIPT", "LOAD", "return 7")
+    assert front.ask(f"EVALSHA {digest} 0") == 7
+
+    for server in cluster.servers.values():
+        server.port.scripts.cache.clear()
+
+    assert [front.ask(f"SCRIPT EXISTS {digest} 0"), front.ask(f"EVALSHA {digest} 0")] == [[1, 0], 7]
+    assert front.ask("SCRIPT FLUSH") == "OK"
+    assert front.ask(f"EVALSHA {digest} 0").startswith("-NOSCRIPT")
+
+
+def test_a_stopping_proxy_answers_what_is_under_way(cluster: Cluster, front: Front) -> None:
+    """Even if that takes a failover."""
+    writer, waiter = front.connect("INCR n"), front.connect("BLPOP q 0")
+    fail(cluster, front)
+
+    front.proxy.finish()
+    cluster.run(2)
+
+    assert (writer.read(), waiter.read()) == ([1], [])
+    assert not any(one.transport.is_open() for one in (writer, waiter))

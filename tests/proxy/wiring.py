@@ -1,0 +1,122 @@
+"""A proxy in virtual time, in front of the servers of any other test."""
+
+from collections.abc import Callable, Mapping
+from itertools import count
+from types import SimpleNamespace
+from typing import Any
+
+from tests.runtime.clients import KeptLog, Transport
+from tests.users.server import Client
+from typing_extensions import override
+
+from multipaxos.client.servers import Servers
+from multipaxos.proxy.line import Receiver, Surroundings
+from multipaxos.proxy.proxy import Proxy
+
+TIMEOUT_SECONDS = 5
+_NUMBERS = count(1)
+
+
+class _Wire(Transport):
+    """A connection to the server *uid*: a wire to the proxy, and a transport to the server."""
+
+    def __init__(self, front: "Front", uid: str, receiver: Receiver) -> None:
+        super().__init__()
+        self.uid, self._front, self._receiver = uid, front, receiver
+        self.held = b""
+        self._connection: Any = None
+        if uid in front.servers and uid not in front.dead:
+            self._connection = front.servers[uid].port.buildProtocol(None)
+            self._connection.makeConnection(self)
+            front.wires.append(self)
+        else:
+            self.close()
+
+    def send(self, data: bytes) -> None:
+        self.held += data
+        self._front.clock.callLater(0, self.deliver)
+
+    def deliver(self) -> None:
+        if self.held and self.is_open() and self.uid not in self._front.frozen:
+            data, self.held = self.held, b""
+            self._connection.dataReceived(data)
+
+    def close(self) -> None:
+        if self.is_open() and self.uid not in self._front.frozen:
+            self.closed = "at once"
+            self._front.clock.callLater(0, self._receiver.receive_close)
+            if self._connection is not None:
+                self._front.clock.callLater(0, self._connection.connectionLost)
+
+    @override
+    def write(self, data: bytes) -> None:
+        if self.is_open() and self.uid not in self._front.mute | self._front.frozen:
+            self._front.clock.callLater(0, self._receiver.receive, data)
+
+    loseConnection = abortConnection = close  # noqa: N815 - Twisted's names
+
+
+class Front:
+    """
+    A *proxy* with its *log*, and its *wires* to the *servers*.
+
+    The *dead* ones refuse connections, the *frozen* ones read nothing, and the answers of the
+    *mute* ones are lost.
+    """
+
+    def __init__(
+        self,
+        servers: Mapping[str, Any],
+        clock: Any,
+        run_until: Callable[[Any], None],
+        given: str = "ABC",
+    ) -> None:
+        """Start a proxy that is *given* some of the servers."""
+        self.servers, self.clock, self.run_until = servers, clock, run_until
+        self.dead, self.frozen, self.mute = set[str](), set[str](), set[str]()
+        self.wires: list[_Wire] = []
+        self.log = KeptLog()
+        uids = {one.config.server(uid).client.endpoint: uid for uid, one in servers.items()}
+        self._uids = uids
+        around = Surroundings(
+            name=f"proxy-{next(_NUMBERS)}",
+            servers=Servers([at for at, uid in uids.items() if uid in given]),
+            clock=clock,
+            dial=lambda at, receiver: _Wire(self, uids.get(at, ""), receiver),
+            log=self.log,
+            timeout_seconds=TIMEOUT_SECONDS,
+        )
+        self.proxy = Proxy(around)
+
+    @property
+    def used(self) -> str:
+        """The server to which it sends the commands of clients without a password."""
+        line = self.proxy.accounts[()].upstream.current
+        return "" if line is None else self._uids[line.server]
+
+    def connect(self, *commands: str) -> Client:
+        """Return a client that has sent *commands*."""
+        port = SimpleNamespace(port=self.proxy)
+        site: Any = SimpleNamespace(server=port, run_until=self.run_until)
+        client = Client(site)
+        client.send(*(tuple(command.split()) for command in commands))
+        return client
+
+    def ask(self, command: str) -> Any:
+        """Return the reply to *command*, on a new connection."""
+        return self.connect().ask(*command.split())
+
+    def kill(self, uid: str) -> None:
+        """Close all connections to *uid*, and refuse new ones."""
+        self.dead.add(uid)
+        for wire in self.wires:
+            if wire.uid == uid:
+                wire.close()
+
+    def thaw(self) -> None:
+        """Let the frozen servers read what was sent to them, however long ago."""
+        thawed, self.frozen = self.frozen, set()
+        for wire in self.wires:
+            if wire.uid in thawed:
+                wire.deliver()
+                self.clock.callLater(0.5, wire.close)
