@@ -38,6 +38,12 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<machines.texts.sizes.REPLY_CHARACTERS_MAX> characters."
         ),
         (
+            "Kept for all [proxies](proxy.md): <chain.proxy_sessions.SESSIONS_MAX> replies, "
+            "<chain.proxy_sessions.BYTES_MAX> bytes of long ones, and published messages up to "
+            "<runtime.redis.port.message_log.BYTES_MAX> bytes or "
+            "<runtime.redis.port.message_log.SECONDS_MAX> s."
+        ),
+        (
             "Watched keys per connection: <runtime.redis.commands.transactions.WATCHED_KEYS_MAX>, "
             "whose values have <machines.commands.lifetimes.FINGERPRINTED_CHARACTERS_MAX> "
             "characters."
@@ -257,6 +263,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 INTERNAL = frozenset(
     {
         "TIME_MAX",
+        "SUBMITTED_MAX",
+        "TOGETHER_CHARACTERS_MAX",
         "BOUNDS_CHARACTERS_MAX",
         "CHILDREN_MAX",
         "LEAF_CHARACTERS_MAX",

@@ -14,6 +14,12 @@ from multipaxos.runtime.process import EXIT_HALTED_FOR_GOOD
 
 SYSTEMD = shutil.which("systemd-analyze")
 UNIT = ROOT / "packaging/systemd/multipaxos@.service"
+PROXY_UNIT = ROOT / "packaging/systemd/multipaxos-proxy.service"
+
+
+def test_the_other_unit_starts_a_proxy() -> None:
+    """Its command line is valid."""
+    check_command(PROXY_UNIT.read_text(encoding="utf-8").partition("/bin/")[2].splitlines()[0])
 
 
 def test_the_systemd_unit_starts_a_server_and_heeds_its_exit_codes() -> None:
@@ -30,10 +36,11 @@ def test_the_systemd_unit_starts_a_server_and_heeds_its_exit_codes() -> None:
 
 
 @pytest.mark.skipif(SYSTEMD is None, reason="there is no systemd here")
-def test_systemd_understands_its_unit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("unit", [UNIT, PROXY_UNIT], ids=["server", "proxy"])
+def test_systemd_understands_its_unit(tmp_path: Path, unit: Path) -> None:
     """It finds no mistake, and no great exposure."""
-    path = tmp_path / "multipaxos@A.service"
-    text = UNIT.read_text(encoding="utf-8")
+    path = tmp_path / unit.name.replace("@", "@A")
+    text = unit.read_text(encoding="utf-8")
     path.write_text(text.replace("/opt/multipaxos/.venv/bin/multipaxos", sys.executable))
 
     verified = subprocess.run(

@@ -108,8 +108,8 @@ def outcome_so_far(
     client, sequence = update.request_id
     session = sessions.get(client)
     if session is None and client[:1] == OF_PROXY:
-        sessions, forgotten_before = proxies or NO_SESSIONS
-        session = sessions.get(client)
+        proxies = proxies or NO_SESSIONS
+        session, forgotten_before = proxies.sessions.get(client), proxies.forgotten_before
     if session is None:
         # If it was applied and forgotten, that was in a link from *since* on.
         return None if update.since >= forgotten_before else FORGOTTEN

@@ -6,8 +6,9 @@ result could not be kept has no effect. That refusal is its result, so no copy h
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from dataclasses import dataclass
 
+from multipaxos.chain.record import record
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts.sizes import TOO_LARGE, bytes_of_content, fits_message
 
@@ -28,7 +29,8 @@ TOO_LONG_TO_KEEP = Failure(
 )
 
 
-class ProxySession(NamedTuple):
+@record
+class ProxySession:
     """The newest request: its *sequence*, *link*, *result*, *time*, and the *size* that counts."""
 
     sequence: int
@@ -45,11 +47,12 @@ def size_of(result: Result) -> int:
     return 0 if fits_message(result, FREE_BYTES) else bytes_of_content(result)
 
 
-class ProxySessions(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class ProxySessions:
     """The *sessions*, oldest first. Requests in links below *forgotten_before* may be missing."""
 
-    sessions: Mapping[str, ProxySession] = {}
-    forgotten_before: int = 0
+    sessions: Mapping[str, ProxySession]
+    forgotten_before: int
 
     def room(self) -> int:
         """Return how much of BYTES_MAX is free."""
@@ -69,8 +72,10 @@ class ProxySessions(NamedTuple):
         after, size, refusal = ProxySessions(sessions, forgotten_before), size_of(result), None
         if size and size > after.room():
             size, refusal = 0, TOO_LONG_TO_KEEP if size > BYTES_MAX else NO_ROOM
-        sessions[client] = ProxySession(sequence, link, refusal or result, time, size)
+        sessions[client] = ProxySession(
+            sequence=sequence, link=link, result=refusal or result, time=time, size=size
+        )
         return after, refusal
 
 
-NO_SESSIONS = ProxySessions()
+NO_SESSIONS = ProxySessions({}, 0)

@@ -35,6 +35,8 @@ def plain(value: object) -> Any:
             named[name] = item if type(item) in PLAIN_ALREADY else plain(item)
         if kind in (Updates, Snapshot) and not named["tag"]:
             del named["tag"]  # Only a pipelining master sets it.
+        if kind is Snapshot and not named["proxies"]:
+            del named["proxies"]
         return named
     if isinstance(value, list | tuple):
         return [plain(item) for item in value]

@@ -193,7 +193,7 @@ def _named(hint: Any) -> str:
 _SHOWN_MAX = 80
 
 _LATER = {
-    "Snapshot": {"charter", "digest", "time", "tag"},
+    "Snapshot": {"charter", "digest", "time", "tag", "proxies"},
     "Updates": {"passed", "tag"},
     "Founding": {"rules", "succeeds"},
     "Rules": {"quota_mib"},

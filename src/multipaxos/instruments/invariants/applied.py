@@ -8,6 +8,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, DecidedLink, Outcome, RequestID, Session, Snapshot
 from multipaxos.chain.messages import CatchUp, Decided, Envelope
+from multipaxos.chain.proxy_sessions import NO_SESSIONS
 from multipaxos.instruments.invariants.model import ChainModel, Done, holds
 from multipaxos.instruments.invariants.names import AGREEMENT, APPLIED_ONCE, RESOLVED_MEANS_CHOSEN
 from multipaxos.instruments.invariants.quorums import in_words
@@ -125,6 +126,8 @@ class Applied:
             has, given = states_apart(snapshot.value, prefix.value)
             has, given = _where(has, snapshot.master), _where(given, prefix.master)
             yield f"has {has}; the chosen links give {given}"
+        if (snapshot.proxies or NO_SESSIONS) != prefix.proxies:
+            yield "has sessions of proxies that differ from the chosen links"
         held, right = snapshot.sessions, prefix.sessions
         clients = {*held, *right} if in_full or len(held) != len(right) else prefix.changed
         if wrong := [each for each in clients if not _agree(held.get(each), right.get(each))]:

@@ -8,6 +8,7 @@ from immutables import Map
 
 from multipaxos.chain.ledger import charter_of, is_kept_as_taken
 from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapshot, Update, Updates
+from multipaxos.chain.proxy_sessions import NO_SESSIONS, OF_PROXY, ProxySessions
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
@@ -41,6 +42,7 @@ class Prefix(NamedTuple):
     met: tuple[State, ...] = ()
     charter: Charter | None = None
     time: int = 0
+    proxies: ProxySessions = NO_SESSIONS
 
 
 class ChainModel:
@@ -70,6 +72,7 @@ class ChainModel:
         self._sessions = self._empty.sessions
         self._clients: dict[str, None] = {}
         self._forgotten_before = 0
+        self._proxies = NO_SESSIONS
 
     @property
     def length(self) -> int:
@@ -85,6 +88,7 @@ class ChainModel:
         self.first, self._charter = first, snapshot.charter
         self.machine = self._newest_machine.of_version(version_of_machine(self._charter))
         self._forgotten_before = snapshot.forgotten_before
+        self._proxies = snapshot.proxies or NO_SESSIONS
         held = {
             name: Done(s.sequence, s.link, s.result, is_kept=True)
             for name, s in snapshot.sessions.items()
@@ -92,7 +96,16 @@ class ChainModel:
         sessions = self._sessions = Map(held)
         self._clients = dict.fromkeys(held)
         self.prefixes = [
-            Prefix(snapshot.value, snapshot.master, (), sessions, (), self._charter, snapshot.time)
+            Prefix(
+                snapshot.value,
+                snapshot.master,
+                (),
+                sessions,
+                (),
+                self._charter,
+                snapshot.time,
+                self._proxies,
+            )
         ]
 
     def add(self, link: Link) -> None:
@@ -121,7 +134,7 @@ class ChainModel:
             value = self._upgraded(value)
             master = self._master_left(master)
         self.prefixes.append(
-            Prefix(value, master, changed, self._sessions, met, self._charter, time)
+            Prefix(value, master, changed, self._sessions, met, self._charter, time, self._proxies)
         )
 
     def know(self, charter: Charter) -> None:
@@ -160,6 +173,8 @@ class ChainModel:
         if self.machine.is_read(update.command):
             return value
         client, sequence = update.request_id.client, update.request_id.sequence
+        if client.startswith(OF_PROXY):
+            return self._applied_for_proxy(number, value, update, time)
         before = self._sessions.get(client)
         # Apply each request once, and skip any that may have been applied and forgotten.
         if before is not None and before.sequence >= sequence:
@@ -188,6 +203,21 @@ class ChainModel:
             del self._clients[oldest]
             changed.append(oldest)
         return value
+
+    def _applied_for_proxy(self, number: int, value: State, update: Update, time: int) -> State:
+        client, sequence = update.request_id
+        before = self._proxies.sessions.get(client)
+        if before.sequence >= sequence if before else update.since < self._proxies.forgotten_before:
+            return value
+        self._check_new(number, update.request_id)
+        tally = self._tally if self._tally.state is value else tally_of(value)
+        after, result, _ = apply_within(self._quota_mib, self.machine, tally, update.command, time)
+        self._proxies, refusal = self._proxies.after(
+            client, sequence, result, link=number, time=time
+        )
+        self.done[update.request_id] = Done(sequence, number, refusal or result, is_kept=True)
+        self._tally = tally if refusal else after
+        return self._tally.state
 
     def _check_new(self, number: int, request_id: RequestID) -> None:
         earlier = self.done.get(request_id)

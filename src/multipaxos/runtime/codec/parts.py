@@ -205,8 +205,8 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
     plain = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
     if (proxies := snapshot.proxies) is not None:
         rows = tuple(
-            (client, *session._replace(result=result_to_plain(session.result)))
-            for client, session in proxies.sessions.items()
+            (client, one.sequence, one.link, result_to_plain(one.result), one.time, one.size)
+            for client, one in proxies.sessions.items()
         )
         plain = plain.replaced(proxies=(rows, proxies.forgotten_before))
     return convert(plain, wire.Snapshot)
@@ -234,7 +234,9 @@ def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
 def _proxies_from_wire(rows: tuple[wire.ProxyRow, ...], forgotten_before: int) -> ProxySessions:
     _check_unique("session", (client for client, *_ in rows))
     sessions = {
-        client: ProxySession(sequence, link, result_from_wire(result), time, size)
+        client: ProxySession(
+            sequence=sequence, link=link, result=result_from_wire(result), time=time, size=size
+        )
         for client, sequence, link, result, time, size in rows
     }
     return ProxySessions(sessions, forgotten_before)
