@@ -24,6 +24,21 @@ of_waiting = partial(
 )
 
 
+def answer_from_own_state(prefix: str, node: Any) -> None:
+    """Have *node* answer the commands that begin with *prefix* before it submits them."""
+    submit = node.requests.submit
+
+    def answer_first(asked: RequestID, command: Command, on_outcome: Any, **how: Any) -> None:
+        if not command[0].startswith(prefix):
+            submit(asked, command, on_outcome, **how)
+            return
+        submit(asked, command, lambda _outcome: None, **how)
+        _, result = apply_safely(node.replica.machine, node.replica.snapshot.value, command)
+        on_outcome(Chosen(link=node.instance - 1, result=result))
+
+    node.requests.submit = answer_first
+
+
 @of_waiting("pop-from-own-state", breaks=(ONE_TAKER,))
 class PopsFromItsOwnState:
     """
@@ -40,17 +55,7 @@ class PopsFromItsOwnState:
     @staticmethod
     def plant(node: Any) -> None:
         """Answer each blocking pop from the server's state."""
-        submit = node.requests.submit
-
-        def answer_first(asked: RequestID, command: Command, on_outcome: Any, **how: Any) -> None:
-            if not command[0].startswith("B"):
-                submit(asked, command, on_outcome, **how)
-                return
-            submit(asked, command, lambda _outcome: None, **how)
-            _, result = apply_safely(node.replica.machine, node.replica.snapshot.value, command)
-            on_outcome(Chosen(link=node.instance - 1, result=result))
-
-        node.requests.submit = answer_first
+        answer_from_own_state("B", node)
 
 
 @of_waiting("pop-for-nobody", breaks=(ONE_TAKER,))

@@ -32,6 +32,7 @@ from multipaxos.instruments.simulation.workloads.commands import (
     NoCommandError,
     commands_of,
 )
+from multipaxos.instruments.simulation.workloads.groups import with_groups
 from multipaxos.instruments.simulation.workloads.schedule import (
     Request,
     churning,
@@ -197,7 +198,7 @@ class RunPlan:
         is_possible = self.asked_machine.forms == Dictionary.forms and not self.changes_members
         # A Redis client stays with its server, whose requests must find their way to the master.
         has_way = not (self.master and {"forwarding", "detours"} & {*self.without})
-        return self.focus == "waiting" and is_possible and has_way
+        return self.focus in ("waiting", "groups") and is_possible and has_way
 
     @property
     def demands_progress(self) -> bool:
@@ -297,7 +298,9 @@ class RunPlan:
         if self.runs_scripts:
             drawn = tuple(with_scripts(drawn, self.seed))
         elif self.has_waiters:
-            drawn = tuple(with_waiting(drawn, self.seed))
+            drawn = tuple(
+                (with_groups if self.focus == "groups" else with_waiting)(drawn, self.seed)
+            )
         swarm, machine, asked_machine = self.swarm, self.machine, self.asked_machine
         if swarm.churns:
             drawn = tuple(churning(each, machine, swarm.entries) for each in drawn)

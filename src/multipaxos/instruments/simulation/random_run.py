@@ -285,7 +285,7 @@ class RandomRun:
         from multipaxos.instruments.simulation.redis.run import RedisRun  # noqa: PLC0415
 
         plant = None if self.plan.bug is None else find_bug(self.plan.bug).plant
-        return RedisRun(self.cluster, self.requests, plant)
+        return RedisRun(self.cluster, self.requests, plant, has_group=self.plan.focus == "groups")
 
     def _kind_of_client(self) -> Callable[..., Any]:
         if self.plan.runs_scripts:

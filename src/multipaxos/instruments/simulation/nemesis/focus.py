@@ -78,6 +78,23 @@ _QUICK_ROUNDS = {
     "rejoin_seconds": 0.05,
 }
 _BRISK = {**_SHORT_LEASES, **_QUICK_ROUNDS}
+_WAITING = Focus(
+    settings={**_BRISK, "lease_seconds": 0.5, "catch_up_seconds": 0.05},
+    limits={"kept_links_max": 2, "link_bytes_max": 65536},
+    is_complete=True,
+    weight=2,
+    messages=(Accept, Forward),
+    delay_seconds=0.05,
+    aimed=0.7,
+    triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.HANDS_OVER),
+    faults=(
+        *(FaultKind.ONE_WAY, FaultKind.ONE_WAY, FaultKind.PARTITION, FaultKind.PARTITION),
+        *(FaultKind.CRASH, FaultKind.PAUSE),
+    ),
+    outages=(0.02, 0.15, 0.5, 6.0),
+    ends=(Gone.NOBODY, Gone.MUTE, Gone.MUTE, Gone.DEAF, Gone.HALF_CUT, Gone.CUT_OFF),
+    plan={"state": "dictionary", "inherited": False, "seconds": 7.0, "rate": 15.0},
+)
 
 FOCUSES: Final[Mapping[str, Focus]] = {
     "transfers": Focus(
@@ -191,23 +208,8 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         outages=(0.02, 0.1, 0.3),
         plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 30.0},
     ),
-    "waiting": Focus(
-        settings={**_BRISK, "lease_seconds": 0.5, "catch_up_seconds": 0.05},
-        limits={"kept_links_max": 2, "link_bytes_max": 65536},
-        is_complete=True,
-        weight=2,
-        messages=(Accept, Forward),
-        delay_seconds=0.05,
-        aimed=0.7,
-        triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.HANDS_OVER),
-        faults=(
-            *(FaultKind.ONE_WAY, FaultKind.ONE_WAY, FaultKind.PARTITION, FaultKind.PARTITION),
-            *(FaultKind.CRASH, FaultKind.PAUSE),
-        ),
-        outages=(0.02, 0.15, 0.5, 6.0),
-        ends=(Gone.NOBODY, Gone.MUTE, Gone.MUTE, Gone.DEAF, Gone.HALF_CUT, Gone.CUT_OFF),
-        plan={"state": "dictionary", "inherited": False, "seconds": 7.0, "rate": 15.0},
-    ),
+    "waiting": _WAITING,
+    "groups": replace(_WAITING, weight=1),
     "rest": Focus(
         settings=_SHORT_LEASES,
         strategies=("heartbeats",),

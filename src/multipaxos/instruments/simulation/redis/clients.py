@@ -64,7 +64,7 @@ class RedisClient:
         """Take replies and messages."""
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not _INCOMPLETE:
-            if isinstance(reply, list) and reply[0] in ("message", "pmessage"):
+            if isinstance(reply, list) and reply[:1] in (["message"], ["pmessage"]):
                 self._check.heard(self.name, *reply[-2:])
                 continue
             self._replies_due -= 1

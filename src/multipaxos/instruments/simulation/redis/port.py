@@ -13,6 +13,7 @@ from multipaxos.chain.links import Outcome, RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.clock import SimulatedClock
+from multipaxos.instruments.simulation.cluster import EPOCH_MICROSECONDS
 from multipaxos.instruments.simulation.redis.connections import Pipe, Receiver
 from multipaxos.instruments.simulation.servers.calls import SimulatedRequests
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
@@ -28,6 +29,8 @@ from multipaxos.runtime.redis.port.port import ClientPort
 
 TURNS_SECONDS = (0.0, 0.0005, 0.003)
 """How long a turn of a process's reactor takes. Messages arrive between the turns of a slow one."""
+SKEWS_SECONDS = (-3600.0, -0.5, 0.0, 0.5)
+"""By how much a process's time of day is wrong."""
 
 _ADDRESS = SimpleNamespace(host="192.0.2.1", port=6379)
 
@@ -59,15 +62,16 @@ class _SilentLog(OperatorLog):
 
 class RenamedRequests:
     """
-    A process's *requests*, as its port sees them. The port's random names would spoil the seed.
+    A process's *requests*, as its port sees them.
 
+    The port's random names and its real time of day would spoil the seed, so both are replaced.
     State: the new *names* of its clients.
     """
 
-    def __init__(self, requests: SimulatedRequests) -> None:
-        """Pass everything on to *requests*."""
+    def __init__(self, requests: SimulatedRequests, dated: Callable[[Command], Command]) -> None:
+        """Pass everything on to *requests*, *dated* anew."""
         self.names: dict[str, str] = {}
-        self._requests = requests
+        self._requests, self._dated = requests, dated
 
     def __getattr__(self, name: str) -> Any:
         """Return what needs no request id."""
@@ -77,7 +81,7 @@ class RenamedRequests:
         self, asked: RequestID, command: Command, on_outcome: Callable[[Outcome], None], **how: Any
     ) -> None:
         """Submit *command*."""
-        self._requests.submit(self._renamed(asked), command, on_outcome, **how)
+        self._requests.submit(self._renamed(asked), self._dated(command), on_outcome, **how)
 
     def forget(self, asked: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
         """Tell *on_outcome* nothing."""
@@ -111,7 +115,8 @@ class SimulatedNode:
         turn_seconds = Random(f"{seed}/{server.requests.name}/turn").choice(TURNS_SECONDS)
         self.reactor = cast("Any", _Reactor(server.clock, turn_seconds))
         self.slices = Slices(self.reactor)
-        self.requests = RenamedRequests(server.requests)
+        self._skew_seconds = Random(f"{seed}/{server.requests.name}/day").choice(SKEWS_SECONDS)
+        self.requests = RenamedRequests(server.requests, self._dated)
         self.change_log = server.requests.change_log
         self.log = _SilentLog(self.replica, server.clock.peek)
         self.logins = Logins(self.config, self.reactor, self.log)
@@ -135,6 +140,10 @@ class SimulatedNode:
     def hear(self, envelope: Envelope) -> None:
         """Take note of a peer's message, before the protocol does."""
         self.contact.hear(envelope)
+
+    def _dated(self, command: Command) -> Command:
+        seconds = self.server.clock.peek() + self._skew_seconds
+        return self.machine.dated(command, EPOCH_MICROSECONDS // 1000 + int(1000 * seconds))
 
     def _charter_changed(self, follow: Callable[[Charter], None], charter: Charter) -> None:
         follow(charter)

@@ -11,6 +11,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import RequestID, Unknown
 from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.invariants.groups import GroupCheck
 from multipaxos.instruments.invariants.names import NO_SILENT_WAIT, ONE_TAKER, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.waiting import WaitingCheck
@@ -18,6 +19,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster, Simulate
 from multipaxos.instruments.simulation.redis.clients import RedisClient
 from multipaxos.instruments.simulation.redis.connections import Endpoint
 from multipaxos.instruments.simulation.redis.port import ServersPort, SimulatedNode
+from multipaxos.instruments.simulation.workloads.groups import last_entries, sequel
 from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.instruments.simulation.workloads.waiting import LAST_WAITS, feast
 from multipaxos.machines.state_machine import Command
@@ -44,12 +46,15 @@ class RedisRun:
         cluster: SimulatedCluster,
         requests: Iterable[Request],
         plant: Callable[[Any], None] | None = None,
+        *,
+        has_group: bool = False,
     ) -> None:
-        """Nothing happens before :meth:`start`."""
+        """Nothing happens before :meth:`start`. If it *has_group*, its clients use a stream."""
         self._cluster, self._requests, self._plant = cluster, requests, plant
         self._ports = {uid: ServersPort(uid) for uid in cluster.uids}
         self.endpoints: list[Endpoint] = [*self._ports.values()]
-        self.check = WaitingCheck(cluster.invariants.applied)
+        self.check = (GroupCheck if has_group else WaitingCheck)(cluster.invariants.applied)
+        self._feast = last_entries if has_group else feast
         self.ended = Counter[str]()
         self._idle: dict[Endpoint, list[RedisClient]] = {}
         self._rng = Random(f"{cluster.seed}/redis")
@@ -100,6 +105,8 @@ class RedisRun:
             self.ended[_end_of(reply)] += 1
             if not stays:
                 self._idle.setdefault(endpoint, []).append(client)
+            if following := sequel(command, reply, self._rng):
+                self._call(self._rng.choice(self.endpoints), following, patience_seconds)
 
         def leave() -> None:
             if stays or not replies:
@@ -144,7 +151,7 @@ class RedisRun:
         end = cluster.time.now + SERVED_SECONDS_MAX
         while cluster.time.now < end:
             tries += 1
-            command = feast(tries, self.check.waiters)
+            command = self._feast(tries, self.check.waiters)
             replies = self._call(ports[tries % len(ports)], command, RETRY_SECONDS * tries)
             cluster.run_until(partial(bool, replies), limit_seconds=SERVED_SECONDS_MAX)
             if isinstance(replies[0], list):
