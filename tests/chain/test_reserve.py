@@ -1,6 +1,7 @@
 """Workers go on in the reserve of a full store, where producers cannot follow."""
 
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -48,6 +49,7 @@ def with_tasks(size: int, version: int = MACHINE.version) -> Store:
     """Return a store of that *size* with a queue, a schedule, and the record of a taken task."""
     store = Store(version)
     assert store.takes("RPUSH queue a b; ZADD due 1 c 2 d; HSET records e task; SADD taken e f")
+    store.takes("XADD jobs 1 a X; XGROUP CREATE jobs g 0")
     store.fill(size)
     return store
 
@@ -62,6 +64,10 @@ def with_tasks(size: int, version: int = MACHINE.version) -> Store:
         ("HSET job data X status scheduled; ZADD due 3 job", NONE),
         ("LPOP queue; RPUSH queue X X", NONE),
         ("SET key X", NONE),
+        ("XADD jobs 2 a X", NONE),
+        ("XADD result 1 a X; EXPIRE result 9", HALF),
+        ("XREADGROUP GROUP g ann STREAMS jobs >", ALL),
+        ("RPOPLPUSH queue active; XADD events 1 a X", ALL),
         ("SET key X; SET other X EX 9", NONE),
         ("SETEX result 9 X; PUBLISH result X", HALF),
         ("SET mutex X NX PX 9", HALF),
@@ -84,7 +90,29 @@ def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None
 
     assert with_tasks(highest).takes(line)
     assert not with_tasks(highest + 1).takes(line)
-    assert with_tasks(highest, SIXTH_VERSION).takes(line) == (reserve == NONE)
+    if not any(one[0].startswith("X") for one in commands_in(line)):  # It has no streams.
+        assert with_tasks(highest, SIXTH_VERSION).takes(line) == (reserve == NONE)
+
+
+def test_a_group_drains_a_stream_that_has_filled_the_store() -> None:
+    """It is created only then, a consumer dies, and a cache takes what it can of the reserve."""
+    store, added, done = Store(), 0, list[str]()
+    while store.takes("XADD jobs 1-* a X b X c X d X"):
+        added += 1
+    while store.takes(f"SETEX {store.tally.bytes} 9 X"):
+        pass
+    assert store.takes("XGROUP CREATE jobs g 0")
+    assert store.takes("XREADGROUP GROUP g a COUNT 9 STREAMS jobs >")
+
+    reply: Any = [store.apply(commands_in("XAUTOCLAIM jobs g the-next-worker 0 0")[0])]
+    while reply:
+        ids = [entry[0] for entry in reply[0][1]]
+        assert store.apply(("XACK", "jobs", "g", *ids)) == store.apply(("XDEL", "jobs", *ids))
+        done += ids
+        reply = store.apply(commands_in("XREADGROUP GROUP g b COUNT 50 STREAMS jobs >")[0])
+
+    assert done == [f"1-{number}" for number in range(added)]
+    assert store.tally.bytes < RESERVE
 
 
 def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline() -> None:

@@ -233,9 +233,15 @@ def test_a_command_that_fails_in_a_script_is_undone() -> None:
     assert client.eval(script) == "0"
 
 
+def with_stream(state: Entries) -> Entries:
+    """Return *state* with a stream of several pages, whose entries are pending."""
+    group = "XGROUP CREATE stream g 0", "XREADGROUP GROUP g ann STREAMS stream >"
+    return run(state, *["XADD stream 1-* a 1"] * 200, *group)[0]
+
+
 def first_save(value: Entries) -> Save:
-    """Return the save of a chain at version 6 that has this *value*."""
-    begin = saves.command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=6", "A:b")
+    """Return the save of a chain at version 7 that has this *value*."""
+    begin = saves.command("MULTIPAXOS", "BEGIN", "sessions_max=3", "machine_version=7", "A:b")
     state = saves.after(saves.first(), begin).state
     return Save(state=replace(state, snapshot=replace(state.snapshot, value=value)))
 
@@ -247,10 +253,11 @@ def test_storages_keep_collections(
     """A checkpoint of SQLite finds the changed pages, although commands name only their keys."""
     monkeypatch.setattr(Checkpoint, "is_due", lambda _: True)
     settings = {"cluster": "main", "uid": "A", "sessions_max": 3, "history_max": 9}
-    save = first_save(filled(300))
+    save = first_save(with_stream(filled(300)))
+    lines = [*CHANGES, "XGROUP DELCONSUMER stream g ann", "XREADGROUP GROUP g b STREAMS stream >"]
     with closing(kind(tmp_path, machine=MACHINE, **settings)) as storage:
         storage.save(save)
-        for number, line in enumerate([*CHANGES, "COPY hash set REPLACE", "HSET set 7 y"], 2):
+        for number, line in enumerate([*lines, "COPY hash set REPLACE", "HSET set 7 y"], 2):
             save = saves.after(save.state, saves.command(*line.split(), sequence=number))
             storage.save(save)
 
@@ -303,24 +310,26 @@ def test_a_catch_up_sends_a_collection_in_small_parts() -> None:
 
 def test_a_backup_holds_a_collection_in_small_parts() -> None:
     """It is restored whole."""
-    parts = [*parts_of(with_state(filled(MANY)).servers["A"].replica, 50_000)]
+    state = with_stream(filled(MANY))
+    parts = [*parts_of(with_state(state).servers["A"].replica, 50_000)]
     text = b"".join(parts)
     file: Any = BytesIO(text + end_line(sha256(text).hexdigest()))
 
     restored = beginning_of(BackupReader(BufferedReader(file)), find_machine("register"), 0)
 
     assert max(map(len, parts)) < 100_000
-    assert restored.snapshot.value == filled(MANY)
+    assert restored.snapshot.value == state
     assert ROLL in restored.snapshot.value
 
 
 def test_a_backup_reports_a_collection_as_one_entry() -> None:
     """That is what `backup`, `inspect` and `restore` print, in words and as JSON."""
-    header = read_header(next(parts_of(with_state(filled(300)).servers["A"].replica)))
+    state = with_stream(filled(300))
+    header = read_header(next(parts_of(with_state(state).servers["A"].replica)))
 
-    assert header.entries == len(filled(300)) > 4
-    assert in_words(header).endswith("with 4 entries")
-    assert plain(header)["entries"] == 4
+    assert header.entries == len(state) > 5
+    assert in_words(header).endswith("with 5 entries")
+    assert plain(header)["entries"] == 5
     assert "pages" not in plain(header)["rules"]
 
 

@@ -1,0 +1,144 @@
+"""Readers of streams wait at any server, and neither ids nor idle times go back in a failover."""
+
+import time
+from typing import Any
+
+import pytest
+from tests.commands.ways import Store
+from tests.waiting.cluster import Cluster, leave
+from tests.waiting.test_pops import waiting
+
+from multipaxos.machines.commands.waits import SEEN_MILLISECONDS
+from multipaxos.machines.state_machine import SIXTH_VERSION
+
+CREATE = "XGROUP CREATE s g $ MKSTREAM"
+
+
+def as_consumer(name: object, milliseconds: int = 0) -> str:
+    """Return a blocking read of one new entry."""
+    return f"XREADGROUP GROUP g {name} COUNT 1 BLOCK {milliseconds} STREAMS s >"
+
+
+def entry(entry_id: str) -> Any:
+    """Return the replies of a client that has read one entry."""
+    return [[["s", [[entry_id, ["a", "1"]]]]]]
+
+
+def fail_over(cluster: Cluster) -> None:
+    """Cut the master off, and wait for the next."""
+    cluster.cut_off = {cluster.master}
+    cluster.run_until(lambda: cluster.master)
+
+
+def test_all_readers_get_a_new_entry_and_take_no_link(cluster: Cluster) -> None:
+    """Neither to begin, nor to wait, read, time out or leave. Others wait for a later id."""
+    cluster.ask("XADD s 1 a 1")
+    readers = [cluster.connect(uid, "XREAD BLOCK 0 STREAMS s $") for uid in "AB" + "C" * 200]
+    readers.append(waiting(cluster, "B", "XREAD BLOCK 0 STREAMS none s s $ 1 7"))
+    patient = waiting(cluster, "B", "XREAD BLOCK 2000 STREAMS s 7")
+    leave(cluster.connect("C", "XREAD BLOCK 0 STREAMS s $"))
+
+    cluster.ask("XADD s 2 a 1")
+    cluster.run(3)
+
+    assert all(one.read() == entry("2-0") for one in readers)
+    assert (patient.read(), cluster.applied()) == ([None], ["XADD", "XADD"])
+
+
+def test_a_reader_waits_in_its_own_database(cluster: Cluster) -> None:
+    """There it also finds the last id."""
+    cluster.connect("A", "XADD s 8 a 1", "SELECT 3", "XADD s 1 a 1", CREATE)
+    cluster.run()
+    reads = "XREAD BLOCK 0 STREAMS s $", as_consumer("ann")
+    readers = [cluster.connect("B", "SELECT 3", read) for read in reads]
+    cluster.run()
+
+    cluster.connect("C", "XADD s 9 a 1", "SELECT 3", "XADD s 2 a 1")
+    cluster.run()
+
+    assert [one.read() for one in readers] == [["OK", *entry("2-0")]] * 2
+
+
+def test_an_entry_wakes_one_consumer_at_each_server(cluster: Cluster) -> None:
+    """Only one gets it, also after a failover."""
+    cluster.ask(CREATE)
+    servers = enumerate(cluster.followers * 5)
+    consumers = [waiting(cluster, uid, as_consumer(name)) for name, uid in servers]
+    fail_over(cluster)
+    before = cluster.applied().count("XREADGROUP")
+
+    cluster.ask("XADD s 1 a 1")
+    cluster.run()
+
+    assert [reply for one in consumers if (reply := one.read())] == [entry("1-0")]
+    assert 1 <= cluster.applied().count("XREADGROUP") - before <= 2
+
+
+def test_a_consumer_that_finds_nothing_is_seldom_recorded(cluster: Cluster) -> None:
+    """But often enough that nobody takes it for dead."""
+    cluster.ask(CREATE)
+
+    for _ in range(7):
+        assert cluster.ask(as_consumer("ann", SEEN_MILLISECONDS // 4), "B") is None
+
+    assert cluster.applied().count("XREADGROUP") == 2
+    assert cluster.ask("XINFO CONSUMERS s g")[0][5] < SEEN_MILLISECONDS
+
+
+@pytest.mark.parametrize(
+    "command, error",
+    [("XGROUP DESTROY s g", "NOGROUP"), ("FLUSHDB", "NOGROUP"), ("SET s 1", "WRONGTYPE")],
+)
+def test_a_consumer_hears_that_its_group_is_gone(cluster: Cluster, command: str, error: str) -> None:
+    """A plain reader goes on waiting, as in Redis."""
+    cluster.ask(CREATE)
+    consumer = waiting(cluster, "B", as_consumer("ann"))
+    reader = waiting(cluster, "B", "XREAD BLOCK 0 STREAMS s $")
+
+    cluster.ask(command)
+    cluster.run()
+
+    assert (str(*consumer.read()).split()[0], reader.read()) == (error, [])
+
+
+def test_ids_grow_although_the_next_master_is_an_hour_behind(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They are Unix milliseconds again once its clock has passed the last one."""
+
+    def add_at(seconds: int) -> Any:
+        monkeypatch.setattr(time, "time_ns", lambda: (1_800_000_000 + seconds) * 10**9)
+        return cluster.ask("XADD s MAXLEN 0 * a 1")
+
+    ids = [add_at(0)]
+    fail_over(cluster)
+    ids += add_at(-3600), add_at(1)
+
+    assert ids == ["1800000000000-0", "1800000000000-1", "1800000001000-0"]
+
+
+@pytest.mark.parametrize("before", [(), ("XLEN s",)], ids=["alone", "pipeline"])
+@pytest.mark.parametrize("read, place", [("XPENDING s g - + 1", 2), ("XINFO CONSUMERS s g", 5)])
+def test_an_idle_time_that_was_told_is_recorded(
+    cluster: Cluster, before: tuple[str, ...], read: str, place: int
+) -> None:
+    """A server that restarts goes on from the time of the last link, so it cannot tell less."""
+    for command in (CREATE, "XADD s 1 a 1", as_consumer("ann")):
+        cluster.ask(command)
+    replica = cluster.servers[cluster.followers[0]].replica
+    cluster.run(3)
+    delivered = replica.snapshot.time
+
+    client = cluster.connect(cluster.master, *before, read)
+    cluster.run()
+
+    assert 2000 < client.read()[-1][0][place] <= replica.snapshot.time // 1000 - delivered // 1000
+
+
+def test_streams_wait_for_the_end_of_an_upgrade() -> None:
+    """The error says so at once, also to a reader that would wait for ever."""
+    lines = "XADD s * a 1", "XREAD BLOCK 0 STREAMS s $", as_consumer("ann"), "XINFO STREAM s FULL"
+
+    replies = Store(version=SIXTH_VERSION).send([(*one.encode().split(),) for one in lines])
+
+    assert all("not available until" in reply for reply in replies), replies
