@@ -1,7 +1,7 @@
 """
 A collection of a million elements beside one of ten: ``python -m benchmarks.elements``.
 
-Three real servers hold a list, a hash, a set or a sorted set, and a client adds and removes single
+Three real servers hold a collection of each kind in turn, and a client adds and removes single
 elements. The bytes sent are those of the loopback interface, so nothing else should use that. Then
 a follower loses its disk and catches up, while a client keeps asking for its status.
 
@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from hashlib import sha256
 from itertools import pairwise
 from pathlib import Path
@@ -74,11 +74,20 @@ class Kind(NamedTuple):
     remove: Callable[[str], tuple[str, ...]]
 
 
+@lru_cache(1)
+def id_of(_name: str) -> str:
+    """Return the id of the newest element in a stream."""
+    return str(time.monotonic_ns())
+
+
 KINDS = {
     "list": Kind("LPUSH", lambda name: (name,), lambda _: ("RPOP", KEY)),
     "hash": Kind("HSET", lambda name: (name, "value"), lambda name: ("HDEL", KEY, name)),
     "set": Kind("SADD", lambda name: (name,), lambda name: ("SREM", KEY, name)),
     "zset": Kind("ZADD", lambda name: (name[-6:], name), lambda name: ("ZREM", KEY, name)),
+    "stream": Kind(
+        "XADD", lambda name: (id_of(name), "a", name), lambda name: ("XDEL", KEY, id_of(name))
+    ),
 }
 
 
@@ -88,15 +97,16 @@ def new_name() -> str:
 
 
 def adding(kind: Kind, count: int) -> tuple[str, ...]:
-    """Return a command that adds *count* elements."""
+    """Return a command that adds *count* elements; to a stream, only one."""
+    count = 1 if kind.adds == "XADD" else count
     return (kind.adds, KEY, *(word for _ in range(count) for word in kind.words(new_name())))
 
 
 def filled(kind: Kind, count: int) -> Map[str, State]:
-    """Return a state whose collection has *count* elements, added in five parts."""
+    """Return a state whose collection has *count* elements, added in parts."""
     keys = MACHINE.keyspace_of(Map())
     keys.charged = -(10**15)  # Lift the limit on one command.
-    for _ in range(5):
+    for _ in range(count if kind.adds == "XADD" else 5):
         keys.command = adding(kind, count // 5)
         MACHINE.commands[kind.adds].run(keys, keys.command)
     return keys.finish() or Map()

@@ -1,5 +1,6 @@
 """Workers go on in the reserve of a full store, where producers cannot follow."""
 
+import re
 from random import Random
 from typing import Any
 
@@ -19,7 +20,7 @@ LONG = "x" * 500
 
 def commands_in(line: str) -> list[Command]:
     """Return the commands between the semicolons of *line*; X stands for a long word."""
-    return [tuple(one.replace(" X", f" {LONG}").split()) for one in line.split(";")]
+    return [tuple(re.sub(r"\bX\b", LONG, one).split()) for one in line.split(";")]
 
 
 class Store:

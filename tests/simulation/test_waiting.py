@@ -13,7 +13,10 @@ from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.fault_plan import Gone
 from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.machines.collections.groups import Group
+from multipaxos.machines.commands.waits import Want
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import Command
 
 
@@ -45,11 +48,33 @@ def test_no_client_is_left_waiting_behind_a_one_way_cut(gone: Gone) -> None:
     assert result.answered > 5
 
 
-def test_a_run_with_real_ports_follows_from_its_seed() -> None:
-    """A port draws random names for its clients, and keeps connections in a set."""
-    plan = plan_of("waiting", 1, seconds=1.0, traced=True)
+@pytest.mark.parametrize("focus", ["waiting", "groups"])
+def test_a_run_with_real_ports_follows_from_its_seed(focus: str) -> None:
+    """A port draws random names, keeps connections in a set, and reads the time of day."""
+    plan = plan_of(focus, 1, seconds=1.0, traced=True)
 
     assert digest(plan) == digest(plan)
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize(
+    "owner, method, mistake, wrong",
+    [
+        (Group, "advance", lambda *_: None, "by the chosen links"),
+        (Group, "release", lambda *_: 0, "XACK finds 0"),
+        (Keyspace, "has_reached", lambda *_: True, "by the chosen links"),
+        (Keyspace, "left", lambda keys, _: keys.time - 10**9, "is idle for"),
+        (Want, "served", lambda *_: 0, "there always was more|has no reply"),
+    ],
+)
+def test_a_group_is_judged_by_rules_of_its_own(
+    owner: type, method: str, mistake: object, wrong: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So a mistake shows even if all servers make it."""
+    monkeypatch.setattr(owner, method, mistake)
+
+    with pytest.raises(InvariantViolation, match=wrong):
+        any(not RandomRun(plan_of("groups", seed, seconds=2, rate=40)).play() for seed in range(9))
 
 
 def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:

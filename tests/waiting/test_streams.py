@@ -89,7 +89,9 @@ def test_a_consumer_that_finds_nothing_is_seldom_recorded(cluster: Cluster) -> N
     "command, error",
     [("XGROUP DESTROY s g", "NOGROUP"), ("FLUSHDB", "NOGROUP"), ("SET s 1", "WRONGTYPE")],
 )
-def test_a_consumer_hears_that_its_group_is_gone(cluster: Cluster, command: str, error: str) -> None:
+def test_a_consumer_hears_that_its_group_is_gone(
+    cluster: Cluster, command: str, error: str
+) -> None:
     """A plain reader goes on waiting, as in Redis."""
     cluster.ask(CREATE)
     consumer = waiting(cluster, "B", as_consumer("ann"))
@@ -98,7 +100,7 @@ def test_a_consumer_hears_that_its_group_is_gone(cluster: Cluster, command: str,
     cluster.ask(command)
     cluster.run()
 
-    assert (str(*consumer.read()).split()[0], reader.read()) == (error, [])
+    assert (str(*consumer.read()).split()[0], reader.read()) == (f"-{error}", [])
 
 
 def test_ids_grow_although_the_next_master_is_an_hour_behind(
@@ -141,4 +143,4 @@ def test_streams_wait_for_the_end_of_an_upgrade() -> None:
 
     replies = Store(version=SIXTH_VERSION).send([(*one.encode().split(),) for one in lines])
 
-    assert all("not available until" in reply for reply in replies), replies
+    assert all("until the chain has switched to version 7" in reply for reply in replies), replies

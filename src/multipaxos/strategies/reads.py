@@ -9,6 +9,7 @@ from multipaxos.chain.effects import LocalRead, Timer
 from multipaxos.chain.links import Chosen, Link, RequestID, Update, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.state_machine import StateMachine, apply_safely
 from multipaxos.machines.texts.sizes import fits_message
 
@@ -38,7 +39,8 @@ class LocalReads(BaseReplicatedValue):
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         """Keep a read for a local answer; everything else goes to super()."""
-        if self.lease is None or not self.machine.is_read(update.command):
+        command = update.command
+        if self.lease is None or not self.machine.is_read(command) or tells_idle_times(command):
             super().take_update(update, origin=origin)
         elif (update.request_id, origin) in self.reads:
             return  # A Forward was retransmitted or duplicated.

@@ -113,8 +113,8 @@ class GroupCheck(WaitingCheck):
 
     def _compare(self, name: str, told: str, entries: Any, due: list[str]) -> None:
         if [(one, [*fields]) for one, fields in entries] != [(n, self._fields[n]) for n in due]:
-            found = " ".join(entry[0] for entry in entries) or "nothing"
-            right = " ".join(due) or "nothing"
+            found = _listed([entry[0] for entry in entries])
+            right = _listed(due)
             raise InvariantViolation(name, None, f"{told} {found}; by the chosen links, {right}")
 
     # -- what the chain does -----------------------------------------------------------------------
@@ -153,6 +153,10 @@ class GroupCheck(WaitingCheck):
 
 def _entries_in(command: Command, reply: Any) -> Any:
     return (reply if command[0] == "XAUTOCLAIM" else reply[0])[1] if reply else ()
+
+
+def _listed(ids: list[str]) -> str:
+    return f"{len(ids)} entries from {ids[0]} on" if ids[1:] else "".join(ids) or "nothing"
 
 
 def _parts_of(entry_id: str) -> list[int]:

@@ -15,7 +15,7 @@ from multipaxos.machines.commands.stream_words import (
     id_text,
     shown,
 )
-from multipaxos.machines.commands.streams import entries_after
+from multipaxos.machines.commands.streams import count_in, entries_after
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.declaring.grammar import WHOLE, Given, Grammar
 from multipaxos.machines.declaring.reply_shapes import ARRAY, PLAIN, array, rows
@@ -151,7 +151,7 @@ def _deliver_new(group: Group, given: Given) -> Result:
 
 
 def _deliver_again(group: Group, after: int, given: Given) -> Result:
-    held = islice(group.pending(given["consumer"], after + 1), given.get("count") or None)
+    held = islice(group.pending(given["consumer"], after + 1), count_in(given))
     found = [(one, group.stream.fields(one.id)) for one in held]
     group.hold(_passed_on(one, given, group.now) for one, fields in found if fields)
     group.see(given["consumer"])

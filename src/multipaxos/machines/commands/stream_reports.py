@@ -13,9 +13,11 @@ from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.declaring.grammar import WHOLE, Given, Grammar
 from multipaxos.machines.declaring.reply_shapes import ARRAY, MAP, PLAIN, Shape, Type, array
 from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY, whole
+from multipaxos.machines.keyspace.databases import untagged
 from multipaxos.machines.keyspace.entries import INTEGER_MAX, MILLISECOND
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import FailedError, Result
+from multipaxos.machines.pipelines import READS, commands_of
+from multipaxos.machines.state_machine import Command, FailedError, Result
 
 COMMANDS = Table()
 _reports = partial(COMMANDS.reads, parser=Grammar, tells_time=True)
@@ -23,6 +25,20 @@ _reports = partial(COMMANDS.reads, parser=Grammar, tells_time=True)
 FULL_COUNT = 10
 """How many entries of each list the full report has by default."""
 NEVER = -1
+_SUMMARY_WORDS = 3
+"""A report that is asked for in so many words has no times."""
+
+
+def tells_idle_times(read: Command) -> bool:
+    """
+    Tell whether a *read*, or a pipeline, may tell idle times, so that it must take a link.
+
+    Only a link records the time. Without one, the next master might tell less.
+    """
+    may_tell = not COMMANDS.keys().isdisjoint(read) if read[0] == READS else read[0] in COMMANDS
+    return may_tell and any(
+        one[0] in COMMANDS and len(untagged(one)[0]) > _SUMMARY_WORDS for one in commands_of(read)
+    )
 
 
 def _since(keys: Keyspace, milliseconds: int) -> int:

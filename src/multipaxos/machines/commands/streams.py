@@ -1,6 +1,7 @@
 """Redis's commands on the entries of streams."""
 
 from functools import partial
+from sys import maxsize
 
 from multipaxos.machines.collections.streams import ID_MAX, SEQUENCES, Stream, StreamEntry
 from multipaxos.machines.collections.tree import LEAF_CHARACTERS_MAX
@@ -166,10 +167,15 @@ _ranging("XRANGE key start end [COUNT count]")(_range)
 _ranging("XREVRANGE key end start [COUNT count]")(partial(_range, is_reversed=True))
 
 
+def count_in(given: Given) -> int:
+    """Return how many entries of each stream a read takes at most."""
+    return given.get("count") or (BLOCKING_COUNT if "BLOCK" in given else maxsize)
+
+
 def entries_after(stream: Stream, after: int, given: Given) -> list[StreamEntry]:
     """Return the entries *after* an id, as many as a read was *given*."""
-    begin, usual = stream.below(after + 1), BLOCKING_COUNT if "BLOCK" in given else len(stream)
-    return stream.range(begin, begin + (given.get("count") or usual))
+    begin = stream.below(after + 1)
+    return stream.range(begin, begin + count_in(given))
 
 
 @reads(

@@ -29,7 +29,7 @@ from multipaxos.machines.texts import (
     text_of,
     value_of,
 )
-from multipaxos.machines.versions.earlier import FIFTH, NEWEST_VERSION, VERSIONS, without_limits
+from multipaxos.machines.versions.earlier import NEWEST_VERSION, VERSIONS, without_limits
 
 T = TypeVar("T")
 
@@ -42,10 +42,11 @@ SWITCHED = Failure("REFUSED the chain has just switched to a new version: send t
 
 _NOT_YET = {
     Failure(f"ERR unknown command '{name}'"): Failure(
-        f"ERR {name} is not available until the chain has switched to version {SIXTH_VERSION} of "
+        f"ERR {name} is not available until the chain has switched to version {version} of "
         "its state machine: upgrade all servers, then run 'multipaxos upgrade finish'"
     )
-    for name in VERSIONS[-1].commands.keys() - FIFTH.keys()
+    for version in range(SIXTH_VERSION, NEWEST_VERSION + 1)
+    for name in VERSIONS[version - 1].commands.keys() - VERSIONS[version - 2].commands.keys()
 }
 """What clients are told instead of what the chain says, which older servers must say too."""
 

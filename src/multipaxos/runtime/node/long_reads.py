@@ -7,6 +7,7 @@ from typing import Any
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
+from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.execution import inner, walk
 from multipaxos.machines.keyed import HEAVY, WALKING, KeyedMachine
 from multipaxos.machines.keyspace.databases import entries_of, split_name, untagged
@@ -62,6 +63,7 @@ class LongReads:
             command[0] in MAY_WALK
             and isinstance(inner(self._replica.newest_machine), KeyedMachine)
             and any(one[0] in WALKING for one in pipelines.commands_of(command))
+            and not tells_idle_times(command)
         )
 
     def begin(

@@ -203,7 +203,9 @@ class Waiters:
     def _pop(self, waiter: Waiter) -> None:
         if looks := looks_for(waiter.command):
             looked = partial(self._pin, waiter)
-            waiter.pop = self._pops.submit(pack(looks, reads=True), lambda _: None, looked)
+            # An older chain takes an unknown command for a write.
+            look = pack(looks, reads=self._server.replica.machine.is_read(looks[0]))
+            waiter.pop = self._pops.submit(look, lambda _: None, looked)
         elif waiter.give_turn is None:
             popped = partial(self._popped, waiter)
             waiter.pop = self._pops.submit(waiter.command, waiter.record(), popped)
