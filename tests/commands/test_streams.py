@@ -10,6 +10,7 @@ import pytest
 from immutables import Map
 from tests.commands.drawing import FILLINGS, HIGHEST_ID, ON_STREAMS, Drawing
 from tests.commands.test_pages import assert_no_page_is_lost
+from tests.commands.ways import Store
 
 from multipaxos.machines.collections import streams, tree
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, TOO_LARGE
@@ -185,7 +186,7 @@ def test_a_slow_script_runs_again_if_its_claim_would_take_more() -> None:
         ("XADD s MAXLEN 1 MINID 1 * a 1", "syntax error"),
         ("XREAD STREAMS s t 0", "Unbalanced 'xread' list"),
         ("XREAD BLOCK 0.5 STREAMS s 0", "timeout is not an integer"),
-        ("XLEN", "wrong number of arguments"),
+        ("XACK s g 1 2; XPENDING s g", "(0, None, None, None)"),
         ("XRANGE s -", "wrong number of arguments"),
         ("XDEL s 4; XSETID s 3", "smaller than current max_deleted_entry_id"),
         ("XSETID s 9 ENTRIESADDED 3", "smaller than the target stream length"),
@@ -202,6 +203,22 @@ def test_a_slow_script_runs_again_if_its_claim_would_take_more() -> None:
 def test_the_last_command_gets_this_reply(lines: str, reply: str) -> None:
     """The stream has four entries, and two are pending."""
     assert reply in str(run(filled(4), *lines.split(";"))[1][-1])
+
+
+def test_the_keys_of_a_read_follow_its_options() -> None:
+    """Any name may look like an option. An invalid read has no keys, so it needs all rights."""
+    assert MACHINE.keys(command_in("XREADGROUP GROUP STREAMS a STREAMS COUNT 1")) == ("COUNT",)
+    assert MACHINE.keys(command_in("XREAD STREAMS a b 0")) == ()
+
+
+def test_a_read_is_a_map_to_a_script_in_resp3() -> None:
+    """Its fields are binary. Without BLOCK, a read does not wait."""
+    script = b"redis.setresp(3) return redis.call('xread', 'streams', 's', 0).map.s[1][2]"
+    read = b"XREAD", b"STREAMS", b"s", b"0"
+
+    replies = Store().send([read, (b"XADD", b"s", b"1", b"\xff", b"\0"), (b"EVAL", script, b"0")])
+
+    assert replies == [None, b"1-0", [b"\xff", b"\0"]]
 
 
 def test_the_first_stored_stream_opens() -> None:

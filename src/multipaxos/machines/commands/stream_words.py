@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import NoReturn
 
 from multipaxos.machines.collections.streams import ID_MAX, SEQUENCES, StreamEntry
 from multipaxos.machines.declaring.grammar import UNBALANCED
@@ -79,8 +78,8 @@ def _timeout(word: str) -> int:
     return milliseconds
 
 
-def _unbalanced(name: str) -> NoReturn:
-    raise FailedError(
+def _unbalanced(name: str) -> str:
+    return (
         f"ERR Unbalanced '{name.lower()}' list of streams: for each stream key an ID or "
         f"'{LAST if name == 'XREAD' else NEW}' must be specified."
     )

@@ -22,7 +22,7 @@ Given: TypeAlias = dict[str, Any]
 WHOLE = "whole command"
 """The kind of this name checks all that was given, and may convert more of it."""
 UNBALANCED = "unbalanced"
-"""The kind of this name may raise an error of its own if two repetitions differ in length."""
+"""The kind of this name turns the command's name into the error if two repetitions differ."""
 
 _TOKENS = re.compile(r"[\[\]]|[^\[\] ]+")
 
@@ -156,8 +156,7 @@ class Grammar(Syntax):
         if isinstance(following, Options):
             return tuple(takewhile(lambda word: _word(word) not in following, words))
         if following and (not words or len(words) % 2):
-            self._kind(UNBALANCED)(self.name)
-            raise FailedError(SYNTAX)
+            raise FailedError(self._kind(UNBALANCED)(self.name))
         return words[: len(words) // 2] if following else words
 
 
