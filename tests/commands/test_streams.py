@@ -196,6 +196,8 @@ def test_a_slow_script_runs_again_if_its_claim_would_take_more() -> None:
         ("XINFO HELP", "GROUPS key"),
         ("XDEL s 1; XREADGROUP GROUP g ann COUNT 1 STREAMS s 0", "(('s', (('1-0', None),)),)"),
         ("XDEL s 1; XAUTOCLAIM s g bob 0 0 COUNT 1", "('2-0', (), ('1-0',))"),
+        ("XTRIM s MAXLEN 1; XINFO GROUPS s", "'entries-read', 2, 'lag', 1"),
+        ("XADD s 5 a 1; XINFO GROUPS s", "'entries-read', 2, 'lag', 3"),
         ("XDEL s 3; XINFO GROUPS s", "'entries-read', 2, 'lag', None"),
         (f"XCLAIM s g a 0 1 RETRYCOUNT {2**63 - 1}; XCLAIM s g a 0 1; XPENDING s g - + 1", "807)"),
     ],

@@ -262,7 +262,8 @@ def of_streams(command: Words, reply: Any) -> Any:
     items = [of_streams(command, one) for one in reply]
     if b"name" in items or b"length" in items:
         fields = dict(zip(items[::2], items[1::2], strict=True))
-        newer = (b"inactive", b"active-time") if is_older() else ()
+        # Redis 7.0 lacks the first two, and miscounts the others after a trim.
+        newer = (b"inactive", b"active-time", b"lag", b"entries-read") if is_older() else ()
         return {
             name: in_days(one) if name.endswith((b"idle", b"inactive", b"time")) else one
             for name, one in fields.items()

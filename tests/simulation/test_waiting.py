@@ -1,9 +1,11 @@
 """Waiters and subscribers at the real client ports of simulated servers: I15 to I17."""
 
+import re
 from dataclasses import replace
 
 import pytest
 from tests.simulation.campaigns import all_runs
+from tests.simulation.test_bugs_found import violation_of
 from tests.simulation.test_digests import digest
 from tests.simulation.test_focus import plan_of
 
@@ -72,9 +74,11 @@ def test_a_group_is_judged_by_rules_of_its_own(
 ) -> None:
     """So a mistake shows even if all servers make it."""
     monkeypatch.setattr(owner, method, mistake)
+    plans = (plan_of("groups", seed, seconds=2.0, rate=40.0) for seed in range(9))
 
-    with pytest.raises(InvariantViolation, match=wrong):
-        any(not RandomRun(plan_of("groups", seed, seconds=2, rate=40)).play() for seed in range(9))
+    violation, _ = next(filter(None, map(violation_of, plans)))
+
+    assert re.search(wrong, str(violation))
 
 
 def test_campaigns_have_redis_clients_unless_an_option_prevents_it() -> None:

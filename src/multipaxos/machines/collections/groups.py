@@ -11,6 +11,7 @@ milliseconds of the chain, so no server's clock can make an entry look idle for 
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from multipaxos.machines.collections.kinds import ABOVE, Lines
@@ -95,32 +96,31 @@ class Group(Lines):
     def advance(self, ids: Sequence[int]) -> None:
         """Move past the next entries, which have these *ids*."""
         read, first_id = self.read, self.stream.first_id()
-        for one in ids:
-            if read is None or self._has_gaps_from(one, first_id):
+        for last_id, one in pairwise((self.last_id, *ids)):
+            if read is None or last_id < first_id or self._has_gaps_from(last_id, first_id):
                 read = self._number_of(one, first_id)
             else:
                 read = min(read + 1, INTEGER_MAX)
         self.move_to(ids[-1], read)
 
     def lag(self) -> int | None:
-        """Return how many entries were added after its last id; None if deletions hide that."""
+        """Return how many entries it has yet to deliver; None if deletions hide that."""
         read, first_id = self.read, self.stream.first_id()
-        if read is None or not self.stream.added or self._has_gaps_from(self.last_id, first_id):
+        if not len(self.stream) or max(self.last_id, self.stream.deleted_id) < first_id:
+            return len(self.stream)
+        if read is None or self._has_gaps_from(self.last_id, first_id):
             read = self._number_of(self.last_id, first_id)
         return None if read is None else self.stream.added - read
 
     def _has_gaps_from(self, entry_id: int, first_id: int) -> bool:
-        return len(self.stream) > 0 and self.stream.deleted_id >= max(entry_id, first_id)
+        return self.stream.deleted_id >= max(entry_id, first_id)
 
     def _number_of(self, entry_id: int, first_id: int) -> int | None:
         """Return how many entries were added up to that id, in the cases in which Redis knows."""
         stream = self.stream
-        is_at_end = entry_id == stream.last_id or (entry_id < stream.last_id and not len(stream))
-        if is_at_end or not stream.added:
+        if entry_id == stream.last_id:
             return stream.added
-        if entry_id <= first_id and stream.deleted_id < first_id:
-            return stream.added - len(stream) + (entry_id == first_id)
-        return None
+        return stream.added - len(stream) + 1 if stream.deleted_id < first_id == entry_id else None
 
     # -- consumers ---------------------------------------------------------------------------------
 
