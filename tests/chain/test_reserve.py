@@ -50,7 +50,7 @@ def with_tasks(size: int, version: int = MACHINE.version) -> Store:
     """Return a store of that *size* with a queue, a schedule, and the record of a taken task."""
     store = Store(version)
     assert store.takes("RPUSH queue a b; ZADD due 1 c 2 d; HSET records e task; SADD taken e f")
-    store.takes("XADD jobs 1 a X; XGROUP CREATE jobs g 0")
+    store.takes("XADD jobs 1 a X; XGROUP CREATE jobs g 0; XGROUP CREATECONSUMER jobs g ann")
     store.fill(size)
     return store
 
@@ -68,6 +68,8 @@ def with_tasks(size: int, version: int = MACHINE.version) -> Store:
         ("XADD jobs 2 a X", NONE),
         ("XADD result 1 a X; EXPIRE result 9", HALF),
         ("XREADGROUP GROUP g ann STREAMS jobs >", ALL),
+        ("XREADGROUP GROUP g ann NOACK STREAMS jobs >", ALL),
+        ("XADD jobs MAXLEN 1 2 a X b X", HALF),
         ("RPOPLPUSH queue active; XADD events 1 a X", ALL),
         ("SET key X; SET other X EX 9", NONE),
         ("SETEX result 9 X; PUBLISH result X", HALF),

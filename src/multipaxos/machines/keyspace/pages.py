@@ -119,13 +119,13 @@ def head_in(entry: Entry, time: int = 0) -> Head | None:
     return Head.parse(text) if text and text.startswith(HEAD) else None
 
 
-def stream_length(find: Callable[[str], Any], text: str) -> int:
-    """Return how many entries a stream has, given the *text* of its head. Its last line tells."""
+def stream_counters(find: Callable[[str], Any], text: str) -> list[str]:
+    """Return the fields of a stream's last line, its length first, given its head's *text*."""
     root = Head.parse(text).root
     page = find(root)[0] if root else text
     while not isinstance(page, str):
         page = find(page[0][-1])[0]
-    return int(page[page.rfind("\n") + 1 :].split("\t")[1])
+    return page[page.rfind("\n") + 1 :].split("\t")[1:]
 
 
 def changed_pages(then: Entries, now: Entries, keys: Iterable[str]) -> Iterator[str]:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 from multipaxos.machines.keyspace.databases import entries_of
 from multipaxos.machines.keyspace.entries import Entry, expiry_of, text_at
-from multipaxos.machines.keyspace.pages import STREAM, head_in, stream_length
+from multipaxos.machines.keyspace.pages import STREAM, head_in, stream_counters
 from multipaxos.machines.keyspace.quota import growth_of
 from multipaxos.machines.keyspace.selection import Selection
 from multipaxos.machines.state_machine import State
@@ -28,9 +28,10 @@ def reserve_for(before: State, after: Selection, keys: Iterable[str], time: int,
     for key in after.visiting(keys):
         entries = entries_of(before, after.database)
         old, new = entries.get(key), after.entry(key)
-        _, had, had_records = _elements_in(entries.get, old, time)
-        kind, has, has_records = _elements_in(after.entry, new, time)
-        is_record |= has_records > had_records
+        _, had, had_counters = _elements_in(entries.get, old, time)
+        kind, has, counters = _elements_in(after.entry, new, time)
+        if kind == STREAM and counters == had_counters:  # Only its groups can have changed.
+            is_record |= text_at(time, new) != text_at(time, old)
         string_growth += _size_if_lasting_string(key, new) - _size_if_lasting_string(key, old)
         removed += max(0, had - has)
         added[kind] += max(0, has - had)
@@ -49,13 +50,13 @@ def reserve_for(before: State, after: Selection, keys: Iterable[str], time: int,
 
 def _elements_in(
     find: Callable[[str], Entry], entry: Entry, time: int
-) -> tuple[str | None, int, int]:
-    """Return the kind of a collection, its elements, and the records of a stream's groups."""
+) -> tuple[str | None, int, list[str]]:
+    """Return the kind of a collection, its elements, and a stream's counters."""
     head = head_in(entry, time)
     if head and head.kind == STREAM:
-        length = stream_length(find, text_at(time, entry) or "")
-        return STREAM, length, head.lines - 1 - length
-    return (head.kind, head.elements, 0) if head else (None, 0, 0)
+        counters = stream_counters(find, text_at(time, entry) or "")
+        return STREAM, int(counters[0]), counters
+    return (head.kind, head.elements, []) if head else (None, 0, [])
 
 
 def _size_if_lasting_string(key: str, entry: Entry) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from multipaxos.machines.commands.waits import wait_of
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.execution import command_from, in_database
-from multipaxos.machines.keyed import WALKING
+from multipaxos.machines.keyed import COMMANDS, WALKING
 from multipaxos.machines.keyspace.databases import TAGS, split_name
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
@@ -47,6 +47,7 @@ from multipaxos.runtime.redis.commands.request_reader import (
 )
 from multipaxos.runtime.redis.commands.script_tasks import Call
 from multipaxos.runtime.redis.commands.transactions import AT_ONCE, queue
+from multipaxos.system.clock import wall_milliseconds
 
 _LATER = script_commands.COMMANDS | subscriptions.COMMANDS
 TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_commands.COMMANDS)
@@ -54,6 +55,7 @@ TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_com
 YIELDING = frozenset({"SENTINEL", "TIME", "UNWATCH", "WATCH", *_LATER})
 """Commands added after the first release: a custom machine's command of the same name wins."""
 
+_DATED_FIRST = frozenset(name for name, one in COMMANDS.items() if one.syntax.is_dated_first)
 _UNKNOWN = "", 0, False, False
 _OF_BROWSERS = frozenset({"POST", "HOST:"})
 
@@ -200,6 +202,8 @@ def plain_command(
             return (*command, TAGS[database]) if database else command
         return None
     machine = rules.machine
+    if name in _DATED_FIRST:
+        command = machine.dated(command, wall_milliseconds())
     command = machine.bounded(command, rules.value_bytes_max)
     if machine.refusal(command):
         return None

@@ -179,7 +179,9 @@ class Executor:
         rules, declared, whole = self._rules, self._as_given.get(words[0]), b"".join(words)
         is_plain = whole.isascii() and 0 not in whole and self._run.task.rights is None
         if declared is None or not is_plain or not declared.form.fits(len(words) - 1):
-            return plain_command(words, rules, ALL_RIGHTS, 0)
+            found = plain_command(words, rules, ALL_RIGHTS, 0)
+            is_dated = declared is not None and declared.syntax.is_dated_first
+            return self._dated(found) if found and is_dated else found
         command = (words[0].decode().upper(), *map(bytes.decode, words[1:]))
         if declared.syntax.is_dated_first:
             command = self._dated(command)
