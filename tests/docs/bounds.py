@@ -82,8 +82,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     "Client and metrics ports": [
         (
             "Client connections: <runtime.redis.port.context.CONNECTIONS_MAX>, if the open-file "
-            "limit allows. Idle ones close after <runtime.redis.port.connection.IDLE_SECONDS_MAX> "
-            "s."
+            "limit allows. One that stalls before its login, or within a request or reply, closes "
+            "after <runtime.redis.port.connection.IDLE_SECONDS_MAX> s."
         ),
         "Hosts whose wrong passwords are remembered: <runtime.node.guessing.HOSTS_MAX>.",
         "Connections of one Python store for its requests: <client.pool.SESSIONS_MAX>.",

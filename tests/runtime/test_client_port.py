@@ -445,10 +445,22 @@ def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
     service.connect()
 
 
-def test_idle_connection_is_closed() -> None:
+def test_a_client_may_rest_between_requests() -> None:
+    """As in Redis, for however long. One that does not read its replies may not."""
+    service = Service()
+    (_, resting), (connection, deaf) = service.connect(), service.connect()
+    connection.pauseProducing()
+
+    service.clock.pump([client_connection.IDLE_SECONDS_MAX] * 3)
+
+    assert (resting.closed, deaf.closed) == (None, "at once")
+
+
+def test_an_unfinished_request_ends_its_connection() -> None:
     """A client that is waiting for an answer gets more time."""
     service = Service()
-    _, idle = service.connect()
+    idle_connection, idle = service.connect()
+    idle_connection.dataReceived(b"*1\r\n")
     waiting_connection, waiting = service.connect()
     waiting_connection.dataReceived(request("GET"))
 
@@ -474,6 +486,7 @@ def test_the_idle_timeout_restarts_after_an_answer() -> None:
         connection.dataReceived(request("GET"))
         service.clock.advance(waits_seconds)
         service.answer(CHOSEN)
+    connection.dataReceived(b"*1\r\n")
     service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
     assert transport.is_open()
     service.clock.advance(1)

@@ -96,7 +96,7 @@ def test_a_silent_client_is_dropped_after_the_handshake_timeout(port: Port) -> N
 def test_the_idle_timeout_applies_after_the_handshake(port: Port, context: ssl.SSLContext) -> None:
     """It is the same as without TLS."""
     client = port.connect(context)
-    client.ask(request("PING"))
+    client.ask(request("PING") + b"*1\r\n")
 
     port.clock.advance(IDLE_SECONDS_MAX - 1)
     assert client.transport.is_open()

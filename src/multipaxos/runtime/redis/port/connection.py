@@ -37,7 +37,7 @@ from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.waiters import KEY_BYTES
 
 IDLE_SECONDS_MAX = 300
-"""The idle timeout of a connection."""
+"""A client has this long to log in, to complete a request, or to read a reply."""
 ANSWER_SECONDS_MAX = 600
 """A connection is closed if its request finds no quorum in this time; the outcome is unknown."""
 GIVEN_UP_SECONDS = 0.5
@@ -375,10 +375,16 @@ class ClientConnection(Protocol):
         # To move the timer instead would make Twisted search all timers, for each request.
         self._silent_since = self.port.clock.seconds()
 
+    def _may_be_silent(self) -> bool:
+        """As in Redis, a client may rest between requests: node-redis exits if it is cut off."""
+        caller = self.intake.caller
+        is_resting = caller.is_trusted and self._is_free and not len(self.intake)
+        return is_resting or bool(caller.subscriptions) or self._dispatcher.waiter is not None
+
     def _check_silence(self) -> None:
         is_idle = self.proposals.pending is None and self._recall is None
-        if is_idle and (self.intake.caller.subscriptions or self._dispatcher.waiter is not None):
-            self._begin_silence()  # A subscriber or a waiter has no reason to send anything.
+        if is_idle and self._may_be_silent():
+            self._begin_silence()
         allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
         left_seconds = self._silent_since + allowed_seconds - self.port.clock.seconds()
         if left_seconds <= 0:
