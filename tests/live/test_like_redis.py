@@ -372,6 +372,9 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
         drawn = [one for each in (name, name, None, None, *related) for one in draw(each)]
         group = [*filling * (drawing.rng.random() < 0.7), *drawn, (b"KEYS", b"*")]
 
+        for store in (ours, redis):
+            store.send([(b"SELECT", b"%d" % (len(name) % 2))])
+
         found, wanted = (EVERY_WAY[way](store, group) for store in (ours, redis))
 
         for command, one, other in zip(group, found, wanted, strict=True):

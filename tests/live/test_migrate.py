@@ -162,8 +162,8 @@ def test_everything_goes_in_and_comes_back(redis: Any, ours: Any, other: Any) ->
     assert contents(redis) == contents(ours) == contents(other)
 
 
-def test_streams_keep_their_groups_in_every_database(redis: Any, other: Any) -> None:
-    """Also their last id, and who holds which entry since when."""
+def test_streams_keep_their_groups_in_every_database(redis: Any, ours: Any, other: Any) -> None:
+    """Also their last id, and who holds which entry since when. They go in and come back."""
     with database(redis, 15) as source, database(other, 15) as target:
         ids = [source.xadd("jobs", {BINARY: number}) for number in range(200)]
         source.xgroup_create("jobs", "workers", "0")
@@ -172,11 +172,12 @@ def test_streams_keep_their_groups_in_every_database(redis: Any, other: Any) -> 
         source.xclaim("jobs", "workers", "bob", 0, ids[:1], idle=2 * 3_600_000)
         source.xdel("jobs", ids[-1])
         source.xdel("drained", source.xadd("drained", {"a": 1}))
+        fill(source, count=200)
         source.xgroup_create("unused", "workers", "$", mkstream=True)
 
-        done = migrate(redis, other)
+        for done in (migrate(redis, ours), migrate(ours, other)):
+            assert done.exit_code == 0, done.output
 
-        assert done.exit_code == 0, done.output
         assert contents(target) == contents(source)
         assert other.dbsize() == 0
 

@@ -13,6 +13,7 @@ from multipaxos.chain.links import DurableState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
+from multipaxos.machines.keyspace.databases import entries_of, tagged
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.runtime.operations.restore import beginning_of
@@ -114,9 +115,12 @@ def test_the_first_logs_open(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("file", ["A.state", "B.sqlite3", "old.backup"])
-def test_the_first_collections_open(file: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit, database", [("8e1856b0", 0), ("19d17d22", 15)])
+def test_the_first_collections_and_databases_open(
+    file: str, commit: str, database: int, tmp_path: Path
+) -> None:
     """With their pages, and the changes since the checkpoint; see make_collections.py."""
-    unpack("8e1856b0-collections", tmp_path)
+    unpack(f"{commit}-collections", tmp_path)
     machine, names = find_machine("dictionary"), [f"n{number}" for number in range(600)]
     others = [name for name in names if name != "n7"]
     if file == "old.backup":
@@ -129,9 +133,10 @@ def test_the_first_collections_open(file: str, tmp_path: Path) -> None:
             snapshot = (storage.load() or DurableState(birth="")).snapshot
 
     def ask(line: str) -> Any:
-        return machine.at(snapshot.time).apply(snapshot.value, tuple(line.split()))[1]
+        command = tagged(tuple(line.split()), database)
+        return machine.at(snapshot.time).apply(snapshot.value, command)[1]
 
-    assert ask("DBSIZE") == 7 < len(snapshot.value) - 20
+    assert ask("DBSIZE") == 7 < len(entries_of(snapshot.value, database)) - 20
     assert ask("LRANGE list 0 -1") == (*names[1:], "n0")
     assert [ask(f"HGET hash {name}") for name in others] == [name.upper() for name in others]
     assert (ask("HLEN hash"), ask("SISMEMBER set n599")) == (599, 1)

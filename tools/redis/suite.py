@@ -19,10 +19,10 @@ from pathlib import Path
 import multipaxos
 
 UNITS = ("hash", "set", "zset", "list", "list-2", "list-3", "scan", "pubsub")
-UNITS += ("stream", "stream-cgroups")
-OPTIONS = ("--singledb", "--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
-NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'|is out of range \(there is only")
-"""A command or a database is unknown. Redis' runner cuts off the beginning of such an error."""
+UNITS += ("stream", "stream-cgroups", "keyspace")
+OPTIONS = ("--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
+NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'")
+"""A command is unknown. Redis' runner cuts off the beginning of such an error."""
 NOT_RUN = r"SORT\.\.STORE|sanitize dump"
 """These need SORT or DUMP. The first would leave a client blocked, which fails later tests."""
 OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
@@ -67,7 +67,7 @@ def follower(directory: Path, first_port: int) -> Iterator[int]:
 
 def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str]:
     """Run the tests of *unit*, print those that fail, and count all outcomes."""
-    name = f"unit/{unit}" if unit in ("scan", "pubsub") else f"unit/type/{unit}"
+    name = f"unit/{unit}" if unit in ("keyspace", "scan", "pubsub") else f"unit/type/{unit}"
     command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", str(port)]
     command += [*OPTIONS, "--tags", "-needs:debug -needs:repl", "--timeout", "3600"]
     command += ["--skiptest", f"/{NOT_RUN}", "--single", name, *others]
@@ -85,7 +85,7 @@ def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str
         elif lacking or outcome == "ignore":
             counts["not applicable"] += 1
             if lacking:
-                print(f"  needs {lacking[1] or 'a second database'}:", text.splitlines()[0])
+                print(f"  needs {lacking[1]}:", text.splitlines()[0])
         else:
             counts["failed"] += 1
             print("  FAILED:", *(line[:200] for line in text.splitlines()[:2]), sep="\n    ")

@@ -3,6 +3,7 @@ Make the sample of collections in this folder: ``python make_collections.py MULT
 
 MULTIPAXOS is the command of an environment in which that commit is installed. A keeps a log and B a
 database. Both restart halfway, so their files have pages in a checkpoint, and links to replay.
+A third argument names the database for the keys, if that is not 0.
 """
 
 import subprocess
@@ -21,7 +22,7 @@ NAMES = [f"n{number}" for number in range(600)]
 
 
 @contextmanager
-def running(multipaxos: str, directory: Path) -> Iterator[redis.Redis]:
+def running(multipaxos: str, directory: Path, db: int) -> Iterator[redis.Redis]:
     """Run the servers in *directory*, and yield a client."""
     options = ["--config", "cluster.toml", "--state-dir", "state", "--state-machine", "dictionary"]
     servers = [
@@ -35,16 +36,16 @@ def running(multipaxos: str, directory: Path) -> Iterator[redis.Redis]:
         ask = [multipaxos, "set", "--config", "cluster.toml", "text", "plain"]
         while subprocess.run(ask, cwd=directory, check=False).returncode:
             time.sleep(0.2)
-        yield redis.Redis(port=18001)
-        redis.Redis(port=18002).set("text", "last")
-        redis.Redis(port=18001).get("text")
+        yield redis.Redis(port=18001, db=db)
+        redis.Redis(port=18002, db=db).set("text", "last")
+        redis.Redis(port=18001, db=db).get("text")
     finally:
         for server in servers:
             server.terminate()
             server.wait()
 
 
-def main(multipaxos: str, commit: str) -> None:
+def main(multipaxos: str, commit: str, database: str = "0") -> None:
     """Write what tests/runtime/test_older_states.py expects."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -55,7 +56,7 @@ def main(multipaxos: str, commit: str) -> None:
                 for n, uid in enumerate(STORAGES, 1)
             )
         )
-        with running(multipaxos, directory) as client:
+        with running(multipaxos, directory, int(database)) as client:
             client.rpush("list", *NAMES)
             client.hset("hash", mapping={name: name.upper() for name in NAMES})
             client.sadd("set", *NAMES)
@@ -64,7 +65,7 @@ def main(multipaxos: str, commit: str) -> None:
             client.expire("small", 10**9)
             for _ in range(8):  # Enough for a checkpoint of the database.
                 client.delete(*(["missing" * 100] * 200))
-        with running(multipaxos, directory) as client:
+        with running(multipaxos, directory, int(database)) as client:
             client.lmove("list", "list")
             client.hdel("hash", "n7")
             client.smove("set", "single", "n7")

@@ -6,6 +6,7 @@ from immutables import Map
 
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import Updates
+from multipaxos.machines.keyspace.databases import untagged
 from multipaxos.machines.state_machine import Command, Failure, Result, State
 from multipaxos.trace.plain import plain
 from multipaxos.trace.words.values import describe_link, describe_state, printable, quoted
@@ -29,8 +30,9 @@ def shown_apart(one: object, other: object) -> tuple[str, str]:
 
 def shown_command(command: Command) -> str:
     """Return *command* as a person writes it, its arguments in quotes: ``SET "x"``."""
-    name, *arguments = command
-    return " ".join((printable(name), *(quoted(argument) for argument in arguments)))
+    (name, *arguments), database = untagged(command)
+    where = f" in database {database}" if database else ""
+    return " ".join((printable(name), *(quoted(argument) for argument in arguments))) + where
 
 
 def shown_result(result: Result) -> str:

@@ -292,7 +292,7 @@ class RandomRun:
             # Only these clients need the libraries of a real server.
             from multipaxos.instruments.simulation.workloads import script_clients  # noqa: PLC0415
 
-            return script_clients.client_maker(self.cluster)
+            return script_clients.client_maker(self.cluster, database=self.plan.seed % 2)
         return partial(
             SimulatedClient,
             echo_of=self._echo_of,

@@ -9,6 +9,7 @@ from typing_extensions import override
 from multipaxos.instruments.simulation.workloads.commands import Commands
 from multipaxos.machines.collections.tree import LEAF_CHARACTERS_MAX
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace.databases import stored_name, tagged, untagged
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine
 
 LISTS = ("l", "m")
@@ -20,7 +21,7 @@ SCORES = 5
 
 
 class CollectionCommands(Commands):
-    """Commands of a queue and of a schedule. They add a little more than they take."""
+    """Commands of a queue and of a schedule, in two databases. They add more than they take."""
 
     @override
     def draw(self, number: int, *, is_read: bool) -> Command:
@@ -35,13 +36,15 @@ class CollectionCommands(Commands):
             ("ZRANK", SORTED_SET, member),
         ]
         adding: list[Command] = [("LPUSH", key, element), ("ZADD", SORTED_SET, score, member)]
+        whole, database = choice((key, SORTED_SET)), number % 2
+        away = str(1 - database)
         taking: list[Command] = [
             ("RPOP", key),
             ("RPOPLPUSH", key, other),
             ("ZPOPMIN", SORTED_SET),
-            choice([*[("ZREM", SORTED_SET, member)] * 3, ("DEL", choice((key, SORTED_SET)))]),
+            choice([*[("ZREM", SORTED_SET, member)] * 2, ("DEL", whole), ("MOVE", whole, away)]),
         ]
-        return choice(reads if is_read else 3 * adding + taking)
+        return tagged(choice(reads if is_read else 3 * adding + taking), database)
 
 
 class PlainCollections(StateMachine):
@@ -59,12 +62,25 @@ class PlainCollections(StateMachine):
         return Map()
 
     @override
+    def refusal(self, command: Command) -> None:
+        return None
+
+    @override
+    def keys(self, command: Command) -> tuple[str, ...]:
+        return super().keys(untagged(command)[0])
+
+    @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
-        name, key, *arguments = command
+        (name, bare, *arguments), database = untagged(command)
+        key = stored_name(database, bare)
+        if name == "MOVE":
+            there = stored_name(int(arguments[0]), bare)
+            is_possible = key in state and there not in state
+            return (state.delete(key).set(there, state[key]), 1) if is_possible else (state, 0)
         if name == "RPOPLPUSH":
             state, element = self.apply(state, ("RPOP", key))
             if isinstance(element, str):
-                state, _ = self.apply(state, ("LPUSH", *arguments, element))
+                state, _ = self.apply(state, tagged(("LPUSH", *arguments, element), database))
             return state, element
         rule = _in_sorted_set if name.startswith("Z") else _in_list
         items, result = rule(state.get(key, ()), name, *arguments)

@@ -12,6 +12,8 @@ from typing_extensions import override
 from multipaxos.machines.commands import all_keys, strings
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.execution import inner
+from multipaxos.machines.keyspace.databases import tagged
+from multipaxos.machines.pipelines import knows_databases
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import Command, StateMachine
 
@@ -31,6 +33,9 @@ CROSSED = 0.1
 
 UNUSUAL = 0.05
 """The share of a dictionary's commands that are drawn from all its string commands."""
+
+IN_TURN = (0, 0, 0, 1)
+"""The databases of requests, by their numbers."""
 
 TRIES_MAX = 100
 ARGUMENTS_MORE_MAX = 3
@@ -52,6 +57,11 @@ class Commands(ABC):
     @abstractmethod
     def draw(self, number: int, *, is_read: bool) -> Command:
         """Return the command of request *number*, which *is_read* or changes something."""
+
+
+def in_its_database(machine: StateMachine, command: Command, number: int) -> Command:
+    """Return *command* for the database of request *number*, if *machine* has several."""
+    return tagged(command, IN_TURN[number % len(IN_TURN)]) if knows_databases(machine) else command
 
 
 def commands_of(machine: StateMachine, rng: Random) -> Commands:
@@ -128,6 +138,9 @@ class DictionaryCommands(Commands):
 
     @override
     def draw(self, number: int, *, is_read: bool) -> Command:
+        return in_its_database(self.machine, self._draw(number, is_read=is_read), number)
+
+    def _draw(self, number: int, *, is_read: bool) -> Command:
         if self.rng.random() < UNUSUAL:
             return self._any.draw(number, is_read=is_read)
         if is_read:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from multipaxos.instruments.simulation.nemesis.schedule import DRAWS
-from multipaxos.instruments.simulation.workloads.commands import Commands, filling
+from multipaxos.instruments.simulation.workloads.commands import Commands, filling, in_its_database
 from multipaxos.machines.state_machine import Command, StateMachine
 
 PATIENCE_SECONDS = (4.0, 30.0, 30.0)
@@ -93,4 +93,4 @@ def flushing(request: Request, machine: StateMachine) -> Request:
     """Turn one write in three into FLUSHDB, which changes keys without naming them."""
     if request.number % 3 or "FLUSHDB" not in machine.forms or machine.is_read(request.command):
         return request
-    return replace(request, command=("FLUSHDB",))
+    return replace(request, command=in_its_database(machine, ("FLUSHDB",), request.number))

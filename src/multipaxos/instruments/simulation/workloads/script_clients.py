@@ -23,6 +23,8 @@ from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.instruments.simulation.workloads.scripts import play
 from multipaxos.instruments.simulation.workloads.timed_history import Seen, Unit
 from multipaxos.machines import pipelines
+from multipaxos.machines.execution import in_database
+from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.redis.commands.script_sources import SourceCache
@@ -49,8 +51,11 @@ class Execution(NamedTuple):
 class SimulatedThreads:
     """Runs scripts for one process. The reply of each is its place among all *executions*."""
 
-    def __init__(self, requests: SimulatedRequests, executions: list[Execution]) -> None:
-        """Give the protocol of *requests* a runner."""
+    def __init__(
+        self, requests: SimulatedRequests, executions: list[Execution], database: int
+    ) -> None:
+        """Give the protocol of *requests* a runner, whose scripts use *database*."""
+        self._database = database
         self._reactor, self._executions = requests.reactor, executions
         self._seconds = cycle(WORK_SECONDS)
         driver, replica = requests.driver, requests.driver.replica
@@ -69,7 +74,7 @@ class SimulatedThreads:
             nonlocal seconds
             step: Any = run.task.steps[0]
             run.replies, seconds = [b"%d" % len(self._executions)], next(self._seconds)
-            seen = play(step.command, run.workspace.apply)
+            seen = play(step.command, lambda one: run.workspace.apply(tagged(one, self._database)))
             self._executions.append(Execution(seen, run.workspace.time))
             return not seconds
 
@@ -80,11 +85,11 @@ class SimulatedThreads:
             self._reactor.callLater(seconds, lambda: setattr(slow, "is_done", True))
 
 
-def client_maker(cluster: SimulatedCluster) -> Callable[..., "ScriptClient"]:
-    """Let each process of *cluster* run scripts; return what makes its clients."""
+def client_maker(cluster: SimulatedCluster, database: int) -> Callable[..., "ScriptClient"]:
+    """Let each process of *cluster* run scripts in *database*; return what makes its clients."""
     executions: list[Execution] = []
-    cluster.equip = lambda requests: SimulatedThreads(requests, executions)
-    return partial(ScriptClient, executions=executions)
+    cluster.equip = lambda requests: SimulatedThreads(requests, executions, database)
+    return partial(ScriptClient, executions=executions, database=database)
 
 
 @dataclass(eq=False)
@@ -97,6 +102,7 @@ class ScriptClient(SimulatedClient):
     """
 
     executions: list[Execution] = field(kw_only=True)
+    database: int = field(kw_only=True)
 
     @override
     def __post_init__(self) -> None:
@@ -122,18 +128,21 @@ class ScriptClient(SimulatedClient):
 
     def _make(self, request: Request) -> _Steps:
         yield max(0.0, request.at - self.cluster.time.now)
-        began = _Beginning(self.cluster, f"{self.name}/{request.number}")
+        began = _Beginning(self.cluster, f"{self.name}/{request.number}", request.command)
         self._calls[RequestID(self.name, self._asked + 1)] = began
         if request.command[0] == "EVAL":
             request = replace(request, command=request_for(Task([Apply(request.command)], [], 2)))
-        yield request
+        yield replace(
+            request, command=in_database(self.cluster.machine, request.command, self.database)
+        )
         began.look_at_master()
 
 
 class _Beginning:
     """The moment at which a client called, and how far the chain's clock had certainly come."""
 
-    def __init__(self, cluster: SimulatedCluster, name: str) -> None:
+    def __init__(self, cluster: SimulatedCluster, name: str, command: Command) -> None:
+        self._command = command
         self._cluster, self._name, self._at = cluster, name, cluster.time.now
         self._model = model = cluster.invariants.applied.model
         self._link, self._clock = model.length, model.prefixes[-1].time / SECOND
@@ -160,7 +169,7 @@ class _Beginning:
         if done is None:
             return None
         if call.command[0] != pipelines.SCRIPT:
-            seen, time = _seen_in(call.command, done.result), 0
+            seen, time = _seen_in(self._command, done.result), 0
         elif isinstance(done.result, tuple) and (replies := Report.parse(done.result).replies):
             seen, time = executions[int(replies[0])]
         else:
