@@ -204,3 +204,13 @@ def test_a_bad_edit_changes_nothing(path: Path, words: list[str], cause: str) ->
 
     assert (done.exit_code, path.read_text()) == (2, STORED)
     assert cause in done.stderr
+
+
+def test_databases_are_granted_and_revoked_like_prefixes(path: Path) -> None:
+    """A new user gets only those that are named."""
+    users(path, "add", "bob", "--write", "*", "--database", 2, "--database", 1)
+    users(path, "grant", "ann", "--database", "*")
+    users(path, "revoke", "ann", "--database", 0)
+
+    assert [one.databases for one in read_users(path).values()] == [(*range(1, 16),), (1, 2)]
+    assert "'0' was not granted" in users(path, "revoke", "bob", "--database", 0).output

@@ -7,7 +7,9 @@ import pytest
 from immutables import Map
 from tests.scripting.servers import Client, Cluster
 
+from multipaxos.chain.links import Snapshot
 from multipaxos.machines import workspace
+from multipaxos.machines.commands.waits import undoing
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined, apply_within
 from multipaxos.machines.keyspace import page_store, work
@@ -18,6 +20,7 @@ from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.conversions import is_too_late
 from multipaxos.runtime.node import change_log
+from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
 PAGES = [letter * 3000 for letter in "abcde"]
 """Each of these elements fills a page."""
@@ -103,6 +106,20 @@ def test_a_waiter_takes_only_from_its_database(cluster: Cluster) -> None:
     other.ask("MOVE", "q", 1)
 
     assert (state_of(cluster), waiter.replies[-1]) == (None, ["q", "job"])
+
+
+def test_what_a_server_does_for_a_waiter_stays_in_its_database(cluster: Cluster) -> None:
+    """It looks up the end of a stream, or puts back an element."""
+    reader, writer = client_in(cluster, 1), client_in(cluster, 1)
+    ask(writer, "XADD s 1-0 a old")
+    reader.send(["XREAD", "BLOCK", 0, "STREAMS", "s", "$"])
+    cluster.run(0.1)
+
+    ask(writer, "XADD s 2-0 a new")
+    cluster.run(0.1)
+
+    assert reader.replies[-1] == [["s", [["2-0", ["a", "new"]]]]]
+    assert undoing(tagged(("BLPOP", "q", "0"), 1), ("q", "a")) == tagged(("LPUSH", "q", "a"), 1)
 
 
 def test_scans_of_two_databases_find_their_own_keys(cluster: Cluster) -> None:
@@ -218,6 +235,15 @@ def test_a_collection_too_large_to_move_stays_whole(monkeypatch: pytest.MonkeyPa
     assert (after, "too many elements" in str(result)) == (state, True)
 
 
+def test_many_keys_get_and_tell_their_times_at_once(cluster: Cluster) -> None:
+    """A migration relies on it that MFILL overwrites nothing."""
+    client = client_in(cluster, 1)
+
+    replies = ask(client, "SADD a x; MFILL a 9 1 b 0 2 c 9000 3; MPTTL a b c d; MFILL d -1 4")
+
+    assert replies[1:] == [2, [-1, -1, 9000, -2], "-ERR invalid expire time in 'mfill' command"]
+
+
 # ------------------------------------------------------------------------------------ older members
 
 
@@ -277,6 +303,20 @@ def test_the_named_keys_and_their_pages_are_all_that_must_be_saved() -> None:
         assert (saved.finish(), after) == (after.state, tally_of(after.state))
         assert entry_count(after.state) == len(flat(after.state)) == len(now)
         before = after
+
+
+def test_a_database_is_sent_in_parts() -> None:
+    """The receiver drops what it had in another."""
+    filling = ("MSET", *map(str, range(40)))
+    old, new = (Dictionary().apply(Map(), tagged(filling, number))[0] for number in (1, 2))
+    founding: Any = None
+    outgoing = OutgoingSnapshot(1, Snapshot(value=new), part_characters=100)
+    incoming = IncomingSnapshot(1, "A", founding, Snapshot(value=None), old)
+
+    while outgoing.prepare(incoming.number) and (part := outgoing.part(incoming.number)):
+        assert incoming.add(part[0].value)
+
+    assert (incoming.number > 4, incoming.finish().value) == (True, new)
 
 
 def test_a_key_of_an_early_version_may_look_like_a_stored_name() -> None:

@@ -4,6 +4,7 @@ import json
 import shutil
 import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
 from multipaxos import Chosen, connect
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.recipes import Lock
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 KEYS = [f"key-{number}" for number in range(20)]
@@ -89,6 +91,23 @@ def test_a_backup_can_be_written_and_inspected(cluster: LiveCluster, tmp_path: P
     torn = CliRunner().invoke(main, ["inspect", str(path)])
     assert torn.exit_code == 1
     assert "truncated" in torn.output
+
+
+def test_clients_commands_and_backups_know_databases(cluster: LiveCluster, tmp_path: Path) -> None:
+    """A URL names one. Locks and watches of the same name in two of them do not meet."""
+    url, path = f"redis://{cluster.addresses.split(',')[0]}", str(tmp_path / "copy")
+    connecting = partial(connect, timeout_seconds=WAIT_SECONDS_MAX)
+    with connecting(f"{url}/1") as one, connecting(cluster.config_path, database=2) as two:
+        with Lock(one, "lock"), Lock(two, "lock"), two.watch("k") as changes:
+            one.set("k", "first")
+            run(cluster, "set", "k", "second", "--via", f"{url}/2", "--timeout", "60")
+
+            assert next(change for change in changes if change.value).value == "second"
+        run(cluster, "backup", path, "--timeout", "60")
+
+        told = CliRunner().invoke(main, ["inspect", path]).output
+        assert f"{one.size()} in database 1, {two.size()} in database 2" in told
+    assert "from 0 to 15, not 16" in run(cluster, "get", "k", "--via", f"{url}/16").output
 
 
 def test_inspect_distinguishes_a_state_file_from_a_backup(cluster: LiveCluster) -> None:

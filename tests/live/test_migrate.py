@@ -182,6 +182,18 @@ def test_streams_keep_their_groups_in_every_database(redis: Any, ours: Any, othe
         assert other.dbsize() == 0
 
 
+def test_many_long_names_and_short_collections_fit_their_requests(redis: Any, ours: Any) -> None:
+    """A cluster takes only so many bytes and words at once."""
+    with redis.pipeline(transaction=False) as pipeline:
+        for number in range(600):
+            pipeline.set(b"%04000d" % number, "x").rpush(number, *range(30))
+        pipeline.execute()
+
+    there, again = migrate(redis, ours), migrate(ours, redis, "--check")
+
+    assert (there.exit_code, again.exit_code, ours.dbsize()) == (0, 0, 1200), there.output
+
+
 def test_one_database_goes_to_the_one_that_is_named(redis: Any, ours: Any) -> None:
     """The other databases are left out."""
     redis.set("stays", "behind")

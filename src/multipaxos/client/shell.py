@@ -108,6 +108,13 @@ class Shell(ABC):
             raise ProtocolError(f"the server speaks another protocol: {error}") from error
         return reply
 
+    def received(self) -> Any:
+        """Return the next reply if it has been read already, or else INCOMPLETE."""
+        try:
+            return self._parser.gets()
+        except hiredis.ProtocolError:
+            return INCOMPLETE  # receive() meets the same error.
+
     async def pause(self, seconds: float) -> None:
         """Wait *seconds*, or until the shell is closed."""
         await self.wait(self._closed, seconds)

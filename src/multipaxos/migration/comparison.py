@@ -22,11 +22,15 @@ class Found(Enum):
 
 def compare(batch: Sequence[Entry], source: Store, target: Store) -> list[Found]:
     """Return what *target* has at each key of *batch*."""
-    if not target.ask(b"EXISTS", *(entry.key for entry in batch)):
-        return [Found.NOTHING] * len(batch)
     if batch[0].whole is None:
         return [_compare_long(batch[0], source, target)]
-    lefts = target.ask_each([(b"PTTL", entry.key) for entry in batch])
+    keys = [entry.key for entry in batch]
+    # Mostly the target has all of them or none, so each question is quicker than the next.
+    if not (
+        target.ask(b"DBSIZE") and any(target.ask(b"EXISTS", *some) for some in (keys[:1], keys))
+    ):
+        return [Found.NOTHING] * len(batch)
+    lefts = target.times_left(keys)
     equal = {*_equal_strings(batch, target), *_equal_collections(batch, target)}
     return [
         _judge(entry, left, has_value=entry.key in equal)

@@ -7,9 +7,11 @@ which is all that it takes to outlast a failover or an interruption.
 
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import NamedTuple, TypeAlias, TypeVar
 
 from multipaxos.migration.comparison import Found, compare, is_ending
@@ -56,7 +58,7 @@ class Migration:
     Copies databases of one store to another.
 
     State: which *databases* go where, the target's *room*, and whether fields of the source's
-    hashes may expire. All are learned at the start.
+    hashes may expire. All are learned at the start. A thread does the *reading* in advance.
     """
 
     def __init__(
@@ -82,6 +84,7 @@ class Migration:
         self.databases: dict[int, int] = {}
         self.room: Room
         self._fields_expire = False
+        self._reading: Generator[list[Entry] | bytes] | None = None
 
     def begin(self, only: tuple[int, int] | None) -> int:
         """
@@ -108,6 +111,7 @@ class Migration:
 
     def close(self) -> None:
         """Close the connections. The next request goes to the next server of each side."""
+        self._stop_reading()
         for store in (self._source, self._scanner, self._target):
             store.close()
 
@@ -149,8 +153,7 @@ class Migration:
                 yield verdicts[entry.key]
 
     def _copy(self, batch: Sequence[Entry]) -> Iterator[Verdict]:
-        verdicts = self._measure(batch)
-        if fitting := [entry for entry in batch if not verdicts[entry.key].problem]:
+        if fitting := [entry for entry in batch if self._fits(entry)]:
             write(fitting, self._source, self._target, replaces=self._replaces)
         return (Verdict(entry.key) for entry in batch)
 
@@ -166,6 +169,11 @@ class Migration:
 
     def _found(self, batch: Sequence[Entry]) -> Iterator[tuple[Entry, Found]]:
         return zip(batch, compare(batch, self._source, self._target) if batch else (), strict=True)
+
+    def _fits(self, entry: Entry) -> bool:
+        if entry.whole is None or self._fields_expire:
+            return self._measure_one(entry).problem is None
+        return not (self.room.obstacle(entry) or self.room.obstacle_in(entry, entry.whole))
 
     def _measure(self, batch: Sequence[Entry]) -> dict[bytes, Verdict]:
         """Return for each key why the target cannot hold it, or else its size there."""
@@ -204,16 +212,34 @@ class Migration:
                         tally.problems += 1
                         self._on_problem(database, verdict.key, verdict.problem)
                 self._on_progress(tally.keys)
+            self._stop_reading()
         return tally
 
     def _scan(self, database: int, cursor: bytes, step: Step) -> tuple[bytes, list[Verdict]]:
         """Take the *step* for the keys at *cursor*; return the next cursor, and the verdicts."""
         self._source.select(database)
-        self._scanner.select(database)
         self._target.select(self.databases[database])
-        cursor, found = self._scanner.ask(b"SCAN", cursor, b"COUNT", SCANNED_TOGETHER)
-        keys = [key for key in dict.fromkeys(found) if not key.startswith(STAGES)]
-        return cursor, [one for batch in batches_of(self._scanner, keys) for one in step(batch)]
+        self._reading = self._reading or _ahead(self._read(database, cursor))
+        verdicts: list[Verdict] = []
+        while isinstance(found := next(self._reading), list):
+            verdicts += step(found)
+        return found, verdicts
+
+    def _read(self, database: int, cursor: bytes) -> Iterator[list[Entry] | bytes]:
+        """Yield the batches at *cursor*, then the next cursor, and so on."""
+        self._scanner.select(database)
+        while True:
+            cursor, found = self._scanner.ask(b"SCAN", cursor, b"COUNT", SCANNED_TOGETHER)
+            keys = [key for key in dict.fromkeys(found) if not key.startswith(STAGES)]
+            yield from batches_of(self._scanner, keys)
+            yield cursor
+            if cursor == b"0":
+                return
+
+    def _stop_reading(self) -> None:
+        reading, self._reading = self._reading, None
+        if reading is not None:
+            reading.close()
 
     def _persist(self, action: Callable[[], T]) -> T:
         """Repeat *action* on new connections, until it succeeds or the outage lasts too long."""
@@ -227,6 +253,16 @@ class Migration:
                     raise
             self.close()  # Replies may be outstanding on each.
             time.sleep(PAUSE_SECONDS)
+
+
+def _ahead(items: Iterator[T]) -> Generator[T]:
+    """Yield *items*, while a thread fetches the next ones. So both sides work at the same time."""
+    with ThreadPoolExecutor(1) as thread:
+        fetch = partial(thread.submit, lambda: [*islice(items, 2)])  # A batch and its cursor.
+        fetched = fetch()
+        while some := fetched.result():
+            fetched = fetch()
+            yield from some
 
 
 def _keyspace_in(info: Mapping[str, str]) -> dict[int, dict[str, int]]:

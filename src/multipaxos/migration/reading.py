@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 
 from multipaxos.migration import streams
 from multipaxos.migration.parts import COLLECTIONS, FIRST_ELEMENTS, PART_BYTES, Part, String
@@ -10,6 +11,7 @@ from multipaxos.system.clock import boot_seconds
 
 STRING = b"string"
 BATCH_BYTES = 4 * PART_BYTES
+KEYS_TOGETHER = 1500
 STRINGS_TOGETHER = 50
 """So many of the largest values fit into a cluster's reply."""
 MISSING, FOR_EVER = -2, -1
@@ -65,15 +67,17 @@ def batches_of(source: Store, keys: Sequence[bytes]) -> Iterator[list[Entry]]:
     """
     batch: list[Entry] = []
     size = 0
-    for entry in _entries(source, keys):
-        if batch and (entry.whole is None or size > BATCH_BYTES):
+    count = max(1, min(KEYS_TOGETHER, BATCH_BYTES // (1 + max(map(len, keys), default=0))))
+    groups = (keys[at : at + count] for at in range(0, len(keys), count))
+    for entry in chain.from_iterable(_entries(source, some) for some in groups):
+        if batch and (entry.whole is None or size > BATCH_BYTES or len(batch) == KEYS_TOGETHER):
             yield batch
             batch, size = [], 0
         if entry.whole is None:
             yield [entry]
         else:
             batch.append(entry)
-            size += entry.whole.size
+            size += entry.whole.size + 3 * len(entry.key)  # A request may name it so often.
     if batch:
         yield batch
 
@@ -82,7 +86,7 @@ def _entries(source: Store, keys: Sequence[bytes]) -> Iterator[Entry]:
     """Yield the strings, then the short collections, then all others."""
     ends: dict[bytes, float | None] = {}
     # Most keys are strings, so MGET takes the place of TYPE.
-    lefts = source.ask_each([(b"PTTL", key) for key in keys])
+    lefts = source.times_left(keys)
     all_ends = [*map(end_of, lefts)]
     for key, left, end, value in zip(keys, lefts, all_ends, strings_at(source, keys), strict=True):
         if left == MISSING:

@@ -1,6 +1,6 @@
 """What the target can hold: which keys, and how many bytes."""
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -8,7 +8,7 @@ from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.keyspace.entries import SECOND, TIME_MAX
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
-from multipaxos.machines.texts import text_of, value_of
+from multipaxos.machines.texts import as_escaped, text_of, value_of
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.migration import streams
 from multipaxos.migration.parts import Part, SortedSet
@@ -54,9 +54,14 @@ class Room:
             return f"its type, {entry.type.decode(errors='replace')}, belongs to a module"
         if entry.type == streams.STREAM and not self.has_streams:
             return "the target has no streams"
-        if self.is_cluster and len(text_of(entry.key)) > KEY_CHARACTERS_MAX:
+        is_long = len(entry.key) > KEY_CHARACTERS_MAX
+        if self.is_cluster and is_long and len(as_escaped(text_of(entry.key))) > KEY_CHARACTERS_MAX:
             return f"its name has more than {KEY_CHARACTERS_MAX:,} characters"
-        if self.is_cluster and (entry.ends_at or 0) - boot_seconds() > TIME_MAX // SECOND:
+        if (
+            self.is_cluster
+            and entry.ends_at
+            and entry.ends_at - boot_seconds() > TIME_MAX // SECOND
+        ):
             return "it expires in more than 73,000 years"
         return None
 
@@ -81,11 +86,14 @@ def bytes_of_key(key: bytes) -> int:
 
 def bytes_of_part(part: Part) -> int:
     """Return about what a cluster's quota counts for *part*. Redis needs about as much."""
-    members = part.texts[::2] * 2 if isinstance(part, SortedSet) else part.texts
+    members = part.texts[::2] * 2 if type(part) is SortedSet else part.texts
     return _stored_bytes(members) + part.overhead_bytes * len(part.texts)
 
 
-def _stored_bytes(texts: Iterable[bytes]) -> int:
+def _stored_bytes(texts: Sequence[bytes]) -> int:
+    whole = b"".join(texts)
+    if whole.isascii() and 0 not in whole:
+        return len(whole)
     return sum(len(value_of(text).encode()) for text in texts)
 
 

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, TypeAlias
 
 import hiredis
@@ -10,7 +11,7 @@ import hiredis
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError
 from multipaxos.client.servers import Endpoint, shown
-from multipaxos.client.shell import finish
+from multipaxos.client.shell import INCOMPLETE, finish
 from multipaxos.errors import MultipaxosError
 
 Command: TypeAlias = tuple[bytes, ...]
@@ -81,13 +82,28 @@ class Store:
     def ask_each(self, commands: Sequence[Command]) -> list[Any]:
         """Return the replies to *commands*; MigrationError if one of them is an error."""
         replies = [*self.replies(commands)]
-        return [self.checked(reply, one[0]) for one, reply in zip(commands, replies, strict=True)]
+        if hiredis.ReplyError in map(type, replies):
+            for command, reply in zip(commands, replies, strict=True):
+                self.checked(reply, command[0])
+        return replies
 
     def checked(self, reply: Any, name: bytes) -> Any:
         """Return *reply*, unless it is an error of the command with this *name*."""
         if is_error(reply):
             raise MigrationError(f"the {self.role} refuses {name.decode()}: {reply}")
         return reply
+
+    @cached_property
+    def takes_many(self) -> bool:
+        """Whether it has MPTTL and MFILL. For a cluster, each command costs more than a key."""
+        return not is_error(*self.replies([(b"MPTTL", b"")]))
+
+    def times_left(self, keys: Sequence[bytes]) -> list[int]:
+        """Return what PTTL says of each of *keys*."""
+        if not self.takes_many:
+            return self.ask_each([(b"PTTL", key) for key in keys])
+        lefts: list[int] = self.ask(b"MPTTL", *keys)
+        return lefts
 
     def info(self) -> dict[str, str]:
         """Return the fields of INFO."""
@@ -114,7 +130,8 @@ class Store:
                 self._connect()
             finish(shell.send(b"".join(requests), shell.seconds() + REPLY_SECONDS_MAX))
             for _ in requests:
-                reply = finish(shell.receive(shell.seconds() + REPLY_SECONDS_MAX))
+                if (reply := shell.received()) is INCOMPLETE:
+                    reply = finish(shell.receive(shell.seconds() + REPLY_SECONDS_MAX))
                 if is_error(reply) and str(reply).startswith(PASSING):
                     raise NoReplyError(str(reply))  # noqa: TRY301 - an outage like the others
                 yield reply

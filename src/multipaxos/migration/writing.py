@@ -4,12 +4,15 @@ Writes keys to the target. Each appears whole, with its expiry, or not at all.
 So whatever an interruption leaves behind is either right or missing, and the next run need not
 remember anything. A write of somebody else is never overwritten unseen: a collection is watched
 while it is compared and written, and a string is set only if it is missing, which is quicker.
+A cluster takes the condition that a collection is missing, too.
 """
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from math import ceil
+from typing import Any
 
+from multipaxos.machines.pipelines import TRANSACTION, WATCHED
 from multipaxos.migration.comparison import Found, compare
 from multipaxos.migration.parts import PART_BYTES
 from multipaxos.migration.reading import STRING, Entry
@@ -18,23 +21,60 @@ from multipaxos.system.clock import boot_seconds
 
 STAGES = b"multipaxos:migrating:"
 """Begins the name of a key under which a long value is put together."""
+WORDS_TOGETHER = 4096
+"""A cluster's transaction is sent once it has so many words."""
 
 
 def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
     """Write the keys of *batch* that *target* lacks. If it *replaces*, also those that differ."""
+    if target.takes_many and batch[0].whole is not None:
+        found = compare(batch, source, target)
+        _add_to_cluster(_those(batch, found, Found.NOTHING), target)
+        batch = _those(batch, found, Found.ANOTHER) if replaces else []
+    if batch:
+        _write_watched(batch, source, target, replaces=replaces)
+
+
+def _those(batch: Sequence[Entry], found: Sequence[Found], *wanted: Found) -> list[Entry]:
+    return [entry for entry, there in zip(batch, found, strict=True) if there in wanted]
+
+
+def _write_watched(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
     if collections := [entry.key for entry in batch if entry.type != STRING]:
         target.ask(b"WATCH", *collections)
     found = compare(batch, source, target)
-    wanted = {Found.NOTHING, Found.ANOTHER} if replaces else {Found.NOTHING}
-    entries = [entry for entry, there in zip(batch, found, strict=True) if there in wanted]
+    entries = _those(batch, found, Found.NOTHING, *([Found.ANOTHER] if replaces else []))
     is_long = bool(entries) and entries[0].whole is None
-    commands = _staged(entries[0], source, target) if is_long else _whole(entries)
+    commands = _staged(entries[0], source, target) if is_long else _whole(entries, target)
     if not commands:
         target.ask(b"UNWATCH")
         return
     if replaces and Found.ANOTHER in found:
         commands.insert(0, (b"DEL", *(entry.key for entry in entries)))
-    *_, results = target.ask_each([(b"MULTI",), *commands, (b"EXEC",)])
+    _check(commands, target.ask_each([(b"MULTI",), *commands, (b"EXEC",)])[-1], target)
+
+
+def _add_to_cluster(entries: Sequence[Entry], target: Store) -> None:
+    """Write short values without WATCH and MULTI, which would cost more than the writes."""
+    target.ask_each(_whole([entry for entry in entries if entry.type == STRING], target))
+    for some in _in_groups([entry for entry in entries if entry.type != STRING]):
+        conditions = [(WATCHED.encode(), entry.key) for entry in some]
+        commands = _whole(some, target)
+        words = [word for one in (*conditions, *commands) for word in (b"%d" % len(one), *one)]
+        _check(commands, target.ask(TRANSACTION.encode(), *words), target)
+
+
+def _in_groups(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
+    begin = words = 0
+    for end, entry in enumerate(entries, 1):
+        assert entry.whole is not None, "a long value comes alone"
+        words += len(entry.whole.texts) + 10  # With its condition and its expiry.
+        if words >= WORDS_TOGETHER or end == len(entries):
+            yield entries[begin:end]
+            begin, words = end, 0
+
+
+def _check(commands: Sequence[Command], results: Any, target: Store) -> None:
     if results is None or (commands[-1][0], results[-1]) == (b"MSETNX", 0):
         raise OutageError("somebody else writes the same keys at the target")
     for command, result in zip(commands, results, strict=True):
@@ -63,21 +103,23 @@ def _staged(entry: Entry, source: Store, target: Store) -> list[Command]:
     return []
 
 
-def _whole(entries: Sequence[Entry]) -> list[Command]:
+def _whole(entries: Sequence[Entry], target: Store) -> list[Command]:
     commands: list[Command] = []
-    pairs: list[bytes] = []
+    shared: list[bytes] = []
     for entry in entries:
         assert entry.whole is not None, "a long value comes alone"
         if entry.type != STRING:
             commands += *entry.whole.writes(entry.key), *_expiry(entry)
-        elif entry.ends_at is not None:
-            words = b"NX", b"PX", _milliseconds_until(entry.ends_at)
-            commands.append((b"SET", entry.key, *entry.whole.texts, *words))
-        elif entry.whole.size > PART_BYTES:
-            commands += entry.whole.writes(entry.key)
+        elif entry.whole.size > PART_BYTES or (entry.ends_at and not target.takes_many):
+            words = (b"PX", _milliseconds_until(entry.ends_at)) if entry.ends_at else ()
+            commands += [(*one, *words) for one in entry.whole.writes(entry.key)]
+        elif target.takes_many:
+            left = _milliseconds_until(entry.ends_at) if entry.ends_at else b"0"
+            shared += entry.key, left, *entry.whole.texts
         else:
-            pairs += entry.key, *entry.whole.texts
-    return [*commands, (b"MSETNX", *pairs)] if pairs else commands
+            shared += entry.key, *entry.whole.texts
+    name = b"MFILL" if target.takes_many else b"MSETNX"
+    return [*commands, (name, *shared)] if shared else commands
 
 
 def _expiry(entry: Entry) -> list[Command]:

@@ -1,12 +1,21 @@
 """The commands about how long a key lives, and those that tell whether it has changed."""
 
 from functools import partial
+from typing import Any
 
 from multipaxos.machines.commands.strings import WHEN
 from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.syntax import KINDS, Time, short
+from multipaxos.machines.declaring.syntax import KINDS, Time, short, whole
 from multipaxos.machines.json_values import fingerprint
-from multipaxos.machines.keyspace.entries import MILLISECOND, NO_END, NO_KEY, SECOND, TIED, Span
+from multipaxos.machines.keyspace.entries import (
+    MILLISECOND,
+    NO_END,
+    NO_KEY,
+    SECOND,
+    TIED,
+    TIME_MAX,
+    Span,
+)
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.work import KEY_WORK, work_to_copy
 from multipaxos.machines.state_machine import EXPIRED, Command, FailedError, Result
@@ -109,6 +118,34 @@ def _time_left(unit: int, keys: Keyspace, key: str, now: Span | None = None) -> 
 _telling = partial(reads, kinds={"now": Time(MILLISECOND)}, is_light=True, tells_time=True)
 _telling("TTL key", "EXPIRETIME key [now]")(partial(_time_left, SECOND))
 _telling("PTTL key", "PEXPIRETIME key [now]")(partial(_time_left, MILLISECOND))
+
+
+@_telling("MPTTL key [key ...]")
+def _times_left(keys: Keyspace, *names: str) -> Result:
+    """Do as PTTL for each key. A migration asks that of millions."""
+    return tuple([_time_left(MILLISECOND, keys, key) for key in names])
+
+
+def _lifetime(word: str) -> int:
+    microseconds = whole(word) * MILLISECOND
+    if not 0 <= microseconds <= TIME_MAX:
+        raise FailedError("ERR invalid expire time in 'mfill' command")
+    return microseconds
+
+
+@writes(
+    "MFILL key milliseconds value [key milliseconds value ...]",
+    kinds={"milliseconds": _lifetime},
+    is_light=True,
+)
+def _fill(keys: Keyspace, *words: Any) -> Result:
+    """Set each key that is missing, for so long, or for ever if that is 0; return how many."""
+    count = 0
+    for key, lifetime, value in zip(words[::3], words[1::3], words[2::3], strict=True):
+        if keys.stored(key) is None:
+            keys.put(key, value, keys.ending(Span(lifetime)) if lifetime else ())
+            count += 1
+    return count
 
 
 @writes(f"{EXPIRED} key [key ...]", is_light=True)

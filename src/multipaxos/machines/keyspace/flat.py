@@ -77,6 +77,11 @@ class _Flat(Mapping[str, State]):
         return self._parts[database][key]
 
     @override
+    def get(self, name: str, default: State = None, /) -> State:
+        database, key = split_name(name)
+        return self._parts[database].get(key, default) if database in self._parts else default
+
+    @override
     def items(self) -> Any:
         return zip(self, chain(*[part.values() for part in self._parts.values()]), strict=True)
 

@@ -236,12 +236,14 @@ class _Headers:
             length, place = header
             if length < 0:
                 raise RequestError("Protocol error: invalid bulk length")
-            self._compare(length, "bytes in one argument", limits.argument_bytes_max, limits)
+            if length > limits.argument_bytes_max:
+                self._compare(length, "bytes in one argument", limits.argument_bytes_max, limits)
             # As in Redis, the two bytes that end an argument are not checked.
             self._place = place + length + len(b"\r\n") - begin
             self._passed += 1
             bytes_max = limits.request_bytes_max + SCRIPT_BYTES * self.is_long_call
-            self._compare(self._forgotten + self._place, "bytes or more", bytes_max, limits)
+            if self._forgotten + self._place > bytes_max:
+                self._compare(self._forgotten + self._place, "bytes or more", bytes_max, limits)
             if self.excess is None:
                 self.spans.append((place - begin, place - begin + length))
         return None
