@@ -39,12 +39,14 @@ class Load(NamedTuple):
     clients: int
     rounds: int
     is_at_follower: bool = False
+    database: int = 0
 
 
 LOADS = {
     "one": Load("a write", clients=1, rounds=100),
     "follower": Load("a write at a follower", clients=1, rounds=100, is_at_follower=True),
     "many": Load("one of 256 writes together", clients=256, rounds=2),
+    "database": Load("the same in database 1", clients=256, rounds=2, database=1),
 }
 
 
@@ -247,11 +249,15 @@ def _request(number: int) -> bytes:
 
 
 def write(
-    servers: Sequence[Server], clients: Sequence[socket.socket], *, counts: bool = False
+    servers: Sequence[Server],
+    clients: Sequence[socket.socket],
+    *,
+    counts: bool = False,
+    request: bytes = b"",
 ) -> list[Turn]:
     """Have each of the *clients* write, and return the turns until no server has work left."""
     for number, client in enumerate(clients):
-        client.sendall(_request(number))
+        client.sendall(request or _request(number))
     turns, waiting = [], list(clients)
     deadline = time.monotonic() + PATIENCE_SECONDS
     while time.monotonic() < deadline:
@@ -279,6 +285,8 @@ def measure(servers: Sequence[Server], load: Load) -> list[list[Turn]]:
         for _ in range(load.clients):
             clients.append(stack.enter_context(socket.create_connection(address)))
             write(servers, [])
+        if load.database:
+            write(servers, clients, request=b"SELECT %d\r\n" % load.database)
         for _ in range(WARM_UP_ROUNDS):
             write(servers, clients)
         rounds = [write(servers, clients, counts=True) for _ in range(load.rounds)]

@@ -164,8 +164,8 @@ def test_the_last_user_can_be_removed(path: Path) -> None:
 def test_the_list_shows_rights_and_the_digest(path: Path) -> None:
     """It shows no hash."""
     assert users(path).stdout.splitlines() == [
-        "user  passwords  certificates     read      write  admin",
-        "ann   1          ann.example.org  shared/*  ann/*  yes",
+        "user  passwords  certificates     read      write  admin  databases",
+        "ann   1          ann.example.org  shared/*  ann/*  yes    0",
         "digest 268dbcb6",
     ]
 

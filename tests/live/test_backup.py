@@ -98,7 +98,7 @@ def test_clients_commands_and_backups_know_databases(cluster: LiveCluster, tmp_p
     url, path = f"redis://{cluster.addresses.split(',')[0]}", str(tmp_path / "copy")
     connecting = partial(connect, timeout_seconds=WAIT_SECONDS_MAX)
     with connecting(f"{url}/1") as one, connecting(cluster.config_path, database=2) as two:
-        with Lock(one, "lock"), Lock(two, "lock"), two.watch("k") as changes:
+        with Lock(one, key="lock"), Lock(two, key="lock"), two.watch("k") as changes:
             one.set("k", "first")
             run(cluster, "set", "k", "second", "--via", f"{url}/2", "--timeout", "60")
 

@@ -77,6 +77,7 @@ def _checked_alone(command: Command, rules: Rules, rights: Rights) -> Command:
         if plain := plain_command(words, rules, rights, database):
             return plain
         command = machine_command(words[0], words[1:], rules, database)
+        command = rights.narrowed(command, rules.machine)
     require(rights.refusal(command, rules.machine))
     return command
 
