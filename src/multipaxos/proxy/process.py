@@ -80,7 +80,7 @@ class ProxyProcess:
         self._reactor = reactor = import_reactor()
         make_count(reactor)
         self._manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
-        self._keepalive = Keepalive(reactor)
+        self._keepalive = Keepalive(reactor, self._log.alert)
         wire = TcpWire if options.tls is None else partial(TlsWire, RenewedContext(options.tls))
         around = Surroundings(
             name=client_id("proxy"),
