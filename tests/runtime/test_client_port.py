@@ -524,7 +524,7 @@ def test_reading_pauses_when_too_much_input_is_buffered() -> None:
 
 
 def test_any_request_resets_the_idle_clock() -> None:
-    """A client that asks now and then stays; one whose machine died is found out by its silence."""
+    """A client that asks now and then stays; one that stalls in a request does not."""
     service = Service()
     connection, transport = service.connect()
 
@@ -532,9 +532,11 @@ def test_any_request_resets_the_idle_clock() -> None:
         service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
         connection.dataReceived(request("PING"))
     assert transport.is_open()
-    # Half a request is no sign of life: it would hold its place for ever.
-    service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
-    connection.dataReceived(b"*1\r\n")
+    # Only a request's first bytes count, or it could hold its place for ever.
+    for part in (b"*1\r\n", b"$4\r\n"):
+        service.clock.advance(client_connection.IDLE_SECONDS_MAX - 1)
+        connection.dataReceived(part)
+    assert transport.is_open()
     service.clock.advance(1)
 
     assert transport.closed == "at once"

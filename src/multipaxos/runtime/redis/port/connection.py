@@ -91,6 +91,7 @@ class ClientConnection(Protocol):
         self._served_bytes = 0
         self._silence = Timeout()
         self._silent_since = port.clock.seconds()
+        self._request_began: float | None = None
         self._simple_in_a_row = 0
         self._recall: DelayedCall | None = None
 
@@ -326,6 +327,9 @@ class ClientConnection(Protocol):
     def _end_turn(self, *, has_served: bool) -> None:
         if has_served:
             self._begin_silence()
+        elif self._request_began != self._silent_since and len(self.intake) and self._is_free:
+            self._begin_silence()  # The time for a request counts from its first bytes.
+            self._request_began = self._silent_since
         if self.output.kept and self.proposals.pending is None:
             self.output.flush()
         self._regulate_input()
