@@ -77,7 +77,7 @@ PROGRAMS = {
         enable*) echo running >$HOME/state ;;
     esac""",
     "opt/multipaxos/.venv/bin/multipaxos": "",
-    "opt/multipaxos/.venv/bin/python": f'exec "{sys.executable}" "$@"',
+    "opt/multipaxos/.venv/bin/python": "",
 }
 
 
@@ -127,7 +127,7 @@ def test_only_a_new_configuration_restarts_the_server(host: Path) -> None:
 
     assert waiting == (install.EXIT_NEEDS_RESTART, "A: updated users.toml\n")
     assert code == 0
-    assert said.index("stops") < said.index("+ [servers.D]") < said.index("starts")
+    assert said.index("stops") < said.index("+[servers.D]") < said.index("starts")
     assert files()["host/etc/multipaxos/users.toml"] == files()["main/users.toml"]
     assert "Installer on A: updated users.toml" in (host / "journal").read_text()
 
@@ -159,6 +159,7 @@ def test_the_host_of_another_server_or_cluster_is_left_alone(host: Path) -> None
 @pytest.mark.parametrize("name", ["users.toml", "cluster.toml"])
 def test_a_file_that_the_host_s_release_refuses_is_not_installed(host: Path, name: str) -> None:
     """The server would go on with the old one, and then fail at its next start."""
+    (host / "opt/multipaxos/.venv/bin/python").write_text(f'exec "{sys.executable}" "$@"')
     path = Path(shutil.copytree("main/A", "later"), name)
     path.write_text(path.read_text() + "colour = 1\n")
     before = files()

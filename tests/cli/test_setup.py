@@ -75,6 +75,7 @@ def test_each_folder_has_what_its_reader_needs_and_no_other_secret() -> None:
         user = users[str(config.client_user)]
         assert matches(str(config.client_password).encode(), user.passwords[0])
         assert user.admin is is_admin
+        assert len(user.databases) == 16
 
 
 def test_the_manual_shows_the_commands_that_are_printed() -> None:

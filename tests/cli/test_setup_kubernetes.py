@@ -79,7 +79,9 @@ def test_only_a_new_configuration_restarts_the_pods() -> None:
     first, config = spec_of("StatefulSet"), Path("main/cluster.toml")
 
     run("users main/users.toml remove app")
-    assert "Changed secret.yaml, server.crt and server.key" in run("setup main --renew").output
+    run("setup main --renew")
+    assert spec_of("StatefulSet") == first
+    assert "users.app" not in Path(str(mounted("pods").users_file)).read_text()
     config.write_text(config.read_text().replace("/state", "/monday"))
     run("setup main")
 

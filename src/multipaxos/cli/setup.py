@@ -159,7 +159,7 @@ def _instructions(set_up: SetUp, known: Servers, changed: Sequence[str]) -> str:
     """Say which files *changed*, and what to do next in a cluster that had the *known* servers."""
     folder, has_hosts = set_up.folder, not set_up.is_for_kubernetes
     new = [server for uid, server in set_up.config.servers.items() if uid not in known]
-    names = phrase(sorted({Path(name).name for name in changed}) or ["nothing"])
+    names = phrase(sorted({"".join(name.partition("/")[:2]) for name in changed}) or ["nothing"])
     lines = [f"Changed {names} in {folder}."]
     if not known:
         lines = [

@@ -3,6 +3,7 @@
 import io
 import re
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from string import Template
 from typing import TypeAlias
@@ -14,6 +15,7 @@ from multipaxos.cli.parameters import CONFIG_VARIABLE, must_be
 from multipaxos.configuration import cluster_key, users
 from multipaxos.configuration.config import ServerConfig, tables_of
 from multipaxos.configuration.password_hash import hash_password, make_password
+from multipaxos.machines.keyspace.databases import DATABASES
 
 Files: TypeAlias = dict[str, bytes]
 
@@ -48,9 +50,10 @@ def new_config(cluster: str, *, state_dir: str, has_host_names: bool) -> str:
 def new_files(cluster: str, servers: Iterable[ServerConfig]) -> Files:
     """Return the operator's files for a new *cluster* of *servers*, and the clients' folder."""
     ca, admin, app = make_ca(cluster), make_password(), make_password()
+    writer = partial(users.User, write=("",), databases=tuple(DATABASES))
     first_users = {
-        "admin": users.User(passwords=(hash_password(admin),), write=("",), admin=True),
-        "app": users.User(passwords=(hash_password(app),), write=("",)),
+        "admin": writer(passwords=(hash_password(admin),), admin=True),
+        "app": writer(passwords=(hash_password(app),)),
     }
     for_clients = Template(template("clients.toml")).substitute(cluster=cluster)
     return {

@@ -141,7 +141,8 @@ replace_server() {
     ! needs_program || install_program
     if [ -e $etc/cluster.toml ] && differs cluster.toml $etc; then
         cp -p $etc/cluster.toml $etc/cluster.toml.old
-        diff $etc/cluster.toml cluster.toml | sed -n 's/^< \(.\)/  - \1/p; s/^> \(.\)/  + \1/p'
+        lines=$(diff $etc/cluster.toml cluster.toml | sed -n 's/^< \([^#]\)/ -\1/p; s/^> \([^#]\)/ +\1/p')
+        did "changes the configuration:$(printf %s "${lines:- only comments}" | tr '\n' ';')"
     fi
     put $etc 640 $read_at_start
     put $units 644 $unit
@@ -173,7 +174,7 @@ start_server() {
                 fail "the server does not start; its log is above." ;;
         esac
         case $status in "Not ready"*)
-            [ "$before" = running ] || { say "$status"; return; }
+            [ "$before" = running ] || [ $seconds -lt 5 ] || { say "$status"; return; }
         esac
         seconds=$((seconds + 1))
         [ $((seconds % 15)) != 0 ] || say "is still starting. $status"
@@ -183,6 +184,8 @@ start_server() {
 trap 'delete_copy "$PWD" || :' EXIT
 trap 'exit 1' HUP INT PIPE TERM
 refuse_wrong_host
+exec 9<$units
+flock --nonblock 9 || fail "another installation is running on this host."
 [ ! -x $venv/bin/multipaxos ] || refuse_unreadable_files
 before=$(shown SubState)
 if [ -z "$wheel" ] && [ ! -x $venv/bin/multipaxos ]; then
