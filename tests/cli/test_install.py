@@ -68,7 +68,7 @@ PROGRAMS = {
     "bin/id": "echo 0",
     "bin/sleep": "",
     "bin/sync": "",
-    "bin/logger": "cat >>$HOME/journal",
+    "bin/logger": "grep ' info ' >>$HOME/journal",
     "bin/systemctl": """case $* in
         *SubState*) cat $HOME/state ;;
         *ActiveState*) sed s/running/active/ $HOME/state ;;

@@ -73,6 +73,19 @@ def test_each_pod_is_a_server_of_the_configuration() -> None:
     assert pods["podManagementPolicy"] == "Parallel", "founding takes all servers"
 
 
+def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
+    """They come from the Secret beside it."""
+    run(SET_UP)
+
+    pod = yaml.safe_load(files()["main/clients/sidecar.yaml"])["spec"]["template"]["spec"]
+
+    (proxy,), (volume,) = pod["initContainers"], pod["volumes"]
+    secret = yaml.safe_load(files()["main/clients/secret.yaml"])
+    check_command(shlex.join(["multipaxos", *proxy["args"]]))
+    assert f"--config={proxy['volumeMounts'][0]['mountPath']}/cluster.toml" in proxy["args"]
+    assert volume["secret"]["secretName"] == secret["metadata"]["name"]
+
+
 def test_only_a_new_configuration_restarts_the_pods() -> None:
     """Users and certificates change just the Secret."""
     run(SET_UP)

@@ -179,6 +179,7 @@ def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) 
         found = beginning_of(reader, Dictionary(), now_microseconds=10**15)
 
     assert (found.chain_id, found.instance) == ("chain-1", 10**15)
+    assert found.taken == f"at {reader.header.taken_at}, after link {reader.header.link}"
     assert found.sessions_max == CHARTER.rules.sessions_max
     expected = Snapshot(value=SMALL, forgotten_before=10**15, time=8_000_000)
     assert found.snapshot == expected

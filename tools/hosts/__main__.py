@@ -102,7 +102,8 @@ def down(you: Operator, hosts: tuple[str, ...]) -> None:
     for name in hosts or you.hosts:
         you.hosts[name].destroy()
     if not hosts:
-        you.machine.destroy()
+        you.machine.switch_off()
+        shutil.rmtree(you.machine.root.parent, ignore_errors=True)
 
 
 main()

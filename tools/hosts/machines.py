@@ -22,7 +22,6 @@ OPERATOR = "operator"
 NUMBERS = {OPERATOR: 100} | {name: number for number, name in enumerate("ABCDEF", 1)}
 PACKAGES = "systemd,systemd-sysv,dbus,python3,python3-venv,openssh-server,sudo,make,redis-tools"
 WAIT_SECONDS = 300
-JOURNAL_FORMAT = ("--quiet", "--utc", "--output=short-iso")
 CGROUPS = Path("/sys/fs/cgroup")
 
 FILES = {
@@ -150,17 +149,18 @@ class Machine:
         """Save the log of its server, also if it is off, under the time when it was installed."""
         where = f"--directory={self.root}/var/log/journal"
         unit = f"--unit=multipaxos@{self.name}"
-        if self.root.exists() and (log := run("journalctl", where, unit, *JOURNAL_FORMAT)):
+        if (self.root / "opt/multipaxos").exists():
             born = time.gmtime((self.root / "etc/hostname").stat().st_mtime)
             path = self.folder / f"journals/{time.strftime('%Y%m%dT%H%M', born)}-{self.name}.log"
             path.parent.mkdir(exist_ok=True)
-            path.write_bytes(log)
+            path.write_bytes(run("journalctl", where, unit, "--utc", "--output=short-iso"))
 
     def destroy(self) -> None:
         """Let it die with its disk. It will be bare when it is switched on again."""
         self.switch_off()
         self.keep_journal()
-        shutil.rmtree(self.root, ignore_errors=True)
+        if self.root.exists():  # Deleting it now would hold up the play.
+            self.root.rename(f"{self.root}.destroyed-{time.time_ns()}")
 
     def _install(self) -> None:
         self.root.parent.mkdir(exist_ok=True)

@@ -313,7 +313,7 @@ class Backup:
     The new chain continues at *instance*, far above the old links, so clients never see a link
     number twice. It remembers *sessions_max* clients, and none of the old ones. *quota_mib* is 0
     if the old chain had no quota. The state is in the newest version of its machine, unless the
-    chain is *held at* an earlier one.
+    chain is *held at* an earlier one. For the log, *taken* says when the backup was made.
     """
 
     chain_id: str
@@ -322,6 +322,7 @@ class Backup:
     snapshot: Snapshot
     quota_mib: int = 0
     held_at: int | None = None
+    taken: str = ""
 
 
 @record

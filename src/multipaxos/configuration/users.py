@@ -96,6 +96,8 @@ def changes_between(old: Users, new: Users) -> list[str]:
 
     >>> changes_between({"ann": User(), "bob": User()}, {"bob": User(admin=True), "cy": User()})
     ['ann was removed', 'bob has changed: admin', 'cy was added']
+    >>> changes_between({"ann": User()}, {"ann": User(passwords=("a hash",))})
+    ['ann has changed: passwords (now 1)']
     """
     changes = [f"{name} was removed" for name in old if name not in new]
     for name, user in new.items():
@@ -104,6 +106,8 @@ def changes_between(old: Users, new: Users) -> list[str]:
         elif user != old[name]:
             before = asdict(old[name])
             keys = [key for key, value in asdict(user).items() if value != before[key]]
+            if "passwords" in keys:
+                keys[keys.index("passwords")] += f" (now {len(user.passwords)})"
             changes.append(f"{name} has changed: {', '.join(keys)}")
     return changes
 

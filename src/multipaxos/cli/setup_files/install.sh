@@ -24,17 +24,16 @@ changed=
 # ------------------------------------------------------------------------------------------ helpers
 
 say() { echo "$server: $*"; }
-fail() { say "$*" >&2; exit 2; }
+fail() { say "$*" >&2; log warning "gives up: $*"; exit 2; }
+did() { say "$*"; log info "$*"; changed=yes; }
 is_given() { case $options in *" $1 "*) ;; *) return 1 ;; esac; }
 differs() { ! cmp -s "$1" "$2/$1"; }
 shown() { systemctl show --value --property "$1" $service; }
 
-# Report a change, also in the server's log.
-did() {
-    changed=yes
-    say "$*"
-    printf '%s\n' SYSLOG_IDENTIFIER=multipaxos-install OBJECT_SYSTEMD_UNIT=$service \
-        "MESSAGE=$(date -u +%FT%T.%3N+00:00) info    Installer on $server: $*" | logger --journald || :
+# Add the text $2 to the server's log, at the level $1.
+log() {
+    printf 'SYSLOG_IDENTIFIER=multipaxos-install\nOBJECT_SYSTEMD_UNIT=%s\nMESSAGE=%s %-7s %s\n' $service \
+        "$(date -u +%FT%T.%3N+00:00)" "$1" "Installer on $server: $2" | logger --journald || :
 }
 
 # Put the files $3... into the folder $1 with the mode $2. A reader never sees half of one.
@@ -87,7 +86,7 @@ prepare_program() {
         export PIP_NO_INDEX=1
     else
         say "needs a package index for the program's dependencies"
-        install_dependencies --dry-run --retries 1 || fail "cannot get them. Give the host an index, or" \
+        install_dependencies --dry-run --retries 1 || fail "cannot get the dependencies. Give the host an index, or" \
             "run this in the set-up's folder: pip download --requirement requirements.txt --dest wheels"
     fi
 }
@@ -125,7 +124,7 @@ try:
     if users := load_config("cluster.toml").users_file:
         read_users(users)
 except ConfigError as error:
-    sys.exit(str(error))' || fail "the release for this host refuses that, so nothing was changed."
+    sys.exit(str(error))' || fail "${wheel:-the installed release} refuses the users or the configuration, so nothing was changed."
 }
 
 needs_restart() {
@@ -166,8 +165,8 @@ start_server() {
     did "starts the server"
     seconds=0
     while sleep 1; do
-        status=$(shown StatusText)
-        case $(shown SubState) in
+        state=$(shown SubState) status=$(shown StatusText)
+        case $state in
             running) say "$status"; return ;;
             failed | auto-restart)
                 journalctl --unit $service --lines 8 --output cat >&2

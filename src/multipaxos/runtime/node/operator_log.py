@@ -71,7 +71,7 @@ class OperatorLog:
             # No warning: a program that embeds a server may just exit.
             self.note("crash", "starts after a crash: its last run ended without a stop")
         if (backup := self._replica.backup) is not None:
-            text = f"will restore a backup of chain {backup.chain_id}"
+            text = f"will restore a backup of chain {backup.chain_id}, taken {backup.taken}"
             self.note("restore", text, chain=backup.chain_id)
         self.look_at_chain()
 

@@ -62,6 +62,7 @@ def beginning_of(
         sessions_max=header.rules.get("sessions_max", Settings().sessions_max),
         quota_mib=header.rules.get("quota_mib", 0),
         held_at=header.version if is_held else None,
+        taken=f"at {header.taken_at}, after link {header.link}",
         # A retry of an older request gets an unknown outcome: the old chain may have applied it,
         # before or after the backup.
         snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),
