@@ -50,6 +50,7 @@ from multipaxos.runtime.redis.scripting import settlement
 
 SERVED = {name: one for name, one in COMMANDS.items() if name not in TABLE}
 WAYS = ONE_BY_ONE | AT_ONCE
+THROUGH_A_PROXY = ("pipeline", "transaction", "beside a script")
 ROOM = 1200
 """The bytes that the quota leaves for the drawn keys."""
 BALLAST: Words = (b"SET", b"~", b"x" * (MIB - ROOM - ENTRY_BYTES - 1))
@@ -172,13 +173,16 @@ def test_all_ways_give_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> N
     expected = [play(store, WAYS["alone"], *each) for each in zip(groups, cycle(IN_TURN))]
     assert replayed(store) == store.server.replica.snapshot
 
-    for name in (one for one in WAYS if one != "alone"):
+    direct = [(name, False) for name in WAYS if name != "alone"]
+    for name, has_proxy in (*direct, *((name, True) for name in THROUGH_A_PROXY)):
         store = started(monkeypatch, day)
+        if has_proxy:
+            store.use_proxy()
         for group, alone, database in zip(groups, expected, cycle(IN_TURN)):
             # The reserve judges a request as a whole, so it may refuse what it grants in parts.
             needs_parts = name in AT_ONCE and alone.size > MIB and len(group) > 1
             found = play(store, WAYS["alone" if needs_parts else name], group, database)
-            assert found[:3] == alone[:3], (name, group)
+            assert found[:3] == alone[:3], (name, has_proxy, group)
             if name in ONE_BY_ONE or needs_parts:
                 assert found.changes == alone.changes, (name, group)
             else:

@@ -10,6 +10,7 @@ from typing import Any
 
 import hiredis
 from tests.commands.drawing import Words
+from tests.proxy.wiring import Front
 from tests.runtime.clients import Transport
 from tests.scripting.servers import Cluster
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -23,6 +24,7 @@ from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.pages import head_in
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import bytes_of
+from multipaxos.runtime.node import status
 from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 
 CALL_ALL = b"""
@@ -94,6 +96,17 @@ class Store:
         entries = flat(by_key(self.server.replica.snapshot.value))
         texts = {key: text_at(0, one) for key, one in entries.items() if not head_in(one)}
         return {bytes_of(key): bytes_of(text or "") for key, text in texts.items()}
+
+    def use_proxy(self) -> None:
+        """Send through a proxy from now on."""
+        replica = self.server.replica
+        addresses = status.addresses(replica.snapshot.charter, self.server.config, lambda _: None)
+        members = status.members(replica, silence_seconds={}, addresses=addresses)
+        vars(self.server).update(
+            cluster="", members=lambda **_: members, why_not_ready=lambda: None
+        )
+        client = Front({"A": self.server}, self.cluster.clock, self.cluster.run_until).connect()
+        self._connection, self._transport = client.connection, client.transport
 
     def send(self, commands: Sequence[Words]) -> list[Any]:
         """Send *commands* at once, and return their replies."""

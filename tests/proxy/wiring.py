@@ -5,6 +5,7 @@ from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
+from msgspec import msgpack
 from tests.runtime.clients import KeptLog, Transport
 from tests.users.server import Client
 from typing_extensions import override
@@ -12,6 +13,7 @@ from typing_extensions import override
 from multipaxos.client.servers import Servers
 from multipaxos.proxy.line import Receiver, Surroundings
 from multipaxos.proxy.proxy import Proxy
+from multipaxos.runtime.redis.commands.relayed import Message
 
 TIMEOUT_SECONDS = 5
 _NUMBERS = count(1)
@@ -120,3 +122,8 @@ class Front:
             if wire.uid in thawed:
                 wire.deliver()
                 self.clock.callLater(0.5, wire.close)
+
+
+def relayed_by(client: Client, *messages: Message) -> str:
+    """Let *client* speak as a proxy; return the server's answer as a text."""
+    return str(client.ask("MULTIPAXOS", "PROXY", msgpack.encode(messages)))

@@ -10,11 +10,14 @@ from typing import Any
 
 from tests.commands.drawing import Words
 from tests.commands.ways import script_of
+from tests.proxy.wiring import relayed_by
 from tests.runtime.clients import request
 from tests.users.server import Client
 
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.texts import text_of
+from multipaxos.runtime.redis.commands.relayed import Submit
 from multipaxos.runtime.redis.io_worker import IoWorker
 
 OWN = b"ann/key"
@@ -73,6 +76,12 @@ def by_the_io_worker(client: Client, words: Words) -> Any:
     return client.replies
 
 
+def as_a_proxy(client: Client, words: Words) -> Any:
+    """Send it as a proxy would that checks no rights itself."""
+    command = tagged(tuple(map(text_of, words)), client.connection.intake.caller.database)
+    return relayed_by(client, Submit(1, "c", next(SEQUENCE), 0, command, is_divisible=False))
+
+
 def queued(*commands: Words) -> tuple[Words, ...]:
     """Return *commands* between MULTI and EXEC."""
     return ((b"MULTI",), *commands, (b"EXEC",))
@@ -89,6 +98,7 @@ WAYS: dict[str, Way] = {
     "beside a script": lambda client, words: client.ask_all(*queued(script_of([READ_OWN]), words)),
     "with an id": with_id,
     "together": together,
+    "as a proxy": as_a_proxy,
     "packed transaction": lambda client, words: with_id(client, packed(READ_OWN, words)),
     **({"I/O worker": by_the_io_worker} if hasattr(select, "epoll") else {}),
 }

@@ -8,7 +8,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.client.servers import shown
 from multipaxos.machines import MACHINES
 from multipaxos.machines.dictionary import Dictionary
@@ -80,6 +80,13 @@ class _Scripts(ScriptRequests):
             self._caught_up(job, outcome)
 
         self.upstream.add(Call(partial(Sources, digests=job.task.digests()), fetched))
+
+    @override
+    def _decided(self, request_id: RequestID, jobs: list[Job], outcome: Outcome) -> None:
+        if isinstance(outcome, Refused) and self.upstream.why_not:
+            for job in jobs:
+                job.finish(outcome)  # Otherwise each would wait again, by itself.
+        super()._decided(request_id, jobs, outcome)
 
 
 class Account(PortContext):
@@ -161,7 +168,8 @@ class Account(PortContext):
     def _judge(self) -> None:
         """Follow what the servers say of the login. During a change of users, they may differ."""
         lines, current = self.upstream.lines.values(), self.upstream.current
-        told = [line.status for line in (current, *lines) if line and line.status]
+        ours = [line for line in (current, *lines) if line and not line.is_foreign]
+        told = [line.status for line in ours if line.status]
         is_awaited = any(line.wire and not (line.is_silent or line.is_refused) for line in lines)
         if told:
             self._admit(told[0])

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any
 
 from twisted.internet.protocol import connectionDone
@@ -10,6 +11,7 @@ from twisted.python.failure import Failure
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
+from multipaxos.machines.state_machine import Command
 from multipaxos.proxy.account import Account
 from multipaxos.proxy.feed import Change
 from multipaxos.proxy.line import Credentials
@@ -34,17 +36,36 @@ from multipaxos.runtime.redis.commands.transactions import in_order
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.dispatch import WRONG_PASSWORD, Dispatcher
 from multipaxos.runtime.redis.port.execution import execute
-from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
+from multipaxos.runtime.redis.port.proposals import Proposals, ReplyTo, replies_to
 from multipaxos.runtime.redis.port.replies import not_done
+from multipaxos.runtime.redis.scripting.jobs import Job
 
 SUBSCRIBED = resp.error("ERR at a proxy, a subscriber cannot change its login: unsubscribe first")
 TOO_MANY_LOGINS = resp.error("REFUSED busy: this proxy has too many different logins")
 
 
 class _Proposals(Proposals):
-    """State, in addition: how many of the next commands go *alone*, having failed together."""
+    """State, in addition: how many of the next commands go *alone*; when the last one arrived."""
 
-    alone = 0
+    port: Account
+    alone, received_at = 0, inf
+
+    @override
+    def _submit(
+        self,
+        command: Command,
+        proposes: Sequence[Propose],
+        reply_to: ReplyTo | None,
+        job: Job | None = None,
+    ) -> None:
+        """Let a long pipeline wait for a majority once, not once for each of its parts."""
+        upstream, around = self.port.upstream, self.port.around
+        waited = around.clock.seconds() - max(self.received_at, upstream.usable_at)
+        if upstream.why_not and waited >= around.timeout_seconds:
+            refused = Refused(reason=upstream.why_not)
+            self.on_reply(not_done(refused) if reply_to is None else reply_to(refused), None)
+        else:
+            super()._submit(command, proposes, reply_to, job)
 
     @override
     def submit_together(self, proposes: Sequence[Propose]) -> None:
@@ -151,6 +172,7 @@ class ProxyConnection(ClientConnection):
     """Its *port* is the account of its login; before any password, the *first_account*."""
 
     port: Account
+    proposals: _Proposals
     make_dispatcher = _Dispatcher
     _dispatcher: _Dispatcher
 
@@ -181,6 +203,11 @@ class ProxyConnection(ClientConnection):
         super().connectionMade()
         self._silence.cancel()  # Like Redis, it keeps idle clients.
         self._await_verdict(self.port, judged)
+
+    @override
+    def dataReceived(self, data: bytes) -> None:
+        self.proposals.received_at = self.port.clock.seconds()
+        super().dataReceived(data)
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:

@@ -10,7 +10,7 @@ from msgspec import DecodeError, msgpack
 
 from multipaxos.client.errors import ProtocolError
 from multipaxos.client.member_list import read_member_list
-from multipaxos.client.servers import Endpoint, Servers
+from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Servers
 from multipaxos.client.session import SLOWEST_BYTES_A_SECOND
 from multipaxos.client.wire import pack
 from multipaxos.runtime.loop.reactor import Scheduler
@@ -128,11 +128,16 @@ class Line:
         return self._around.clock.seconds() > self._due_at
 
     @property
+    def is_foreign(self) -> bool:
+        """Whether the server lacks the chain that the proxy has used."""
+        return self._around.servers.chain not in ("", self.chain)
+
+    @property
     def why_not(self) -> str | None:
         """Why the server cannot be used now; None if it can."""
         if self.status is None:
             return self._failure
-        if self.status.why_not is None and self.chain != self._around.servers.chain:
+        if self.status.why_not is None and self.is_foreign:
             return "it has the data of another cluster: restart the proxy to use that one"
         return SILENT if self.is_silent else self.status.why_not
 
@@ -166,8 +171,8 @@ class Line:
     def fail(self, why: str) -> None:
         """Close, because the wire has ended or the server has sent an error."""
         self.is_refused = why.startswith(("WRONGPASS", "NOAUTH"))
-        if self.is_refused:
-            self._next_at += REFUSED_SECONDS
+        if self.status is None:
+            self._next_at += REFUSED_SECONDS if self.is_refused else REST_SECONDS_MAX
         self.close(NOT_UPGRADED if why.startswith("ERR unknown subcommand") else why)
         self._on_change()
 
@@ -191,7 +196,9 @@ class Line:
         self._receiver = Receiver(self)
         self.wire = self._around.dial(self.server, self._receiver)
         login = pack("AUTH", *self._credentials) if self._credentials else b""
-        identity = self._around.servers.identity_of(self.server) or ()
+        # Once the chain is known, any of its servers will do: another may get this one's address.
+        servers = self._around.servers
+        identity = () if servers.chain else servers.identity_of(self.server) or ()
         self.wire.send(login + pack("MULTIPAXOS", "HELLO", *identity))
 
     def _learn(self, status: Status) -> None:

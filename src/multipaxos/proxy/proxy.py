@@ -109,6 +109,8 @@ class Proxy(Factory):
             account.close()
 
     def _account_for(self, credentials: Credentials) -> Account | None:
+        if credentials not in self.accounts and len(self.accounts) >= ACCOUNTS_MAX:
+            self._close_unused(looks=0)
         if credentials not in self.accounts and len(self.accounts) < ACCOUNTS_MAX:
             name = f"{self._around.name}.{next(self._numbers)}"
             account = self.accounts[credentials] = Account(name, credentials, self.shared)
@@ -118,7 +120,7 @@ class Proxy(Factory):
 
     def _look(self) -> None:
         self._timer.set(self._around.clock, LOOK_SECONDS, self._look)
-        self._close_unused()
+        self._close_unused(looks=UNUSED_LOOKS)
         why_not, log = self.why_not_ready(), self._around.log
         if why_not not in self._logged and not self.is_stopping:
             if why_not is None or None in self._logged:
@@ -129,14 +131,14 @@ class Proxy(Factory):
             else:
                 log.alert("not ready", f"is not ready: {why_not}", reason=why_not)
 
-    def _close_unused(self) -> None:
+    def _close_unused(self, *, looks: int) -> None:
         used = {connection.port for connection in self.shared.connections}
         for credentials, account in tuple(self.accounts.items()):
             is_used = account in used or account.asking or not account.sessions.is_idle
             if is_used or credentials in ((), self._own):
                 continue
             self._unused[credentials] += 1
-            if self._unused[credentials] >= UNUSED_LOOKS or account.login in (None, STRANGER):
+            if self._unused[credentials] >= looks or account.login in (None, STRANGER):
                 del self.accounts[credentials], self._unused[credentials]
                 self._closed += _counts_of(account)
                 account.close()

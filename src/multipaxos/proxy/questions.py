@@ -47,7 +47,7 @@ def is_refused(action: Action) -> bool:
 
 def forward(
     asked: Ask, account: Account, caller: ConnectionState, on_reply: Callable[[resp.Reply], None]
-) -> Callable[[], None]:
+) -> Callable[[], object]:
     """Have a server answer; return the function that cancels that."""
 
     def answered(outcome: Outcome) -> None:

@@ -184,8 +184,8 @@ class Requests:
         call = self._calls.get(request_id)
         if call is None:
             self._coalescer.leave(request_id, self.withdraw)
-        elif not call.open:
-            self._upstream.cancel(self._calls.pop(request_id))
+        elif not call.open and self._upstream.cancel(call):
+            del self._calls[request_id]
             self.forget(request_id)
 
     def affordable(self, commands: Sequence[Command]) -> int:

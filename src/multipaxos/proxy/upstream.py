@@ -48,7 +48,8 @@ class Upstream:
 
     State: the *lines*; the current wire and its chain; the *calls* under way, those of them that
     are unsent, and those to be retried with their last outcome; the sizes of the requests among
-    them; the requests that are queued for room; and *why not* any server can be used, or None.
+    them; the requests that are queued for room; *why not* any server can be used, or None; and
+    when one was last usable.
     """
 
     def __init__(
@@ -70,6 +71,7 @@ class Upstream:
         self.lines: dict[Endpoint, Line] = {}
         self.current: Line | None = None
         self.why_not: str | None = NO_MAJORITY
+        self.usable_at = self._clock.seconds()
         self.calls: dict[int, Call] = {}
         self.retries = self.timeouts = 0
         self._wire: Wire | None = None
@@ -106,11 +108,14 @@ class Upstream:
             self.flush_soon()
         return call
 
-    def cancel(self, call: Call) -> None:
-        """Forget *call*. The server may still answer it."""
-        self.calls.pop(call.number, None)
+    def cancel(self, call: Call) -> bool:
+        """Forget *call*, which a server may still have. Tell whether it lacked its outcome."""
+        if not (self.calls.pop(call.number, None) or call in self._queued):
+            return False
         for table in (self._unsent, self._retried, self._sizes, self._queued):
             table.pop(call, None)
+        call.on_outcome = lambda _: None  # This also breaks a cycle that may hold a long command.
+        return True
 
     def flush_soon(self) -> None:
         """Flush in the clock's next turn."""
@@ -177,7 +182,9 @@ class Upstream:
         self.why_not = None if best else NOT_UPGRADED if is_old else NO_MAJORITY
         if best is not None and (best.wire is not self._wire or best.chain != self._chain):
             self._switch(best)
-        if best is not None and was_down:
+        if not was_down:
+            self.usable_at = self._clock.seconds()
+        elif best is not None:
             for call in chain(self.calls.values(), self._queued):
                 call.deadline = inf
             self.flush_soon()
@@ -235,8 +242,8 @@ class Upstream:
         self.flush()
 
     def _end(self, call: Call, outcome: Outcome) -> None:
-        if call.number in self.calls or call in self._queued:  # A reply may cancel other calls.
-            self.cancel(call)
-            call.on_outcome(outcome)
-            if self._queued:
-                self.flush_soon()
+        on_outcome = call.on_outcome
+        self.cancel(call)
+        on_outcome(outcome)
+        if self._queued:
+            self.flush_soon()

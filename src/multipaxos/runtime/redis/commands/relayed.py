@@ -13,8 +13,7 @@ from msgspec import Meta, Struct
 
 from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
-from multipaxos.machines.json_values import result_from_plain, result_to_plain
-from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands.actions import NameKind
 
@@ -132,14 +131,22 @@ class Answer(Message):
     def of(cls, number: int, outcome: Outcome) -> Self:
         """Return the answer that tells *outcome*."""
         if isinstance(outcome, Chosen):
-            return cls(number, outcome.link, result_to_plain(outcome.result))
+            return cls(number, outcome.link, outcome.result)
         return cls(number, None, outcome.reason, isinstance(outcome, Unknown), outcome.code)
 
     def outcome(self) -> Outcome:
         """Invert :meth:`of`."""
         if self.link is not None:
-            return Chosen(link=self.link, result=result_from_plain(self.content))
+            return Chosen(link=self.link, result=_result_of(self.content))
         return (Unknown if self.is_unknown else Refused)(reason=self.content, code=self.code)
+
+
+def _result_of(content: Any) -> Result:
+    """Restore the tuples and failures, which arrive as lists and maps."""
+    if type(content) is not list:
+        return Failure(content["text"]) if type(content) is dict else content
+    is_flat = {list, dict}.isdisjoint(map(type, content))
+    return tuple(content if is_flat else map(_result_of, content))
 
 
 # ------------------------------------------------------------------------------------------ notices

@@ -40,6 +40,8 @@ from multipaxos.runtime.redis.scripting.scripts import TOPIC
 
 TOGETHER_CHARACTERS_MAX = 2 * 2**20
 """Reads with longer results are divided: their clients may be slow to take them."""
+UNSENT_BYTES = 16 * 2**20
+"""While more waits to be sent, long reads are refused for now."""
 NAME_BYTES = 4096
 """The most memory that a named client takes."""
 
@@ -150,8 +152,8 @@ class Relay:
             self._submitted.pop(proposals, None)
             if task is not None:
                 self._note_run(task, outcome)
-            elif call.is_divisible and command[0] == READS and _is_long(outcome):
-                outcome = Chosen(link=0, result=relayed.DIVIDE)
+            elif isinstance(outcome, Chosen) and port.service.machine.is_read(command):
+                outcome = self._unless_too_long(call, outcome)
             self._answer(call.number, outcome)
             return b""
 
@@ -159,6 +161,15 @@ class Relay:
         self._submitted[proposals] = sum(map(len, command))
         request_id = RequestID(_session_of(caller.login.user, call.client), call.sequence)
         proposals.submit_with_id(Propose(request_id, command, None, call.since), answer)
+
+    def _unless_too_long(self, call: relayed.Submit, read: Chosen) -> Outcome:
+        """Drop the result of a *read* that would take too much memory: it can be read again."""
+        length = characters_of(read.result)
+        if call.is_divisible and call.command[0] == READS and length > TOGETHER_CHARACTERS_MAX:
+            return Chosen(link=0, result=relayed.DIVIDE)
+        if length > resp.PIECE_CHARACTERS and self._output.held_bytes > UNSENT_BYTES:
+            return busy("too many long replies are on their way to this proxy")
+        return read
 
     def _checked(self, command: Command) -> Command:
         rules, source = self._port.rules, text_of_note(TOPIC, command)
@@ -222,10 +233,6 @@ class Relay:
             self._named[told.client] = self._intake.caller._replace(
                 name=told.name, peer=told.address, own=told.proxy
             )
-
-
-def _is_long(outcome: Outcome) -> bool:
-    return isinstance(outcome, Chosen) and characters_of(outcome.result) > TOGETHER_CHARACTERS_MAX
 
 
 @lru_cache(maxsize=4096)

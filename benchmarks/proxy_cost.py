@@ -1,0 +1,92 @@
+"""
+What the proxy costs: ``python benchmarks/proxy_cost.py``.
+
+The clients are redis-benchmark. They take turns at the master and at a proxy in front of it.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import click
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from benchmarks.queues import LOADS, RANDOM, compare
+from benchmarks.rivals import report
+from benchmarks.rivals.ours import Ours
+
+from multipaxos.instruments.bench.machine import this_machine
+from multipaxos.instruments.cli.processes import PROGRAM, interrupt_once, loopback_servers
+
+HEADINGS = (
+    "load",
+    "1 client, ms: direct; added",
+    "50 clients, per second: direct; share",
+    "processor time with 50, µs: direct; with the proxy",
+)
+
+
+def start_proxy(servers: Ours, directory: Path, stack: ExitStack) -> Any:
+    """Start a proxy, and return what :func:`compare` needs of a system."""
+    address = loopback_servers("P")["P"].client
+    command = [*PROGRAM, "proxy", f"--config={directory / 'cluster.toml'}", f"--listen={address}"]
+    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))  # noqa: S603 - ourselves
+    stack.callback(process.terminate)
+    if not any("is ready" in line for line in process.stdout or ()):
+        raise click.ClickException("The proxy did not start.")
+    return SimpleNamespace(
+        name="proxy",
+        plan=lambda plan, **_: replace(plan, addresses=(address.endpoint,)),
+        target=SimpleNamespace(pids={**servers.target.pids, "proxy": process.pid}),
+    )
+
+
+def measure(directory: Path, **rounds: Any) -> str:
+    """Print the table row by row, and return it."""
+    lines = [f"| {' | '.join(HEADINGS)} |", "|---" * len(HEADINGS) + "|"]
+    click.echo("\n".join(lines))
+    with Ours(directory) as servers, ExitStack() as stack:
+        servers.start()
+        systems = [servers, start_proxy(servers, directory, stack)]
+        for title, command in {**LOADS, "`GET`": ("GET", f"key:{RANDOM}")}.items():
+            near, far = (1000 / one.rate for one in compare(systems, command, 1, **rounds).values())
+            direct, proxied = compare(systems, command, 50, **rounds).values()
+            lines.append(
+                f"| {title} | {near:.2f}; {far - near:.2f} "
+                f"| {direct.rate:,.0f}; {proxied.rate / direct.rate:.2f} "
+                f"| {direct.microseconds:,.0f}; {proxied.microseconds:,.0f} |"
+            )
+            click.echo(lines[-1])
+    return "\n".join(lines)
+
+
+@click.command(help=__doc__)
+@click.option("--seconds", default=1.0, type=click.FloatRange(0.1, 3600), show_default=True)
+@click.option("--repeat", default=5, type=click.IntRange(1, 1000), show_default=True)
+@click.option("--table", is_flag=True, help="Rewrite the table in benchmarks/README.md.")
+def main(seconds: float, repeat: int, *, table: bool) -> None:
+    """Measure each load."""
+    if shutil.which("redis-benchmark") is None:
+        raise click.ClickException("This needs redis-benchmark: apt install redis-tools.")
+    interrupt_once()
+    with tempfile.TemporaryDirectory(prefix="multipaxos-proxy-") as name:
+        machine, load = this_machine(Path(name)), os.getloadavg()[0]
+        text = measure(Path(name), seconds=seconds, repeat=repeat)
+    versions = {Ours.name: Ours.version()}
+    method = report.method(machine, versions, seconds=seconds, repeat=repeat, load_before=load)
+    click.echo(f"\n{method}")
+    if table:
+        page = Path(__file__).with_name("README.md")
+        report.rewrite(page, "proxy-cost", report.paragraphs(text, method))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,234 @@
+"""What belongs to a connection stays at the proxy; the servers judge logins and rights."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.proxy.wiring import TIMEOUT_SECONDS, Front, relayed_by
+from tests.users.server import Site, running, user
+from tests.waiting.cluster import Cluster
+
+from multipaxos.machines.keyspace.databases import stored_name
+from multipaxos.machines.pipelines import expect, pack_conditional
+from multipaxos.runtime.redis.commands import relayed
+from multipaxos.runtime.redis.commands.actions import NameKind
+from multipaxos.runtime.redis.commands.interpreter import TABLE
+from multipaxos.runtime.redis.commands.script_sources import digest_of
+from multipaxos.runtime.redis.commands.script_tasks import Apply, Call, Task, request_for
+from multipaxos.runtime.redis.port import channels, relay
+
+USERS = {"ann": user(write=("ann/",)), "bob": user(write=("",))}
+SOURCE = b"return redis.call('GET', 'bob/key')"
+DIGEST = digest_of(SOURCE)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """Yield a server with users."""
+    with running(tmp_path, USERS, 'audit_file = "audit"') as site:
+        yield site
+
+
+def front_of(site: Site) -> Front:
+    """Return a proxy for *site*."""
+    return Front({"A": site.server}, site.reactor, site.run_until)
+
+
+def kinds(replies: list[Any]) -> list[str]:
+    """Return the first word of each reply."""
+    return [str(reply).split()[0] for reply in replies]
+
+
+def test_each_client_has_its_own_login(site: Site) -> None:
+    """The audit log names it, also for a script."""
+    commands = "GET a, AUTH ann no, AUTH ann pw, SET a 1, AUTH bob pw, SET a 1, RESET, GET a"
+    front = front_of(site)
+
+    client = front.connect(*commands.split(", "))
+    front.connect("HELLO 3 AUTH ann pw", "EVAL return(redis.call('INCR','ann/n')) 0")
+    site.run(3)
+
+    told = " ".join(kinds(client.read()))
+    assert told == "-NOAUTH -WRONGPASS OK -NOPERM OK OK RESET -NOAUTH"
+    audit = (site.directory / "audit").read_text()
+    assert (audit.count('"user": "ann"'), audit.count('"user": "bob"')) == (1, 1)
+
+
+@pytest.mark.parametrize("ann", [user("new", write=("ann/",)), user(read=("ann/",))])
+def test_a_user_who_loses_something_is_disconnected(site: Site, ann: Any) -> None:
+    """As at a server. The others stay."""
+    front = front_of(site)
+    clients = [front.connect(f"AUTH {name} pw", "SUBSCRIBE ann/news") for name in USERS]
+    site.run(1)
+
+    site.change(USERS | {"ann": ann})
+    site.run(1)
+
+    assert [client.transport.is_open() for client in clients] == [False, True]
+
+
+def test_wrong_passwords_keep_nobody_out(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Logins that nobody uses make room."""
+    monkeypatch.setattr("multipaxos.proxy.proxy.ACCOUNTS_MAX", 2)
+    front = front_of(site)
+
+    replies = [front.ask(f"AUTH {login}") for login in ("ann 1", "ann 2", "ann pw", "bob pw")]
+
+    assert kinds(replies) == ["-WRONGPASS", "-WRONGPASS", "OK", "-REFUSED"]
+
+
+def test_a_server_trusts_a_proxy_no_more_than_a_client(site: Site) -> None:
+    """Any user may speak as one."""
+    ann, bob = site.log_in("ann"), site.log_in("bob")
+    bob.ask_all(("SET", "bob/key", "secret"), ("SCRIPT", "LOAD", SOURCE))
+    before = site.server.replica.snapshot.value
+    commands = [
+        ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"),
+        ("FINGERPRINT", stored_name(1, "ann/key")),
+        ("SET", stored_name(1, "ann/key"), "x"),
+        ("PIPELINE", "9"),
+        pack_conditional([expect(("GET", "bob/key"), "secret")], []),
+        pack_conditional([("REPLY", "", "")], [("SET", "ann/key", "x")]),
+        request_for(Task([Call(DIGEST, 0, [])], [], 2)),
+        request_for(Task([Apply(("DEL", "bob/key"))], [], 2)),
+        request_for(Task([Call(DIGEST, 0, [])], [], 2, sources={DIGEST: b"return 1"})),
+        ("SCRIPT", "no task"),
+    ]
+    calls = [
+        *(relayed.Submit(1, "c", n, 0, one, is_divisible=False) for n, one in enumerate(commands)),
+        relayed.Await(1, 1, ("BLPOP", "bob/key", "0"), 0),
+        relayed.Changed(1, {"bob/key": 0}),
+        relayed.Question(1, [b"CLIENT", b"LIST"], 2),
+        relayed.Question(1, [b"GET", b"ann/key"], 2),
+    ]
+
+    for call in calls:
+        answer = relayed_by(ann, call)
+        assert "NOPERM" in answer or "ERR" in answer, call
+
+    assert site.server.replica.snapshot.value == before
+    assert "bob/key" not in relayed_by(ann, relayed.Sources(1, [DIGEST]))
+    link = site.server.instance - 1
+    bob.ask_all(("PUBLISH", "bob/news", "secret"), ("PUBLISH", "ann/news", "public"))
+    everything = relayed.Audiences([(NameKind.PATTERN, "*", 1)])
+    heard = relayed_by(ann, everything, relayed.Listen(1, link, waits=False))
+    assert ("secret" in heard, "public" in heard) == (False, True)
+
+
+def test_users_share_no_session(site: Site) -> None:
+    """It would tell one the other's result."""
+    ann, bob = site.log_in("ann"), site.log_in("bob")
+    bob.ask("SET", "ann/key", "secret")
+    call = relayed.Submit(1, "c", 1, 0, ("GETDEL", "ann/key"), is_divisible=False)
+
+    assert ["secret" in relayed_by(one, call) for one in (bob, bob, ann)] == [True, True, False]
+
+
+@pytest.mark.parametrize("is_old_release", [False, True])
+def test_it_says_at_once_that_it_needs_an_upgrade(site: Site, is_old_release: bool) -> None:
+    """And it begins to serve when that is finished."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(relay, "knows_effects", lambda _: False)
+        if is_old_release:
+            patch.delitem(TABLE["MULTIPAXOS"], "PROXY")
+        front = front_of(site)
+        client = front.connect("AUTH bob pw", "INCR n")
+        site.run(1)
+
+    assert f"-REFUSED {relayed.NOT_UPGRADED}" in client.read()
+    site.run(1)
+    assert client.ask_all(("AUTH", "bob", "pw"), ("INCR", "n")) == ["OK", 1]
+
+
+def test_it_may_start_before_the_servers(site: Site) -> None:
+    """Clients wait for as long as commands do."""
+    front = front_of(site)
+    front.dead.add("A")
+    early = front.connect("AUTH bob pw")
+    site.run(TIMEOUT_SECONDS + 1)
+    later = front.connect("AUTH bob pw", "INCR n")
+
+    front.dead.clear()
+    site.run(2)
+
+    assert (kinds(early.read()), later.read()) == (["-CLUSTERDOWN"], ["OK", 1])
+
+
+def test_a_long_pipeline_waits_for_a_majority_only_once(cluster: Cluster, front: Front) -> None:
+    """So do scripts that share a request."""
+    for uid in "ABC":
+        front.kill(uid)
+    cluster.run()
+
+    clients = [front.connect(*["EVAL return(1) 0"] * 2, *["INCR n"] * 300) for _ in range(2)]
+    cluster.run(TIMEOUT_SECONDS + 0.5)
+
+    assert [kinds(client.read()) for client in clients] == [["-CLUSTERDOWN"] * 302] * 2
+
+
+def test_workers_find_each_other_by_name(cluster: Cluster, front: Front) -> None:
+    """RQ and BullMQ look in CLIENT LIST, also at other hosts and after a failover."""
+    other = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    front.connect("CLIENT SETNAME here")
+    other.connect("HELLO 3 SETNAME there")
+    cluster.run()
+
+    cluster.cut_off.add(cluster.master)
+    cluster.run(3)
+
+    for listed in (front.ask("CLIENT LIST"), cluster.ask("CLIENT LIST")):
+        assert (listed.count(" name=here "), listed.count(" name=there ")) == (1, 1)
+
+
+def test_it_is_always_a_master(cluster: Cluster, front: Front) -> None:
+    """Also in a transaction, and while it uses a follower."""
+    front.kill(cluster.master)
+    commands = ("MULTI", "INFO replication", "INCR n", "ROLE", "SENTINEL MASTERS", "EXEC")
+
+    info, count, role, refused = front.connect().ask_all(*(tuple(c.split()) for c in commands))[-1]
+
+    assert ("role:master" in info, count, role[0]) == (True, 1, "master")
+    assert refused == front.ask("MULTIPAXOS HELLO") == front.ask("MULTIPAXOS WATCH 0 0")
+
+
+@pytest.mark.parametrize("switches", [False, True])
+@pytest.mark.parametrize("changes", [[], ["SET w 1"], ["SET w 1", "SET read 1", "DEL w"]])
+def test_watch_sees_changes_and_no_failover(
+    cluster: Cluster, front: Front, changes: list[str], switches: bool
+) -> None:
+    """Even a change that was undone, if the client has built on the state before it."""
+    client = front.connect()
+    client.ask_all(("SELECT", "3"), ("WATCH", "w"), ("GET", "read"), ("MULTI",), ("INCR", "n"))
+
+    for change in changes:
+        cluster.connect("A").ask_all(("SELECT", "3"), tuple(change.split()))
+    cluster.run()
+    if switches:
+        front.kill(front.used)
+
+    assert client.ask("EXEC") == (None if changes else [1])
+
+
+def test_a_subscription_lasts_from_its_confirmation_to_its_end(
+    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A pattern for which the server has no room is refused, and disturbs nothing."""
+    monkeypatch.setattr(channels, "PATTERNS_MAX", 1)
+    cluster.ask("PSUBSCRIBE taken*")
+    front.ask("SSUBSCRIBE c")
+    commands = "SPUBLISH c 1, SSUBSCRIBE c, PSUBSCRIBE *, SPUBLISH c 2, SUNSUBSCRIBE, SPUBLISH c 3"
+
+    client = front.connect("HELLO 3", *commands.split(", "))
+    cluster.run()
+
+    replies = client.read()[1:]
+    assert replies.pop(2).startswith("-REFUSED a user has at most 1")
+    assert replies == [
+        1,
+        ["ssubscribe", "c", 1],
+        2,
+        ["smessage", "c", "2"],
+        ["sunsubscribe", "c", 0],
+        1,
+    ]

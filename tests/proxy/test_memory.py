@@ -1,0 +1,138 @@
+"""Long replies, and slow or many clients, cost bounded memory, at the proxy and in the chain."""
+
+import pytest
+from tests.proxy.wiring import Front
+from tests.waiting.cluster import Cluster
+
+from multipaxos.chain import proxy_sessions
+from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions
+from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.runtime.codec.parts import snapshot_from_wire, snapshot_to_wire
+from multipaxos.runtime.redis.commands.relayed import SUBMITTED_MAX
+from multipaxos.runtime.redis.port import relay
+
+BUDGET = 25_000
+ELEMENT = "x" * 10_000
+REFUSED = f"-{TOO_LONG_TO_KEEP.text}"
+
+
+@pytest.fixture(autouse=True)
+def _small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proxy_sessions, "BYTES_MAX", BUDGET)
+    monkeypatch.setattr(relay, "TOGETHER_CHARACTERS_MAX", BUDGET)
+
+
+def kept(cluster: Cluster) -> ProxySessions:
+    """Return the sessions that the chain keeps for proxies."""
+    return cluster.servers["A"].replica.snapshot.proxies or NO_SESSIONS
+
+
+def test_a_write_whose_reply_cannot_be_kept_has_no_effect(cluster: Cluster, front: Front) -> None:
+    """The other commands of its pipeline go one by one."""
+    cluster.ask("RPUSH q" + f" {ELEMENT}" * 4)
+    pipeline = [("INCR", "n"), ("LPOP", "q", "3"), *[("LPOP", "q")] * 3, ("LLEN", "q")]
+
+    assert front.connect().ask_all(*pipeline) == [1, REFUSED, *[ELEMENT] * 3, 1]
+
+
+def test_no_script_builds_on_one_that_is_refused(cluster: Cluster, front: Front) -> None:
+    """Although they were run for the same link."""
+    script = "local n = redis.call('INCR', 'n'); return {n, string.rep('x', ARGV[1])}"
+    clients = {length: front.connect() for length in (5000, BUDGET, 0, 1)}
+
+    for length, client in clients.items():
+        client.send(("EVAL", script, "0", str(length)))
+    cluster.run(0.5)
+
+    assert clients.pop(BUDGET).read() == [REFUSED]
+    assert sorted(client.read()[0][0] for client in clients.values()) == [1, 2, 3]
+    assert len({one.replica.snapshot.digest for one in cluster.servers.values()}) == 1
+
+
+def test_long_replies_take_turns_and_are_released(cluster: Cluster, front: Front) -> None:
+    """No client sees that the budget was full."""
+    cluster.ask("RPUSH q" + f" {ELEMENT}" * 9)
+
+    clients = [front.connect("LPOP q") for _ in range(8)]
+    cluster.run(1)
+
+    assert [client.read() for client in clients] == [[ELEMENT]] * 8
+    assert (cluster.ask("LLEN q"), kept(cluster).room()) == (1, BUDGET)
+
+
+def test_long_reads_go_one_by_one(cluster: Cluster, front: Front) -> None:
+    """Whether one client has sent them, or many."""
+    cluster.ask(f"SET a {ELEMENT}")
+
+    clients = [front.connect(*["GET a"] * count) for count in (1, 1, 1, 5)]
+    cluster.run()
+
+    assert [reply for client in clients for reply in client.read()] == [ELEMENT] * 8
+
+
+def test_the_results_of_a_dead_proxy_expire(
+    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until then they are part of each snapshot."""
+    monkeypatch.setattr(proxy_sessions, "KEPT_SECONDS", 2)
+    cluster.ask("RPUSH q" + f" {ELEMENT}" * 3)
+    front.ask("LPOP q 2")
+    front.proxy.close()
+    cluster.run()
+    snapshot = cluster.servers["A"].replica.snapshot
+    assert snapshot_from_wire(snapshot_to_wire(snapshot)) == snapshot
+    assert kept(cluster).room() < len(ELEMENT)
+
+    other = Front(cluster.servers, cluster.reactor, cluster.run_until)
+
+    assert other.ask("LPOP q") == ELEMENT
+    cluster.run()
+    assert kept(cluster).forgotten_before
+
+
+def test_the_oldest_session_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A session that is used again after its time has not been forgotten."""
+    monkeypatch.setattr(proxy_sessions, "SESSIONS_MAX", 2)
+    held = NO_SESSIONS
+
+    for link, client in enumerate("abac"):
+        held, _ = held.after(client, link, "done", link=link, time=0)
+    later, refusal = held.after("c", 9, TOO_LARGE, link=9, time=10**12)
+
+    assert ([*held.sessions], held.forgotten_before) == (["a", "c"], 2)
+    assert ([*later.sessions], later.forgotten_before, refusal) == (["c"], 3, TOO_LONG_TO_KEEP)
+
+
+def test_many_clients_share_few_sessions_and_leave_nothing(cluster: Cluster, front: Front) -> None:
+    """Neither at the proxy nor at the server."""
+    commands = ("CLIENT SETNAME w", "MULTI", "INCR n", "EXEC")
+    clients = [front.connect(*commands, last) for last in ("BLPOP q 0", "SUBSCRIBE c") * 150]
+    port = cluster.servers[cluster.master].port
+    cluster.run(0.3)
+    assert (len(port.waiters), cluster.ask("PUBLISH c x"), cluster.ask("GET n")) == (
+        150,
+        150,
+        "300",
+    )
+
+    for client in clients:
+        client.connection.connectionLost()
+    cluster.run(1)
+
+    assert len(kept(cluster).sessions) <= SUBMITTED_MAX
+    assert not any([port.waiters, port.channels, *port.named_at_proxies.values()])
+    assert not front.proxy.accounts[()].upstream.calls
+
+
+def test_a_subscriber_that_does_not_read_harms_no_other(cluster: Cluster, front: Front) -> None:
+    """It alone is disconnected."""
+    slow, quick = front.connect("SUBSCRIBE c"), front.connect("SUBSCRIBE c")
+    cluster.run()
+    front.proxy.shared.budget.bytes_max = 5 * len(ELEMENT)
+
+    slow.connection.pauseProducing()
+    for _ in range(8):
+        cluster.ask(f"PUBLISH c {ELEMENT}")
+    cluster.run()
+
+    assert (slow.transport.is_open(), len(quick.read())) == (False, 9)
