@@ -217,7 +217,7 @@ def test_demo_passes() -> None:
     )
 
     assert demo.returncode == 0, demo.stdout
-    assert demo.stdout.count("\n    ok  ") == 10
+    assert demo.stdout.count("\n    ok  ") == 11
     assert ": python -m multipaxos lab\n" in demo.stdout
     assert "example" in demo.stdout.splitlines()[-1]
     assert demo.stderr == ""

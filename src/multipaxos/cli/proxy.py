@@ -40,6 +40,11 @@ def _address_or_path(text: str, what: str) -> Address | Path:
     default="text",
     help="Print lines for people, or JSON objects with time, level, event and more.",
 )
+@click.option(
+    "--end-with-stdin",
+    is_flag=True,
+    help="Exit when standard input closes, so that this process cannot outlive its parent.",
+)
 @cluster_options(
     has_json=False,
     timeout=option(
@@ -55,7 +60,11 @@ def _address_or_path(text: str, what: str) -> Address | Path:
     ),
 )
 def proxy(
-    targets: Targets, listen: Address | Path, metrics: Address | None, log_format: str
+    targets: Targets,
+    listen: Address | Path,
+    metrics: Address | None,
+    log_format: str,
+    end_with_stdin: bool,
 ) -> None:
     """
     Give Redis clients one address that survives failovers.
@@ -76,6 +85,7 @@ def proxy(
         metrics=metrics,
         timeout_seconds=targets.timeout_seconds,
         log_format=log_format,
+        ends_with_input=end_with_stdin,
     )
     try:
         process = ProxyProcess(options)

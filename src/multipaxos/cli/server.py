@@ -92,7 +92,7 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS, ServerDefaults
     "--end-with-stdin",
     "ends_with_input",
     is_flag=True,
-    help="Exit when standard input closes, so that the server cannot outlive its parent.",
+    help="Exit when standard input closes, so that this process cannot outlive its parent.",
 )
 def server(
     uid: str, master: bool, config_path: Path | None, directory: Path | None, **options: Any

@@ -32,6 +32,7 @@ from multipaxos.runtime.operations.json_log import MESSAGE, line_of_json, speak_
 from multipaxos.runtime.operations.log_output import free_output
 from multipaxos.runtime.operations.printed_log import print_log
 from multipaxos.runtime.operations.service_manager import ServiceManager
+from multipaxos.runtime.operations.standard_input import heed_input
 from multipaxos.runtime.peers.resolver import look_up_own
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.redis.io_worker import IoWorker
@@ -56,6 +57,7 @@ class ProxyOptions:
     metrics: Address | None
     timeout_seconds: float
     log_format: str
+    ends_with_input: bool
 
 
 class _Log:
@@ -111,6 +113,8 @@ class ProxyProcess:
         self._begin_log()
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda *_: self._reactor.callFromThread(self._finish))
+        if self._options.ends_with_input:
+            heed_input(self._reactor, lambda _: None, LOGGER.warning, self._finish)
         self._manager.follow_proxy(self._proxy.why_not_ready, self._reactor)
         gc.freeze()
         gc.set_threshold(THRESHOLDS[0])

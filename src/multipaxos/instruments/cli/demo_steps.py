@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from rich.text import Text
 
 from multipaxos.instruments.cli.demo_cluster import UIDS, DemoCluster, check
+from multipaxos.instruments.cli.demo_proxy import client_of_proxy
 from multipaxos.instruments.cli.page import Page
 from multipaxos.trace.colours import GREEN, SKY
 
@@ -18,6 +19,10 @@ FIRST = "hello"
 SECOND = "two of three are enough"
 THIRD = "one round trip"
 FOURTH = "the chain goes on"
+
+COUNT = 10_000
+AT_A_TIME = 50
+KILLS_AT = (2500, 5000, 7500)
 
 
 class Narrator(Page):
@@ -218,6 +223,28 @@ def agree_on_everything(cluster: DemoCluster, narrator: Narrator) -> None:
     narrator.found(f"All servers agree on all {len(links)} links of the chain.")
 
 
+def count_through_the_proxy(cluster: DemoCluster, narrator: Narrator) -> None:
+    """Count on one connection, and kill masters before their replies are read."""
+    narrator.explain(
+        f"A Redis client that never retries sends INCR {COUNT:,} times to 'multipaxos proxy', "
+        f"{AT_A_TIME} at a time. When a server dies, the proxy repeats what is unanswered at "
+        "another, under the same id. So nothing is lost, and nothing counts twice."
+    )
+    with client_of_proxy(cluster) as client:
+        while client.counted < COUNT:
+            doomed = cluster.wait_for_master() if client.counted in KILLS_AT else None
+            client.send(AT_A_TIME)
+            if doomed:
+                cluster.kill(doomed)
+                narrator.excerpt([Text(f"At {client.counted:,}, the master {doomed} is killed.")])
+            client.check_replies()
+            if doomed:
+                cluster.start(doomed, master=True)
+    counts = {cluster.execute(uid, "GET", "count").result for uid in UIDS}
+    check(counts == {str(COUNT)}, f"the servers have counted to {counts}")
+    narrator.found(f"One connection got each number from 1 to {COUNT:,}; all servers agree.")
+
+
 STEPS: tuple[tuple[str, Callable[[DemoCluster, Narrator], None]], ...] = (
     ("Three servers start and found a chain", found_a_chain),
     ("A value is chosen", choose_a_value),
@@ -229,4 +256,5 @@ STEPS: tuple[tuple[str, Callable[[DemoCluster, Narrator], None]], ...] = (
     ("With a master, one round trip is enough", choose_in_one_round_trip),
     ("The master dies, another takes over", lose_the_master),
     ("All servers agree on the whole chain", agree_on_everything),
+    ("A plain Redis client counts while servers die", count_through_the_proxy),
 )

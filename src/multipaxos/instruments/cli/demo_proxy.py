@@ -1,0 +1,61 @@
+"""The demo's proxy, and a Redis client so plain that it cannot retry."""
+
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from io import BufferedRWPair
+
+from multipaxos.cli.entry import FailedError
+from multipaxos.instruments.cli.demo_cluster import WAIT_SECONDS_MAX, DemoCluster, check
+from multipaxos.instruments.cli.processes import PROGRAM, free_ports
+
+
+class PlainClient:
+    """Counts on one *connection*. State: how many increments were *sent* and *counted*."""
+
+    def __init__(self, connection: BufferedRWPair) -> None:
+        """Begin at zero."""
+        self._connection = connection
+        self.sent = self.counted = 0
+
+    def send(self, count: int) -> None:
+        """Send *count* increments, without waiting."""
+        self._connection.write(b"INCR count\r\n" * count)
+        self._connection.flush()
+        self.sent += count
+
+    def check_replies(self) -> None:
+        """Fail the step unless each reply is one more than the last."""
+        while self.counted < self.sent:
+            self.counted += 1
+            reply = self._connection.readline()
+            check(reply == b":%d\r\n" % self.counted, f"increment {self.counted} got {reply!r}")
+
+
+@contextmanager
+def client_of_proxy(cluster: DemoCluster) -> Iterator[PlainClient]:
+    """Run a proxy for *cluster*, and connect to it."""
+    (port,) = free_ports(1, socket.SOCK_STREAM)
+    command = [*PROGRAM, "proxy", f"--config={cluster.config_path}", f"--listen=127.0.0.1:{port}"]
+
+    def connect() -> socket.socket | None:
+        check(proxy.poll() is None, f"the proxy ended with exit code {proxy.returncode}")
+        with suppress(ConnectionRefusedError):
+            return socket.create_connection(("127.0.0.1", port), WAIT_SECONDS_MAX)
+        return None
+
+    try:
+        with (
+            subprocess.Popen(
+                [*command, f"--timeout={WAIT_SECONDS_MAX}", "--end-with-stdin"],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+            ) as proxy,
+            cluster.wait(connect, "the proxy did not listen") as connected,
+            connected.makefile("rwb") as connection,
+        ):
+            yield PlainClient(connection)
+    except (ConnectionResetError, TimeoutError) as error:
+        raise FailedError(f"the connection to the proxy failed: {error}") from error
