@@ -5,7 +5,7 @@ import multiprocessing
 import shutil
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,14 +15,11 @@ import click
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from benchmarks.rivals.hosts import ADDRESSES, Hosts
-from benchmarks.rivals.network import NetworkError, isolate
+from benchmarks.rivals.hosts import ADDRESSES, Hosts, print_row, three_hosts
 from benchmarks.rivals.sentinel import RedisWithSentinel
 from tools.celery.counting import HAS_ADAPTER
 from tools.celery.servers import Multipaxos, Processes, Servers, comes_true, wait_for
 from tools.celery.workload import Workload, settings_for
-
-from multipaxos.instruments.cli.processes import interrupt_once
 
 WORKERS = 8
 FAULTS = ("kill", "cut", "kill", "unplug") * 2 + ("kill", "cut")
@@ -164,11 +161,6 @@ class Trial:
             self.restarts += 1
 
 
-def print_row(cells: Sequence[str]) -> None:
-    """Print a row of the table."""
-    click.echo(f"| {' | '.join(cells)} |")
-
-
 def measure(setup: Setup, hosts: Hosts, directory: Path, tasks: int) -> None:
     """Print the row of *setup*, which keeps its files in *directory*."""
     directory.mkdir()
@@ -184,19 +176,10 @@ def measure(setup: Setup, hosts: Hosts, directory: Path, tasks: int) -> None:
 @click.option("--tasks", default=10_000, type=click.IntRange(min=1000), show_default=True)
 def main(setups: tuple[str, ...], tasks: int) -> None:
     """Print the table. The logs stay in build/task-queue until the next run."""
-    for program in ("nft", "nsenter", "redis-server"):
-        if shutil.which(program) is None:
-            raise click.ClickException(f"This needs the program {program}.")
-    try:
-        isolate()
-    except NetworkError as error:
-        raise click.ClickException(str(error)) from error
-    interrupt_once()
     directory = Path(__file__).resolve().parents[1] / "build" / "task-queue"
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    with Processes(directory) as processes:
-        hosts = Hosts(processes)
+    with three_hosts(needs=["redis-server"]) as hosts:
         print_row(HEADINGS)
         print_row(["---"] * len(HEADINGS))
         for name in setups or SETUPS:

@@ -4,14 +4,19 @@ Three hosts that can be cut off: network namespaces on a bridge, with nftables.
 The program must be isolated (see network.py). Its own namespace has the bridge, and the clients.
 """
 
+import shutil
 import subprocess
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+import click
+from benchmarks.rivals.network import NetworkError, isolate
 from tools.celery.servers import Processes, wait_for
 
 from multipaxos.configuration.config import Address, ServerConfig
+from multipaxos.instruments.cli.processes import interrupt_once
 
 HOSTS = {"A": "192.0.2.1", "B": "192.0.2.2", "C": "192.0.2.3"}
 CLIENTS = "192.0.2.254"
@@ -65,6 +70,26 @@ class Hosts:
         _run(self.enter(name), "ip link set eth0 up")
         _run(self.enter(name), "ip link set lo up")
         _run(self.enter(name), f"nft {FILTER}")
+
+
+@contextmanager
+def three_hosts(*, needs: Sequence[str]) -> Iterator[Hosts]:
+    """Isolate this program and make its hosts, if the programs that it *needs* are there."""
+    for program in ("nft", "nsenter", *needs):
+        if shutil.which(program) is None:
+            raise click.ClickException(f"This needs the program {program}.")
+    try:
+        isolate()
+    except NetworkError as error:
+        raise click.ClickException(str(error)) from error
+    interrupt_once()
+    with tempfile.TemporaryDirectory() as directory, Processes(Path(directory)) as processes:
+        yield Hosts(processes)
+
+
+def print_row(cells: Sequence[str]) -> None:
+    """Print a row of the table."""
+    click.echo(f"| {' | '.join(cells)} |")
 
 
 def _run(enter: list[str], command: str) -> None:

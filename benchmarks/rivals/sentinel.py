@@ -25,12 +25,49 @@ sentinel monitor {cluster} {master.host} {master.port} 2
 sentinel down-after-milliseconds {cluster} 500
 sentinel failover-timeout {cluster} 2000
 """
+HAPROXY = """
+defaults
+    mode tcp
+    timeout connect 500ms
+    timeout client 1h
+    timeout server 1h
+    timeout check 400ms
+    default-server check inter 100ms rise 1 fall 2 on-marked-down shutdown-sessions
+frontend clients
+    bind {address}
+"""
+ROUTE = "    use_backend {uid} if {{ nbsrv(votes-{uid}) ge 2 }}"
+"""New connections go to the master that most Sentinels name ..."""
+BACKENDS = r"""
+backend {server.uid}
+    option tcp-check
+    tcp-check send "INFO replication\r\n"
+    tcp-check expect rstring min_slaves_good_slaves:[1-9]
+    server redis {server.client}
+backend votes-{server.uid}
+    option tcp-check
+    tcp-check send "SENTINEL GET-MASTER-ADDR-BY-NAME {cluster}\r\n"
+    tcp-check expect string {server.client.host}
+"""
+"""... and all are closed as soon as that server is silent, or has no replica."""
 
 
 class RedisWithSentinel(Servers):
     """Each host's Sentinel listens at the peer address."""
 
     name = "Redis"
+
+    @override
+    def proxy_at(self, address: str) -> list[str]:
+        lines = [
+            HAPROXY.format(address=address),
+            *(ROUTE.format(uid=uid) for uid in self.addresses),
+        ]
+        for server in self.addresses.values():
+            lines.append(BACKENDS.format(server=server, cluster=CLUSTER))
+            lines += [f"    server {one.uid} {one.peer}" for one in self.addresses.values()]
+        (self.processes.directory / "haproxy.cfg").write_text("\n".join([*lines, ""]))
+        return ["haproxy", "-n", "1000", "-f", "haproxy.cfg"]
 
     @override
     def sentinels(self) -> list[tuple[str, int]]:

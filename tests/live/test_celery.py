@@ -27,14 +27,15 @@ from tools.celery import failover, workload
 
 processes.PORTS = {ports}
 workload.QUICK_RESTORE |= dict(visibility_timeout=2, unacked_restore_interval=0.5)
-failover.fail_over(pathlib.Path({directory!r}), tasks=45, workers=1)
+failover.fail_over(pathlib.Path({directory!r}), tasks=45, workers=1, has_proxy={has_proxy})
 """
 PREFIX = "shop/"
 
 
-def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_proxy", [True, False], ids=["proxy", "adapter"])
+def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path, has_proxy: bool) -> None:
     """It runs ``make celery``, with fewer tasks, on the ports of this run."""
-    program = FAILOVER.format(ports=processes.PORTS, directory=str(tmp_path))
+    program = FAILOVER.format(ports=processes.PORTS, directory=str(tmp_path), has_proxy=has_proxy)
 
     done = subprocess.run(
         [*PYTHON_WITH_PROGRAM, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
@@ -42,6 +43,7 @@ def test_no_task_is_lost_when_the_master_is_killed(tmp_path: Path) -> None:
 
     assert "\n0 are lost" in done.stdout, done.stdout + done.stderr
     assert "and 0 lack a result" in done.stdout
+    assert " 0 ran twice" in done.stdout or not has_proxy
 
 
 @pytest.fixture(scope="module")

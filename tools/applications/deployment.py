@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 from tools.applications.catalog import Program
@@ -29,7 +30,9 @@ class Deployment:
         self._ports = {
             name: str(one.client.port) for name, one in loopback_servers([*urls]).items()
         }
-        self._started: list[str] = []
+        self._started: dict[str, tuple[str, Mapping[str, str]]] = {}
+        self._first_number = 0
+        self._read: dict[str, tuple[list[Note], int]] = {}
 
     def start(self) -> None:
         """Start the instances."""
@@ -39,10 +42,21 @@ class Deployment:
                 self._start(f"instance-{name}{place}", command, own)
 
     def send(self, url: str, jobs: int, *, pause_seconds: float = 0) -> None:
-        """Begin to send so many *jobs* to *url*, one after the other."""
+        """Begin to send so many *jobs* to *url*, in turn. Any earlier sender ends."""
+        (self._processes.directory / "checked").unlink(missing_ok=True)
         own = {"REDIS_URL": url, "INSTANCE": SENDER, "PORTS": " ".join(self._ports.values())}
         own |= {"JOBS": str(jobs), "PAUSE_SECONDS": str(pause_seconds)}
+        own |= {"FIRST": str(self._first_number)}
+        self._first_number += jobs
         self._start(SENDER, f"{self._program.sender} && touch checked", own)
+
+    def instances(self) -> list[str]:
+        """Return the names of the instances' processes."""
+        return [name for name in self._started if name != SENDER]
+
+    def restart(self, name: str) -> None:
+        """Kill that process, and start it again."""
+        self._start(name, *self._started[name])
 
     def stop_sending(self) -> None:
         """Have the sender go on to check its results."""
@@ -74,10 +88,18 @@ class Deployment:
         return sum(count > 1 for count in Counter(one.number for one in self.runs()).values())
 
     def _start(self, name: str, command: str, own: Mapping[str, str]) -> None:
+        if name in self._started:
+            self._processes.kill(name)
         self._processes.start(name, ["sh", "-c", command], **self._program.environment(), **own)
-        self._started.append(name)
+        self._started[name] = command, own
 
     def _notes(self, name: str) -> list[Note]:
-        path = self._processes.directory / name
-        lines = path.read_text().split("\n")[:-1] if path.exists() else []
-        return [Note(int(number), who, float(time)) for number, who, time in map(str.split, lines)]
+        notes, read = self._read.get(name, ([], 0))
+        with suppress(FileNotFoundError), (self._processes.directory / name).open() as file:
+            file.seek(read)
+            for line in file.read().split("\n")[:-1]:
+                number, who, time = line.split()
+                notes.append(Note(int(number), who, float(time)))
+                read += len(line) + 1
+        self._read[name] = notes, read
+        return [*notes]

@@ -1,5 +1,5 @@
 """
-Celery's Sentinel transport and result backend, with five gaps closed. See docs/celery.md.
+Celery's Sentinel transport and result backend, with five gaps closed. See tools/celery/README.md.
 
 1. Celery pops a task with BRPOP, and then records it as unacknowledged. If the worker or its
    connection dies in between, the task is gone. Here, BLMOVE keeps the task in the list ``taken``

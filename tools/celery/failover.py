@@ -1,23 +1,28 @@
-"""Start three servers and Celery's workers, send tasks, kill the master, and count the tasks."""
+"""Start three servers, a proxy and Celery's workers; kill the master, and count the tasks."""
 
 import shutil
 import sys
 import tempfile
 from pathlib import Path
 
-from tools.celery.servers import Multipaxos, Processes, wait_for
-from tools.celery.workload import Workload, settings_for
+from tools.celery.servers import Multipaxos, Processes, comes_true, wait_for
+from tools.celery.workload import Workload, defaults_at, settings_for
 
 from multipaxos.instruments.cli.processes import interrupt_once, loopback_servers
 
+LAST_TASKS_SECONDS = 60
 
-def fail_over(directory: Path, *, tasks: int = 1000, workers: int = 2) -> bool:
+
+def fail_over(
+    directory: Path, *, tasks: int = 1000, workers: int = 2, has_proxy: bool = True
+) -> bool:
     """Run it all in *directory*; return whether every task ran and has its result."""
     with Processes(directory) as processes:
         print("Starting three servers and Celery's workers ...", flush=True)
         servers = Multipaxos(processes, loopback_servers("ABC"))
         servers.start_all()
-        work = Workload(servers, settings_for(servers), workers)
+        settings = defaults_at(servers.behind_proxy()) if has_proxy else settings_for(servers)
+        work = Workload(servers, settings, workers)
         work.start()
 
         work.send(tasks)
@@ -27,8 +32,10 @@ def fail_over(directory: Path, *, tasks: int = 1000, workers: int = 2) -> bool:
         print(f"Killed the master, {master}, after {len(work.acknowledged)} tasks.", flush=True)
 
         wait_for("the other tasks", lambda: len(work.acknowledged) == tasks)
-        print(f"All {tasks} are sent. Waiting for those that the kill interrupted ...", flush=True)
+        print(f"All {tasks} are sent. Waiting for the workers ...", flush=True)
         wait_for("the workers to finish", work.is_idle)
+        # By default, Celery acknowledges a task before it runs.
+        comes_true(lambda: not work.without_result(), seconds=LAST_TASKS_SECONDS)
         lost, without_result = work.lost(), work.without_result()
         print(f"{lost} are lost, {work.repeated()} ran twice, and {without_result} lack a result.")
         return lost == without_result == 0

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -15,7 +16,7 @@ import redis
 from typing_extensions import override
 
 from multipaxos.configuration.config import Config, ServerConfig
-from multipaxos.instruments.cli.processes import PROGRAM, write_config
+from multipaxos.instruments.cli.processes import PROGRAM, free_ports, write_config
 
 CLUSTER = "main"
 SECONDS_MAX = 240
@@ -75,6 +76,10 @@ class Processes(AbstractContextManager["Processes"]):
                 process_group=0,
             )
         return self._started[name].pid
+
+    def send_signal(self, name: str, number: signal.Signals) -> None:
+        """Send a signal to the program and its children."""
+        os.killpg(self._started[name].pid, number)
 
     def has_ended(self, name: str) -> bool:
         """Return whether the program has exited by itself."""
@@ -137,6 +142,17 @@ class Servers(ABC):
             wait_for("a master", lambda: self.master() is not None)
         return master
 
+    def behind_proxy(self) -> str:
+        """Start a proxy beside the clients, and return its URL."""
+        (port,) = free_ports(1, socket.SOCK_STREAM)
+        self.processes.start("proxy", self.proxy_at(f"127.0.0.1:{port}"))
+        wait_for("the proxy", lambda: bool(ask("127.0.0.1", port, "SET", "probe", "proxy")))
+        return f"redis://127.0.0.1:{port}"
+
+    @abstractmethod
+    def proxy_at(self, address: str) -> list[str]:
+        """Return the command of a proxy that listens at *address*."""
+
     @abstractmethod
     def sentinels(self) -> list[tuple[str, int]]:
         """Return the addresses at which clients ask for the master."""
@@ -158,6 +174,10 @@ class Multipaxos(Servers):
     """Our servers, with their default settings."""
 
     name = "multipaxos"
+
+    @override
+    def proxy_at(self, address: str) -> list[str]:
+        return [*PROGRAM, "proxy", "--config", "cluster.toml", "--listen", address]
 
     @override
     def sentinels(self) -> list[tuple[str, int]]:

@@ -39,6 +39,11 @@ class Run(NamedTuple):
     time: float
 
 
+def defaults_at(url: str) -> dict[str, Any]:
+    """Return Celery's own settings, with the *url* of a proxy."""
+    return {"broker_url": url, "result_backend": url, counting.HAS_ADAPTER: False}
+
+
 def settings_for(servers: Servers) -> dict[str, Any]:
     """Return the settings of celeryconfig.py for *servers*, with the adapter."""
     os.environ["SERVERS"] = ",".join(f"{host}:{port}" for host, port in servers.sentinels())

@@ -13,7 +13,8 @@ exports.run = (number) => {
 
 exports.numbers = async function* () {
   const pause = 1000 * process.env.PAUSE_SECONDS;
-  for (let number = 0; number < process.env.JOBS && !fs.existsSync("enough"); number++) {
+  const first = Number(process.env.FIRST);
+  for (let number = first; number - first < process.env.JOBS && !fs.existsSync("enough"); number++) {
     yield number;
     note("sent.txt", number);
     if (pause) await sleep(pause);

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 URL = os.environ["REDIS_URL"]
+FIRST = int(os.environ.get("FIRST", "0"))
 
 
 def run(number: int) -> int:
@@ -16,7 +17,7 @@ def run(number: int) -> int:
 
 def numbers() -> Iterator[int]:
     """Yield the numbers of the jobs to send. One counts as sent when the next is asked for."""
-    for number in range(int(os.environ["JOBS"])):
+    for number in range(FIRST, FIRST + int(os.environ["JOBS"])):
         if Path("enough").exists():
             return
         yield number
@@ -26,7 +27,7 @@ def numbers() -> Iterator[int]:
 
 def check(results: list[object]) -> None:
     """Fail unless these are the *results* of the jobs, in order."""
-    assert results == [*range(len(results))], results
+    assert results == [*range(FIRST, FIRST + len(results))], results
 
 
 def _note(name: str, number: int) -> None:

@@ -17,8 +17,9 @@ end
 if $PROGRAM_NAME == __FILE__
   sent = 0
   until sent == ENV["JOBS"].to_i || File.exist?("enough")
-    Run.perform_async(sent)
-    note("sent.txt", sent)
+    number = ENV["FIRST"].to_i + sent
+    Run.perform_async(number)
+    note("sent.txt", number)
     sent += 1
     sleep ENV["PAUSE_SECONDS"].to_f
   end
