@@ -3,12 +3,15 @@
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from tests.simulation.test_focus import plan_of
 from tests.strategies.support import others
 
-from multipaxos.chain.links import Update
+from composable_paxos import Prepare, ProposalID
+from multipaxos.chain.links import Snapshot, Update
 from multipaxos.chain.messages import CatchUp, Decided, Envelope
 from multipaxos.composition import SHORTCUTS, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -80,6 +83,43 @@ def test_renewals_and_reads_of_other_keys_go_on(
     assert slow.kinds[CatchUp] == slow.kinds[Decided] == 0
 
 
+@pytest.mark.parametrize("paused", [(0,), (1, 2)], ids=["master", "followers"])
+def test_a_lease_that_runs_out_meanwhile_is_regained(paused: tuple[int, ...]) -> None:
+    """To save a long link may take that long. A read waits only for the renewal."""
+    slow = Slow(9, 9, 9)
+    cluster = slow.cluster
+    cluster.submit(slow.master, LONG)
+    cluster.run_for(0.1)
+    for place in paused:
+        cluster.pause(slow.uids[place])
+    cluster.run_for(2)
+    read = cluster.submit(slow.master, ("GET", "other"))
+    assert (read.answered, cluster.trusting()) == (False, [])
+
+    for place in paused:
+        cluster.resume(slow.uids[place])
+    cluster.run_for(1)
+
+    assert (read.answered, cluster.trusting()) == (True, [slow.master])
+
+
+def test_a_master_that_has_promised_a_rival_regains_no_lease() -> None:
+    """It could not refuse, because its lease ran out while the grants were on their way."""
+    slow = Slow(9, 9, 9)
+    cluster, (master, rival, _) = slow.cluster, slow.uids
+    cluster.submit(master, LONG)
+    cluster.run_for(0.1)
+    cluster.pause(master)
+    cluster.run_for(2)
+    cluster.resume(master)
+    replica = cluster.servers[master].replica
+
+    replica.receive_prepare(Prepare(proposal_id=ProposalID(5, rival)))
+    cluster.run_for(0.01)
+
+    assert (replica.paxos.state.promised_id.number, cluster.trusting()) == (5, [])
+
+
 @pytest.mark.parametrize("without", ["heartbeats", SHORTCUTS])
 def test_a_master_that_renews_by_links_is_not_deposed(without: str) -> None:
     """Its lease runs out, but the others know why, and give it time for a new one."""
@@ -101,6 +141,26 @@ def test_a_master_that_dies_meanwhile_is_replaced() -> None:
     slow.cluster.run_for(6.5)
 
     assert (call.result, slow.values(), len(slow.cluster.trusting())) == (1, {"1"}, 1)
+
+
+def test_a_script_waits_for_a_long_link_in_flight() -> None:
+    """It needs the state after that link, which a distant master would work out at once."""
+    slow, seen = Slow(1, 1, 1, delay=0.02), list[object]()
+    cluster = slow.cluster
+
+    def evaluate(_scripts: object, before: Snapshot, _time: int) -> list[Any]:
+        seen.append(before.value.get("long"))
+        return []
+
+    evaluator: Any = SimpleNamespace(evaluate=evaluate, is_held=lambda _: False)
+    cluster.servers[slow.master].replica.evaluator = evaluator
+    for command in (("INCR", "n"), LONG, ("SCRIPT", "any")):
+        cluster.submit(slow.master, command)
+        cluster.run_for(0.005)
+
+    assert not seen
+    cluster.run_for(1.5)
+    assert set(seen) == {"1"}
 
 
 def test_a_server_catches_up_through_long_links() -> None:

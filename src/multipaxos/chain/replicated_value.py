@@ -149,6 +149,11 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         votes = self.is_member and self.instance >= self.votes_from
         return votes and self.snapshot.charter is not None
 
+    @property
+    def awaits_own_link(self) -> bool:
+        """Whether it applies a long link while it proposes as the master, so that it cannot bid."""
+        return self.is_applying and self.paxos.proposal_id == (MASTERS_NUMBER, self.uid)
+
     def work_ahead(self) -> None:
         """Use the pause after a save, without any effect that others could see."""
 

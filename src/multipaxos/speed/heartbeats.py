@@ -12,7 +12,9 @@ other quorums, so the master gives up such a lease before it proposes to change 
 A request counts once, so that copies of a dead master's requests hold up no election. A restarted
 server cannot tell which it has seen, and grants none until the master has made a new bid.
 
-Whenever this does not work, the master bids with a link. The rules are proved in ``spec/``.
+Whenever this does not work, the master bids with a link. No bid can pass a long link, so while it
+applies one, it goes on asking even if its lease has run out. It then counts only the grants for a
+request of this instance, in which it has promised nothing. The rules are proved in ``spec/``.
 """
 
 from dataclasses import dataclass, replace
@@ -74,8 +76,8 @@ class Heartbeats(SpeedHooks):
 
     - *_willing*, *_present*: the peers that granted or offered since the last renewal was due, and
       those that said where they are.
-    - *_request*: the newest of its *_requests*, unless a bid has followed. *_grants* answer it.
-      *_next_lease* measures the lease that they will give, until there are enough.
+    - *_request*: the newest of its *_requests*, unless a bid has followed; it was *_asked_in* some
+      instance. *_grants* answer it. *_next_lease* measures their lease, until there are enough.
     - *_is_unlinked*: true from its first request until a bid wins.
     - *_busy_at*: the link that was in flight when the last renewal was due.
 
@@ -95,7 +97,7 @@ class Heartbeats(SpeedHooks):
         super().__init__(**arguments)
         self._willing: set[PeerID] = set()
         self._present: set[PeerID] = set()
-        self._requests = 0
+        self._requests = self._asked_in = 0
         self._request: RenewLease | None = None
         self._grants: set[PeerID] = set()
         self._next_lease: Timer | None = None
@@ -118,21 +120,30 @@ class Heartbeats(SpeedHooks):
             self._ask_for_grants()
         else:
             super().timeout(timer)
+            if timer is Timer.RENEWAL and self.awaits_own_link:
+                self.set_timer(Timer.RENEWAL, self.settings.renewal_head_start_seconds)
+                self.ask_around()
         if timer is Timer.RENEWAL:
             self._willing, self._present = set(), set()
             self._busy_at = self.instance if self.links_in_flight() else None
 
     def _may_skip_link(self) -> bool:
         return (
-            self.lease is not None
-            and self._may_back_renewal()
+            self._may_renew()
             and self._next_lease is None
-            and not any(isinstance(link, NewMaster) for link in self.links_in_flight())
-            and all(keep_charter(updates_in(link)) for link in self.links_in_flight())
             # A master that gets no link decided must not keep the others from trying.
             and (self._busy_at != self.instance or self.is_patient_at(self.now))
             and self._present.intersection(self.peers) <= self._willing
             and self.quorums.have_accepted([self.uid, *self._willing.intersection(self.peers)])
+        )
+
+    def _may_renew(self) -> bool:
+        """Tell whether this server is the master, and proposes nothing that would end that."""
+        return (
+            (self.lease is not None or self.awaits_own_link)
+            and self._may_back_renewal()
+            and not any(isinstance(link, NewMaster) for link in self.links_in_flight())
+            and all(keep_charter(updates_in(link)) for link in self.links_in_flight())
         )
 
     def _may_back_renewal(self) -> bool:
@@ -149,7 +160,7 @@ class Heartbeats(SpeedHooks):
             count=self._requests,
             members_since=self._members_since(),
         )
-        self._is_unlinked, self._grants = True, set()
+        self._is_unlinked, self._grants, self._asked_in = True, set(), self.instance
         self._next_lease = self._time_next_lease()
         for uid in self.peers:
             if uid in self._willing:
@@ -162,7 +173,9 @@ class Heartbeats(SpeedHooks):
         """Count a grant. A peer that refuses is behind, or has a rival: a link settles both."""
         if message.is_granted:
             self._willing.add(envelope.sender)
-        if self.lease is None or self._request is None or message.bid != self._request.bid:
+        if self._request is None or message.bid != self._request.bid:
+            return
+        if self.lease is None and not (self._asked_in == self.instance and self._may_renew()):
             return
         if not message.is_granted:
             super().timeout(Timer.RENEWAL)

@@ -20,7 +20,7 @@ class LocalReads(BaseReplicatedValue):
 
     A link in flight may be chosen already, and learned elsewhere; a read must not be older than
     what another client has seen, so it waits for that link. Without a lease a read goes through the
-    chain like an update.
+    chain like an update; but not behind a long link, during which a renewal may come first.
 
     *reads*: the reads that wait, by request and by the server that each came from. Each has the
     link that it waits for.
@@ -39,14 +39,14 @@ class LocalReads(BaseReplicatedValue):
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
         """Keep a read for a local answer; everything else goes to super()."""
-        command = update.command
-        if self.lease is None or not self.machine.is_read(command) or tells_idle_times(command):
+        command, is_reader = update.command, self.lease or self.awaits_own_link
+        if not (is_reader and self.machine.is_read(command)) or tells_idle_times(command):
             super().take_update(update, origin=origin)
         elif (update.request_id, origin) in self.reads:
             return  # A Forward was retransmitted or duplicated.
         elif len(self.reads) >= self.settings.queue_max:
             self.answer(update.request_id, busy(f"{len(self.reads)} reads wait already"))
-        elif (awaited := self.last_link_ahead_of(update.command)) < self.instance:
+        elif (awaited := self.last_link_ahead_of(update.command)) < self.instance and self.lease:
             self._read(update, origin, self.machine.at(self.time_to_read_at()))
         else:
             self.reads[update.request_id, origin] = update, awaited
@@ -65,8 +65,15 @@ class LocalReads(BaseReplicatedValue):
     @override
     def retry_read(self, read: LocalRead) -> None:
         """Send *read* through the chain, instead of super(): it might outlast every lease."""
-        super().take_update(read.update, origin=read.origin)
+        take = self.take_update if self.awaits_own_link and not self.lease else super().take_update
+        take(read.update, origin=read.origin)
         self.propose_next()
+
+    @override
+    def lease_renewed(self) -> None:
+        super().lease_renewed()
+        if self.reads and self.lease:
+            self.answer_due_reads()
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
