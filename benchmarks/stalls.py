@@ -17,7 +17,7 @@ import socket
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain, product
 from math import inf
@@ -26,8 +26,8 @@ from typing import Any, NamedTuple
 
 import hiredis
 from redis import Redis, RedisError
-from tests.commands.costly import KEYS, SMALL, Scale, costliest, fillings
-from tests.commands.drawing import Words
+from tests.commands.costly import KEYS, SMALL, Scale, costliest_of, fillings, search
+from tests.commands.drawing import Words, key_of
 
 from multipaxos import connect
 from multipaxos.configuration.config import Config, load_config
@@ -63,6 +63,8 @@ OTHERS = (
     "PSUBSCRIBE" + f" {'*?' * 125}#" * 128,
     "WATCH" + " text emoji binary" * 60,
     "MULTIPAXOS STALE FINGERPRINT binary",
+    "MULTIPAXOS STALE SUNION" + " s:many" * 8000,
+    "SUNION" + " s:text" * 3000,
 )
 WALKS = (
     *("KEYS nothing", "RANDOMKEY", "SCAN 0", "GETPREFIX nothing", "MULTIPAXOS STALE KEYS nothing"),
@@ -111,6 +113,10 @@ class Row(NamedTuple):
     commands: Sequence[Words]
     crowd: Sequence[Sequence[Words]] = ()
 
+    def words(self) -> set[bytes]:
+        """Return all its words, which include the keys that it needs."""
+        return {word for one in chain(self.commands, *self.crowd) for word in one}
+
 
 def parsed(text: str, number: int) -> list[Words]:
     """Return the commands in *text*, with *number* in place of each #."""
@@ -131,7 +137,7 @@ def in_transaction(commands: Iterable[Words]) -> list[Words]:
 def declared_rows(name: str) -> Iterator[Row]:
     """Yield the costliest requests with the command *name*."""
     declared = COMMANDS[name]
-    for case in costliest(name):
+    for case in costliest_of([*search(name)]):
         longest, short = case.words(LIMITS), case.words(LIMITS._replace(words=SMALL.words))
         # A write may leave nothing to work on, so the key is put back each time.
         refill = [] if declared.reads else [(b"COPY", b"kept " + case.key, case.key, b"REPLACE")]
@@ -170,11 +176,14 @@ class Probe:
 
     def watch(self) -> None:
         """Begin to watch a prefix, which makes the server work out all changes."""
+        self._watcher.close()  # A gap may have ended its watch.
+        self._watcher = self._connect()
         words = ("MULTIPAXOS", "WATCH", self._next_link(), 0, "PREFIX", "watched")
         self._watcher.sendall(pack(words))
 
     def longest_stall(self, row: Row) -> float:
         """Send *row*, and put back what it has changed."""
+        self.watch()
         with ExitStack() as stack:
             crowd = [stack.enter_context(self._connect()) for _ in row.crowd]
             link = self._next_link() if crowd else b""
@@ -187,7 +196,7 @@ class Probe:
             has_aftermath = crowd or LAST in row.commands
             longest = max(self._stalls(row.commands, AFTERMATH_SECONDS * bool(has_aftermath)))
         longest = max(longest, *self._stalls([(b"PING",)], AFTERMATH_SECONDS * bool(crowd)))
-        named = {word for one in chain(row.commands, *row.crowd) for word in one}
+        named = row.words()
         others = [b"other", *(word for word in named if word.startswith(b"other"))]
         for begin in range(0, len(others), 8000):
             self.client.delete(*others[begin : begin + 8000])
@@ -227,8 +236,8 @@ class Probe:
                         replies -= 1
 
 
-def fill(client: Any, count: int) -> None:
-    """Write *count* keys, a held lock, and the keys of the search with a copy of each."""
+def fill(client: Any, count: int, named: Container[bytes] = KEYS) -> None:
+    """Write *count* keys, a held lock, and the *named* keys of the search with a copy of each."""
     for begin in range(0, count, 8000):
         client.mset({f"key{number}": f"v{number}" for number in range(begin, begin + 8000)})
         expiring = [("3", "EXPIRE", f"key{at}", "9999") for at in range(begin, begin + 8000, 2)]
@@ -236,8 +245,11 @@ def fill(client: Any, count: int) -> None:
     client.mset({"x" * 4000 + str(number): "v" for number in range(700)})
     client.set("junk", "1" * 5000 + "x")
     client.set("lock", '{"holder": "ann", "hold": "5f"}', ex=9999)
-    for words in fillings(LIMITS):
-        client.execute_command(*words)
+    with client.pipeline(transaction=False) as pipeline:
+        for words in fillings(LIMITS):
+            if key_of(words) in named:
+                pipeline.execute_command(*words)
+        pipeline.execute()
     for key in KEYS:
         client.copy(key, b"kept " + key)
 
@@ -288,8 +300,7 @@ def measure(rows: list[Row], keys: int) -> Iterator[tuple[float, Row]]:
     """Yield the longest stall of each row; infinity if the server ends, and then start another."""
     while rows:
         with tempfile.TemporaryDirectory() as directory, capped_server(directory) as probe:
-            fill(probe.client, keys)
-            probe.watch()
+            fill(probe.client, keys, {word for row in rows for word in row.words()})
             row = rows[0]
             try:
                 while rows:

@@ -21,11 +21,15 @@ from multipaxos.machines.execution import command_from, run
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE
 from multipaxos.machines.keyspace.quota import Tally, tally_of
+from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.machines.workspace import Workspace, effects_of
 
 MACHINE = Dictionary()
 DRAWS = 3
 """How many commands are drawn for each declaration and key."""
+REPEATS = 3
+"""How often a transaction or script runs its command."""
 BYTES_PER_UNIT = 16
 """A unit of work pays for copying so many bytes."""
 FEW_BYTES = 10_000
@@ -212,9 +216,24 @@ def search(name: str, seed: int = 0) -> Iterator[tuple[Case, Cost]]:
                     break
 
 
-def costliest(name: str) -> list[Case]:
+def costliest_of(found: list[tuple[Case, Cost]]) -> list[Case]:
     """Return the command that takes the most bytes, and the one that takes the most calls."""
-    found = [*search(name)]
     by_bytes = max(found, key=lambda one: one[1].bytes)
     by_calls = max(found, key=lambda one: (one[0].key.endswith(b"many"), one[1].calls))
     return [*dict.fromkeys((by_bytes[0], by_calls[0]))]
+
+
+def together(case: Case) -> Iterator[Command]:
+    """Yield a transaction that repeats *case*, and the effects of a script that does."""
+    command, key = as_command(case.words(SMALL)), case.key.decode()
+    if COMMANDS[case.name].reads:
+        yield pack_conditional([], [command] * REPEATS)
+        return
+    # The second time it meets its own work, and then a fresh copy of the key.
+    refill = ("COPY", "kept", key, "REPLACE")
+    commands = [("COPY", key, "kept"), *[command] * (REPEATS - 1), refill, command]
+    yield pack_conditional([], commands)
+    script = Workspace(MACHINE, filled())
+    for one in commands:
+        script.apply(one)
+    yield effects_of(("done",), script.joined_writes()[0])

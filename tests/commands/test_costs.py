@@ -1,9 +1,23 @@
 """Whatever a command really does, it has paid for. So the limits on work bound time and memory."""
 
 import tracemalloc
+from collections.abc import Sized
+from functools import partial
 
 import pytest
-from tests.commands.costly import BYTES_PER_UNIT, MACHINE, SMALL, as_command, filled, search
+from tests.commands.costly import (
+    BYTES_PER_UNIT,
+    MACHINE,
+    REPEATS,
+    SMALL,
+    Cost,
+    as_command,
+    cost_of,
+    costliest_of,
+    filled,
+    search,
+    together,
+)
 
 from multipaxos.machines import execution
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
@@ -25,15 +39,44 @@ PASSES_TO_FREE = 3
 @pytest.mark.uncounted
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
-    """With repeated operands, large elements of each kind, extreme counts and slow patterns."""
-    for case, cost in search(name):
-        words = case.words(SMALL)
+    """
+    With repeated operands, large elements of each kind, extreme counts and slow patterns.
 
-        assert cost.calls <= CALLS_PER_WORD * (1 + len(words)) + cost.spent / UNITS_PER_CALL, words
-        free_bytes = SMALL.size / 2 + PASSES_TO_FREE * max(0, -cost.growth)
-        assert cost.bytes <= BYTES_PER_UNIT * cost.spent + free_bytes, words
-        assert cost.unpaid_bytes <= PASSES_AHEAD * SMALL.size + free_bytes, words
-        assert cost.growth <= work.BYTES_PER_WORK * cost.spent + SMALL.size / 2, words
+    The costliest are then repeated in a transaction, and in a script whose writes a link applies.
+    """
+    found = [*search(name)]
+    for case, cost in found:
+        assert_paid(cost, case.words(SMALL), freed_bytes=max(0, -cost.growth))
+    for case in costliest_of(found):
+        freed_bytes = REPEATS * abs(dict(found)[case].growth)
+        for request in together(case):
+            cost = cost_of(request)
+
+            assert type(cost.result) is tuple, request
+            assert_paid(cost, request, freed_bytes=freed_bytes)
+            if cost.spent > work.LOOK_WORK:  # So its server can move it to the background.
+                keys = MACHINE.keyspace_of(filled().state, filled())
+                with pytest.raises(work.AbandonedError):
+                    work.abandoning(lambda: True).run(execution.run, MACHINE, keys, request)
+
+
+def assert_paid(cost: Cost, words: Sized, *, freed_bytes: int) -> None:
+    """Assert that a request of these *words* has spent enough for its real *cost*."""
+    assert cost.calls <= CALLS_PER_WORD * (1 + len(words)) + cost.spent / UNITS_PER_CALL, words
+    free_bytes = SMALL.size / 2 + PASSES_TO_FREE * freed_bytes
+    assert cost.bytes <= BYTES_PER_UNIT * cost.spent + free_bytes, words
+    assert cost.unpaid_bytes <= PASSES_AHEAD * SMALL.size + free_bytes, words
+    assert cost.growth <= work.BYTES_PER_WORK * cost.spent + SMALL.size / 2, words
+
+
+def test_commands_that_their_server_abandons_have_no_result() -> None:
+    """Other servers may have more patience, so it must never become an error in the chain."""
+    apply = partial(apply_within, 0, Pipelined(MACHINE), filled(), padded("SUNION s:text"), 0)
+
+    with pytest.raises(work.AbandonedError):
+        work.abandoning(lambda: True).run(apply)
+
+    assert type(apply()[1]) is tuple
 
 
 def padded(*texts: str) -> Command:
@@ -86,9 +129,16 @@ def test_version_6_copies_for_free_as_its_release_does(monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("byte", [b"x", b"\xff"])
 def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
-    """No charge may leave it stuck in its queue. Plain ones pay for their digest, too."""
+    """No charge may leave it stuck in its queue."""
     pushes = (as_command((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b"))
     keys = MACHINE.keyspace_of(MACHINE.apply_all(MACHINE.initial(), pushes)[0])
 
     assert isinstance(execution.run(MACHINE, keys, ("RPOPLPUSH", "a", "b")), str)
-    assert keys.charged > 10 * ELEMENT_BYTES_MAX
+
+
+def test_a_command_stores_as_many_long_elements_as_in_version_6() -> None:
+    """That takes a while, but in the background."""
+    adds = (("ZADD", "z", "1", str(number) * 2_000_000) for number in range(10))
+    state, _ = MACHINE.apply_all(MACHINE.initial(), adds)
+
+    assert MACHINE.apply(state, ("ZUNIONSTORE", "all", "1", "z"))[1] == 10

@@ -38,8 +38,6 @@ CHANGE_WORK = 20_000
 """... of replacing it and the branches above it ..."""
 LINE_WORK = 1500
 """... and of finding a line in it by name."""
-LONG_LINE_WORK = 3
-"""The work of cutting and digesting a character of long lines, which have pages of their own."""
 WIDE_HEAD_WORK = 15
 """The work of measuring and digesting a character of a long head that is not ASCII."""
 
@@ -195,10 +193,6 @@ class Tree:
         keys, head, recounted = self._keys, self.head, self._recounted
         path, key, old, count = leaf
         keys.charge(CHANGE_WORK + len(text))
-        if len(text) + len(old) > keys.coding.long_bytes:
-            # Binary elements have paid for this when they were converted.
-            size = sum(len(one) for one in (text, *change) if one.isascii())
-            keys.charge(LONG_LINE_WORK * size * (size > keys.coding.long_bytes * len(change)))
         # Each line counts its line feed, even the last one of a leaf.
         head.characters += len(text) - len(old) + (count + added > 0) - (count > 0)
         page: Page = text

@@ -299,8 +299,10 @@ class Keyspace(PageStore, KeySearch, Selection):
         """Delete all keys, except those that are *spared*: by default, held locks are revoked."""
         entries = self._all()
         notable = notable_in(entries) if self.notable is None else self.notable
-        left = dict(spared(self.time, entries, notable, self.coding))
-        self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
+        left: dict[str, Entry] = {}
+        for key, entry in spared(self.time, entries, notable, self.coding):
+            self.spend(0 if key in left else KEY_WORK + FOUND_WORK + len(text_at(0, entry) or ""))
+            left[key] = entry
         self.growth = self._growth_if_emptied()
         self.notable, self.new_era = Map() if self._tally else None, object()
         self._entries = self._changed = Map[str, Any]().mutate()
