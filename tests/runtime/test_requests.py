@@ -26,7 +26,7 @@ from multipaxos.runtime.loop import long_work
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.background import LinkThread
-from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.change_log import CHANGES_MAX, ChangeLog
 from multipaxos.runtime.node.requests import (
     SHORT_OF_MEMORY,
     TOO_COSTLY_FOR_OLDER,
@@ -249,12 +249,14 @@ def test_only_the_servers_own_bound_is_dropped_for_the_first_release(bound: str)
 UNION = "SUNION" + " s" * 50
 
 
-def hurried() -> tuple[Requests, Clock]:
+def hurried(log: ChangeLog | None = None) -> tuple[Requests, Clock]:
     """Return a server that finds all costly commands slow, and holds the set of UNION."""
     stopwatch = partial(next, count(1000))
     requests, reactor = serving(stopwatch=stopwatch)
     outcomes_of(requests, reactor, f"SADD s {'x' * 8000}")
-    requests.driver.replica.background = LinkThread(requests.driver, reactor, stopwatch)
+    driver, log = requests.driver, log or ChangeLog(0)
+    driver.host = replace(driver.host, on_changes=log.take)
+    driver.replica.background = LinkThread(driver, log, reactor, stopwatch)
     return requests, reactor
 
 
@@ -292,6 +294,18 @@ def test_what_takes_long_is_done_in_a_thread(
     told = outcomes_of(requests, reactor, command)
 
     assert ([cast("Chosen", one).result for one in told], len(threads)) == ([result], expected)
+
+
+def test_the_thread_also_finds_the_changes_for_watchers() -> None:
+    """That may take as long again. Of too many, the newest keep their numbers and positions."""
+    log, taken, total = ChangeLog(0), list[Any](), CHANGES_MAX + 5
+    log.wake("watcher", lambda *_: None)
+    log.followers = (lambda news, _keys: taken.append(news),)
+
+    outcomes_of(*hurried(log), "TRANSACTION" + "".join(f" 2 INCR {n}" for n in range(total)))
+
+    assert len(taken[0].found) == log.next_number == total
+    assert (log.complete_after.place, next(log.since(5)).key) == (4, "5")
 
 
 @pytest.mark.parametrize("memory, is_refused", [(2**24, False), (2**10, True)])

@@ -134,7 +134,7 @@ class Applied(NamedTuple):
     :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
     quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
     With *is_routine*, they have replaced only short values. Beside the entries of their keys, they
-    have replaced *page_bytes* of collections.
+    have replaced *page_bytes* of collections. The changes of a long link may be *found* already.
     """
 
     link: int
@@ -146,6 +146,7 @@ class Applied(NamedTuple):
     keys: tuple[str, ...] | None = None
     is_routine: bool = False
     page_bytes: int = 0
+    found: tuple[Change, ...] | None = None
 
 
 @dataclass(init=False)

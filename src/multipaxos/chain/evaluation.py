@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from itertools import filterfalse, islice, takewhile
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from typing_extensions import override
 
@@ -29,6 +29,7 @@ from multipaxos.machines.pipelines import SCRIPT
 from multipaxos.machines.state_machine import Command
 
 T = TypeVar("T")
+Work: TypeAlias = Callable[[], Effect]
 
 SCRIPTS_TOGETHER = 128
 
@@ -57,7 +58,7 @@ class Background(Protocol):
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
         """Return the result of *work*, which applies *updates*; None if that takes long."""
 
-    def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
+    def begin(self, work: Work, event: Callable[[Work], None]) -> None:
         """Do *work*; then run *event* with a function that returns or raises what it did."""
 
 
@@ -74,7 +75,7 @@ class ScriptEvaluation(RequestQueue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._foreseen_links: dict[int, tuple[Snapshot, Link, Callable[[], Effect]]] = {}
+        self._foreseen_links: dict[int, tuple[Snapshot, Link, Work]] = {}
 
     @override
     def waiting_updates(self) -> Iterable[Update]:
@@ -119,7 +120,7 @@ class ScriptEvaluation(RequestQueue):
         updates = [update for link in links for update in updates_in(link)]
         return self.background.attempt(partial(self.state_after, links), updates)
 
-    def _application_of(self, link: Link) -> Callable[[], Effect]:
+    def _application_of(self, link: Link) -> Work:
         """Return a function that tells what *link* does if this instance chooses it."""
         effect = self._foreseen_links and self._foreseen_for(self.snapshot, self.instance, link)
         return effect or partial(
@@ -131,17 +132,13 @@ class ScriptEvaluation(RequestQueue):
             sessions_max=self.sessions_max,
         )
 
-    def _foresee(
-        self, before: Snapshot, number: int, link: Link, known: Sequence[Any]
-    ) -> Callable[[], Effect]:
+    def _foresee(self, before: Snapshot, number: int, link: Link, known: Sequence[Any]) -> Work:
         apply = partial(apply_link, machine=self.newest_machine, sessions_max=self.sessions_max)
         effect = cache(partial(apply, before, number, link, known=known))
         self._foreseen_links[number] = before, link, effect
         return effect
 
-    def _foreseen_for(
-        self, before: Snapshot, number: int, link: Link
-    ) -> Callable[[], Effect] | None:
+    def _foreseen_for(self, before: Snapshot, number: int, link: Link) -> Work | None:
         if not self._foreseen_links:
             return None
         kept = {at: one for at, one in self._foreseen_links.items() if at >= self.instance}

@@ -10,12 +10,11 @@ only if this very instance chooses that link (ResolvedMeansChosen).
 """
 
 from abc import abstractmethod
-from collections.abc import Callable
 from math import inf
 from typing import Any
 
 from composable_paxos import PaxosInstance, Resolution
-from multipaxos.chain.evaluation import ScriptEvaluation
+from multipaxos.chain.evaluation import ScriptEvaluation, Work
 from multipaxos.chain.ledger import Effect
 from multipaxos.chain.links import Link, Updates, keep_charter
 from multipaxos.chain.messages import Envelope
@@ -64,7 +63,7 @@ class LongLinks(ScriptEvaluation):
         """Receive *envelope* again when the work in the background has ended."""
         self._kept_messages = (*self._kept_messages, envelope)[:KEPT_MESSAGES_MAX]
 
-    def link_applied(self, effect: Callable[[], Effect]) -> None:
+    def link_applied(self, effect: Work) -> None:
         """Handle the end of the work in the background, which returns its *effect* or raises."""
         assert self._applying is not None, "only work that has begun can end"
         (paxos, link, began), self._applying = self._applying, None

@@ -2,14 +2,18 @@
 
 from collections.abc import Callable, Iterable
 from math import inf
+from time import thread_time
 from typing import TypeVar
 
+from multipaxos.chain.evaluation import Work
+from multipaxos.chain.ledger import Effect
 from multipaxos.chain.links import Update
 from multipaxos.machines.keyspace.work import AbandonedError, abandoning
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.node.change_log import ChangeLog, with_changes
 
 T = TypeVar("T")
 
@@ -26,9 +30,12 @@ class LinkThread:
     State: the last event that ran out of patience; and *cancel*, which drops the thread's work.
     """
 
-    def __init__(self, driver: Driver, clock: Scheduler, seconds: Callable[[], float]) -> None:
+    def __init__(
+        self, driver: Driver, change_log: ChangeLog, clock: Scheduler, seconds: Callable[[], float]
+    ) -> None:
         """Read the driver's clock by *seconds*. With slices of its own, a link never waits."""
         self._driver, self._slices, self._seconds = driver, Slices(clock), seconds
+        self._change_log = change_log
         self._hurried = abandoning(self._is_late)
         self._late_event = -inf
         self.cancel: Callable[[], None] = lambda: None
@@ -43,11 +50,17 @@ class LinkThread:
         except AbandonedError:
             return None
 
-    def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
+    def begin(self, work: Work, event: Callable[[Work], None]) -> None:
         """Do *work* in a thread, and then give its outcome to *event*."""
-        self.cancel = self._slices.begin(
-            in_thread(work), lambda done: self._driver.run(event, done)
-        )
+
+        def apply() -> Effect:
+            began, effect = thread_time(), work()
+            # To find the changes, commands are applied again. A watcher may also come later.
+            if self._change_log.has_watchers or thread_time() - began > 2 * PATIENCE_SECONDS:
+                return effect._replace(changes=tuple(map(with_changes, effect.changes)))
+            return effect
+
+        self.cancel = self._slices.begin(in_thread(apply), lambda end: self._driver.run(event, end))
 
     def _is_late(self) -> bool:
         event = self._driver.event_began

@@ -20,7 +20,7 @@ from multipaxos.machines.keyspace.databases import only, split_name
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS, size_of
-from multipaxos.machines.state_machine import State, changes_of
+from multipaxos.machines.state_machine import Change, State, changes_of
 from multipaxos.machines.texts import spelled
 from multipaxos.machines.versions.conversions import told_by
 
@@ -125,6 +125,11 @@ class ChangeLog:
         self._wake_those(self._wake, self.next_number)
 
     @property
+    def has_watchers(self) -> bool:
+        """Whether the changes of the next link will be needed at once."""
+        return bool(self._listeners or self._wake)
+
+    @property
     def complete_after(self) -> Position:
         """The position after which no change is missing here."""
         self._find_out()
@@ -193,6 +198,8 @@ class ChangeLog:
         characters = sum(map(len, words))
         if not applied.is_routine:
             characters = max(characters, _replaced_by(applied, keys) + applied.page_bytes)
+        if applied.found:
+            characters += sum(len(v) for _, v in applied.found[:CHANGES_MAX] if type(v) is str)
         self._applied.append((applied, count, characters))
         self._applied_commands += count
         self._applied_characters += characters
@@ -209,9 +216,7 @@ class ChangeLog:
         newest = Changes(link=0, changes=())
         while self._applied:
             applied, _, _ = self._applied.popleft()
-            machine = applied.machine.at(applied.time)
-            found = changes_of(applied.commands, applied.before, machine, applied.after)
-            newest = Changes(link=applied.link, changes=told_by(machine, found))
+            newest = Changes(link=applied.link, changes=_changes_in(applied))
             self._remember(newest)
         self._applied_commands = self._applied_characters = 0
         return newest
@@ -220,7 +225,10 @@ class ChangeLog:
         if changes.changes is None:
             self._leave_gap(changes.link)
         else:
-            for place, (key, value) in enumerate(changes.changes):
+            # All but the newest would be dropped at once. One more pushes out all earlier ones.
+            skipped = max(0, len(changes.changes) - CHANGES_MAX - 1)
+            self._first += skipped
+            for place, (key, value) in enumerate(changes.changes[skipped:], skipped):
                 self._append(PlacedChange(Position(changes.link, place), key, value))
 
     def _leave_gap(self, link: int) -> None:
@@ -251,6 +259,22 @@ class ChangeLog:
             self._complete_after = max(self._complete_after, oldest.position)
             self._characters -= _characters(oldest)
             self._first += 1
+
+
+def with_changes(applied: Applied) -> Applied:
+    """Return *applied* with its changes found, unless watchers get a gap. Any thread may do so."""
+    is_gap = applied.keys is None and _large_ones(_cleared(applied))
+    return applied if is_gap else applied._replace(found=_changes_in(applied))
+
+
+def _changes_in(applied: Applied) -> tuple[Change, ...]:
+    if applied.found is not None:
+        return applied.found
+    machine = applied.machine.at(applied.time)
+    found: tuple[Change, ...] = told_by(
+        machine, changes_of(applied.commands, applied.before, machine, applied.after)
+    )
+    return found
 
 
 def _replaced_by(applied: Applied, keys: Iterable[str] | None) -> int:

@@ -185,7 +185,9 @@ class Node:
                 is_restored=options.is_restored,
             ),
         )
-        self._link_thread = replica.background = LinkThread(self.driver, reactor, clock.seconds)
+        self._link_thread = replica.background = LinkThread(
+            self.driver, self.change_log, reactor, clock.seconds
+        )
         self.messenger.on_envelopes = self.driver.receive
         observer.began = lambda: self.driver.event_began
         self._majority = MajorityCheck(replica, self.last_heard, clock.seconds)

@@ -9,6 +9,7 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.execution import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.machines.keyed import HEAVY, TAKING
 from multipaxos.machines.keyspace.work import abandoning
@@ -301,7 +302,8 @@ class Requests:
                 continue
             self._costs[request_id] = trial.spent if trial.finished else WORK_TOGETHER
             room -= self._costs[request_id]
-            if trial.finished or not (machine.is_built_in and machine.is_read(command)):
+            is_long_read = not trial.finished and machine.is_built_in and machine.is_read(command)
+            if not is_long_read or tells_idle_times(command):
                 ready.append(request)
             else:
                 self._aside[request_id] = partial(self.long_reads.end, request_id)
