@@ -22,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.queues import LOADS, RANDOM, compare
 from benchmarks.rivals import report
 from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.system import System
 
 from multipaxos.instruments.bench.machine import this_machine
 from multipaxos.instruments.cli.processes import PROGRAM, interrupt_once, loopback_servers
@@ -34,7 +35,7 @@ HEADINGS = (
 )
 
 
-def start_proxy(servers: Ours, directory: Path, stack: ExitStack) -> Any:
+def start_proxy(servers: System, directory: Path, stack: ExitStack) -> Any:
     """Start a proxy, and return what :func:`compare` needs of a system."""
     address = loopback_servers("P")["P"].client
     command = [*PROGRAM, "proxy", f"--config={directory / 'cluster.toml'}", f"--listen={address}"]

@@ -103,7 +103,10 @@ class Store:
         addresses = status.addresses(replica.snapshot.charter, self.server.config, lambda _: None)
         members = status.members(replica, silence_seconds={}, addresses=addresses)
         vars(self.server).update(
-            cluster="", members=lambda **_: members, why_not_ready=lambda: None
+            cluster="",
+            members=lambda **_: members,
+            why_not_ready=lambda: None,
+            role=lambda: status.Role(link=0),
         )
         client = Front({"A": self.server}, self.cluster.clock, self.cluster.run_until).connect()
         self._connection, self._transport = client.connection, client.transport

@@ -117,6 +117,57 @@ def test_a_client_that_leaves_during_its_pop_takes_nothing(cluster: Cluster, fro
     assert cluster.ask("LRANGE q 0 -1") == ["1", "2"]
 
 
+@pytest.mark.parametrize(
+    "command",
+    ["BRPOP q 0", "BLMOVE q mine LEFT LEFT 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"],
+)
+def test_a_pop_is_not_retried_for_a_client_that_has_left(
+    cluster: Cluster, front: Front, command: str
+) -> None:
+    """A move or a group's read could not be undone."""
+    for filling in ("RPUSH q 1", "XADD s * a b", "XGROUP CREATE s g 0"):
+        cluster.ask(filling)
+    client, upstream = front.connect(command), front.proxy.accounts[()].upstream
+    cluster.run_until(lambda: upstream.requests)
+    fail(cluster, front, "frozen")
+    cluster.run()
+
+    leave(client)
+    cluster.run(2.5)
+    cluster.cut_off.clear()
+    front.thaw()
+    cluster.run(1)
+
+    assert (cluster.ask("LLEN q"), cluster.ask("XPENDING s g")[0], upstream.requests) == (1, 0, 0)
+
+
+def test_it_reaches_a_new_master_through_a_follower(cluster: Cluster, front: Front) -> None:
+    """It does not wait until the old master knows that it is cut off."""
+    fail(cluster, front, "cut off")
+    client, began = front.connect("INCR n"), cluster.reactor.seconds()
+
+    cluster.run_until(lambda: cluster.master)
+    front.frozen.add(cluster.master)
+    cluster.run_until(client.read)
+
+    assert (client.read(), cluster.reactor.seconds() - began < 2) == ([1], True)
+
+
+def test_it_retries_nothing_in_a_recovered_cluster(cluster: Cluster, front: Front) -> None:
+    """That may have the effect without the record. Subscribers may have missed something."""
+    listener, alone = front.connect("SUBSCRIBE c"), cluster.followers[0]
+    cluster.run()
+    cluster.cut_off.update("ABC")
+    client, chain = front.connect("INCR n"), cluster.servers[alone].replica.chain_id
+
+    for _ in range(2):
+        cluster.ask(f"MULTIPAXOS RECOVER {chain}", alone)
+        cluster.run(3.5)
+
+    assert client.read() == ["-UNKNOWN the cluster was restored or recovered meanwhile"]
+    assert (client.ask("INCR", "n"), listener.transport.is_open()) == (1, False)
+
+
 def test_a_frozen_proxy_holds_up_no_line(cluster: Cluster, front: Front) -> None:
     """Its client's turn passes to the next one."""
     front.connect("BLPOP q 0")

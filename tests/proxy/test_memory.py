@@ -1,15 +1,18 @@
 """Long replies, and slow or many clients, cost bounded memory, at the proxy and in the chain."""
 
+from pathlib import Path
+
 import pytest
 from tests.proxy.wiring import Front
-from tests.waiting.cluster import Cluster
+from tests.waiting.cluster import Cluster, running
 
 from multipaxos.chain import proxy_sessions
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions
-from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.runtime.codec.parts import snapshot_from_wire, snapshot_to_wire
 from multipaxos.runtime.redis.commands.relayed import SUBMITTED_MAX
 from multipaxos.runtime.redis.port import relay
+from multipaxos.speed.parts import ChunkedSnapshots
 
 BUDGET = 25_000
 ELEMENT = "x" * 10_000
@@ -74,7 +77,7 @@ def test_the_results_of_a_dead_proxy_expire(
     cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Until then they are part of each snapshot."""
-    monkeypatch.setattr(proxy_sessions, "KEPT_SECONDS", 2)
+    monkeypatch.setattr(proxy_sessions, "HELD_SECONDS", 2)
     cluster.ask("RPUSH q" + f" {ELEMENT}" * 3)
     front.ask("LPOP q 2")
     front.proxy.close()
@@ -87,7 +90,51 @@ def test_the_results_of_a_dead_proxy_expire(
 
     assert other.ask("LPOP q") == ELEMENT
     cluster.run()
-    assert kept(cluster).forgotten_before
+    assert TOO_LARGE in [session.result for session in kept(cluster).sessions.values()]
+
+
+def test_a_reply_that_has_given_way_is_not_made_again(
+    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its proxy was only cut off, and says that the commands were applied."""
+    monkeypatch.setattr(proxy_sessions, "HELD_SECONDS", 1)
+    cluster.ask("RPUSH q" + f" {ELEMENT}" * 5)
+    front.mute.update("ABC")
+    client = front.connect("LPOP q", "LPOP q")
+    cluster.run()
+
+    Front(cluster.servers, cluster.reactor, cluster.run_until).ask("LPOP q")
+    front.mute.clear()
+    for wire in front.wires:
+        wire.close()
+    cluster.run(1)
+
+    assert (client.read(), cluster.ask("LLEN q")) == ([f"-UNKNOWN {RESULT_LOST}"] * 2, 2)
+
+
+@pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
+def test_replies_survive_a_snapshot_in_parts_and_a_restart(
+    tmp_path: Path, storage: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One server has them from the snapshot, and the others from their links."""
+    monkeypatch.setattr("multipaxos.runtime.options.kind_in", lambda *_: storage)
+    monkeypatch.setattr(ChunkedSnapshots, "part_characters", 1)
+    with running(tmp_path) as cluster:
+        cluster.cut_off.add(cluster.followers[0])
+        cluster.ask(f"MSET a {ELEMENT} b 1 c 2")
+        front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+        front.ask("GETDEL a")
+        front.proxy.close()
+        cluster.run(1)
+        cluster.forget_links()
+        cluster.cut_off.clear()
+        cluster.run(3)
+        assert len({*map(len, cluster.links.values())}) == 2
+
+    with running(tmp_path) as cluster:
+        for server in cluster.servers.values():
+            sessions = (server.replica.snapshot.proxies or NO_SESSIONS).sessions
+            assert [session.result for session in sessions.values()] == [ELEMENT]
 
 
 def test_the_oldest_session_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:

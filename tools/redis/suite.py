@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import multipaxos
@@ -65,6 +65,26 @@ def follower(directory: Path, first_port: int) -> Iterator[int]:
             servers.terminate()
 
 
+@contextmanager
+def proxy(directory: Path, port: int) -> Iterator[int]:
+    """Run a proxy for the servers in *directory*, and yield its *port*."""
+    command = [sys.executable, "-m", "multipaxos", "proxy", "--listen", f"127.0.0.1:{port}"]
+    command += ["--config", str(directory / "cluster.toml")]
+    log = directory / "proxy.log"
+    with (
+        log.open("wb") as file,
+        subprocess.Popen(command, stdout=file, stderr=file) as process,  # noqa: S603 - ourselves
+    ):
+        try:
+            while "is ready" not in log.read_text():
+                if process.poll() is not None:
+                    sys.exit(f"The proxy did not start: see {log}.")
+                time.sleep(0.5)
+            yield port
+        finally:
+            process.terminate()
+
+
 def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str]:
     """Run the tests of *unit*, print those that fail, and count all outcomes."""
     name = f"unit/{unit}" if unit in ("keyspace", "scan", "pubsub") else f"unit/type/{unit}"
@@ -98,6 +118,7 @@ def main() -> int:
     parser.add_argument("checkout", type=Path, help="Redis' source, with its folder tests")
     parser.add_argument("--unit", action="append", choices=UNITS, help="default: all")
     parser.add_argument("--port", type=int, default=26440, help="the first of six (default: 26440)")
+    parser.add_argument("--proxy", action="store_true", help="through a proxy, at a seventh port")
     options, others = parser.parse_known_args()
     if not (options.checkout / "tests" / "test_helper.tcl").is_file():
         parser.error(f"{options.checkout} is not a checkout of Redis")
@@ -110,7 +131,10 @@ def main() -> int:
     helper.write_text(helper.read_text().replace(start, f"\n{tuning}{start}"))
     print(f"The logs are in {directory}.", flush=True)
     failed = 0
-    with follower(directory, options.port) as port:
+    with (
+        follower(directory, options.port) as direct,
+        proxy(directory, options.port + 6) if options.proxy else nullcontext(direct) as port,
+    ):
         for unit in options.unit or UNITS:
             counts = run(unit, directory, port, others)
             print(f"{unit}:", ", ".join(f"{n} {what}" for what, n in counts.items()), flush=True)

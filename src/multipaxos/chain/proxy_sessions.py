@@ -6,7 +6,7 @@ result could not be kept has no effect. That refusal is its result, so no copy h
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from multipaxos.chain.record import record
 from multipaxos.machines.state_machine import Failure, Result
@@ -17,6 +17,8 @@ OF_PROXY = "/"
 SESSIONS_MAX = 4096
 KEPT_SECONDS = 300
 """A session is dropped this long after its last request, by the chain's time."""
+HELD_SECONDS = 20
+"""After this long, a long result gives way if there is no room: its proxy is probably dead."""
 FREE_BYTES = 4096
 """A result of this size as JSON is always kept ..."""
 BYTES_MAX = 32 * 2**20
@@ -70,6 +72,10 @@ class ProxySessions:
             if sessions.pop(name, None):
                 forgotten_before = oldest.link + 1
         after, size, refusal = ProxySessions(sessions, forgotten_before), size_of(result), None
+        if size and after.room() < size <= BYTES_MAX:
+            for name, old in sessions.items():
+                if old.size and time - old.time >= HELD_SECONDS * 10**6:
+                    sessions[name] = replace(old, result=TOO_LARGE, size=0)
         if size and size > after.room():
             size, refusal = 0, TOO_LONG_TO_KEEP if size > BYTES_MAX else NO_ROOM
         sessions[client] = ProxySession(

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 
 from typing_extensions import override
@@ -12,6 +11,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.client.servers import shown
 from multipaxos.machines import MACHINES
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.state_machine import StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
 from multipaxos.proxy.feed import Feed
@@ -20,6 +20,7 @@ from multipaxos.proxy.requests import Requests
 from multipaxos.proxy.upstream import Call, Upstream
 from multipaxos.proxy.waits import Waits
 from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.logins import NO_PROOF, STRANGER, Login
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.node.status import Role
@@ -44,23 +45,23 @@ class Shared:
 
 
 class _Service:
-    """What a client port asks of a node. This one is always the master, and always upgraded."""
+    """A proxy's Service, with its small parts: always the master, in touch, and upgraded."""
 
     uid = cluster = "proxy"
-    instance = 0
-    machine = Dictionary()
-    value_bytes_max = VALUE_BYTES_DEFAULT
-    replica = SimpleNamespace(machine=machine)
-    config = SimpleNamespace(audit_file=None)
-    contact = SimpleNamespace(why_cut_off=None)
-    driver = SimpleNamespace(halted=False)
-    logins = SimpleNamespace(without_password=lambda: STRANGER)
+    instance, value_bytes_max = 0, VALUE_BYTES_DEFAULT
+    machine: StateMachine = Dictionary()
+    why_cut_off: str | None = None
+    audit_file, halted = None, False
 
     def __init__(self, around: Surroundings, requests: Requests) -> None:
         self.reactor = self.clock = around.clock
         self.log, self.requests, self.slices = around.log, requests, Slices(around.clock)
-        self.change_log = SimpleNamespace(followers=())
+        self.replica = self.contact = self.driver = self.config = self.logins = self
+        self.change_log = ChangeLog(0)
         self._progress = around.servers.progress
+
+    def without_password(self) -> Login:
+        return STRANGER
 
     def role(self) -> Role:
         return Role(link=max(0, self._progress.link - 1))
@@ -111,8 +112,8 @@ class Account(PortContext):
             notices=self._notices,
         )
         requests = Requests(name, upstream, around)
-        service: Any = _Service(around, requests)
-        scripts: Any = _Scripts(service, shared.sources)
+        service = _Service(around, requests)
+        scripts = _Scripts(service, shared.sources)
         scripts.upstream = upstream
         super().__init__(
             service, scripts=scripts, on_served=None, connections_max=shared.connections_max

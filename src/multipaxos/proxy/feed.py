@@ -22,6 +22,7 @@ from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.redis.commands.actions import NameKind, Subscribe
 from multipaxos.runtime.redis.commands.relayed import GAP, Audiences, Listen
 from multipaxos.runtime.redis.port.channels import PATTERN, Channels, Subscriber
+from multipaxos.runtime.redis.service import Service
 
 
 class Change(NamedTuple):
@@ -43,7 +44,7 @@ class Feed(Channels):
 
     def __init__(
         self,
-        service: Any,
+        service: Service,
         upstream: Upstream,
         clock: Scheduler,
         soon: Callable[[Callable[[], None]], None],

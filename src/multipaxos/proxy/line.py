@@ -15,6 +15,7 @@ from multipaxos.client.session import SLOWEST_BYTES_A_SECOND
 from multipaxos.client.wire import pack
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.redis.commands.relayed import NOT_UPGRADED, Answer, Message, Ping, Status
+from multipaxos.runtime.redis.service import Log
 
 PING_SECONDS = 0.2
 PATIENCE_SECONDS = 0.7
@@ -61,16 +62,6 @@ class Receiver:
         """Learn that the wire has ended, or was never established."""
         if self.line is not None:
             self.line.fail(why)
-
-
-class Log(Protocol):
-    """The operator's log. The subject of each *text* is the proxy."""
-
-    def note(self, event: str, text: str, **fields: object) -> None:
-        """Log an *event*."""
-
-    def alert(self, event: str, text: str, **fields: object) -> None:
-        """Log an *event* that may need attention."""
 
 
 @dataclass(frozen=True, kw_only=True)

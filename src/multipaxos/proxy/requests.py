@@ -5,12 +5,15 @@ from functools import partial
 from itertools import count
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID
 from multipaxos.chain.proxy_sessions import NO_ROOM, size_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.proxy.line import Surroundings
 from multipaxos.proxy.upstream import TICK_SECONDS, Call, Upstream
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
@@ -37,7 +40,7 @@ class Divisible(tuple[str, ...]):
 def must_divide(outcome: Outcome) -> bool:
     """Tell whether a pipeline had no effect at all, perhaps for the sake of one command."""
     if isinstance(outcome, Chosen):
-        return isinstance(outcome.result, Failure)
+        return isinstance(outcome.result, Failure) and outcome.result != TOO_LARGE
     return isinstance(outcome, Refused) and not outcome.code and outcome.reason not in REASONS
 
 
@@ -180,13 +183,16 @@ class Requests:
         self._waiting.pop(request_id, None)
 
     def withdraw(self, request_id: RequestID) -> None:
-        """Drop a request, unless it was sent."""
+        """Drop a request. If it was sent, its retries ask only what has become of it."""
         call = self._calls.get(request_id)
         if call is None:
             self._coalescer.leave(request_id, self.withdraw)
         elif not call.open and self._upstream.cancel(call):
             del self._calls[request_id]
             self.forget(request_id)
+        elif call.is_write:
+            make = call.make
+            call.make = lambda number: replace(make(number), command=NOTHING)
 
     def affordable(self, commands: Sequence[Command]) -> int:
         """Let all *commands* share a request. If that fails, they go one by one."""

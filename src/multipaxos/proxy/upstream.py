@@ -191,8 +191,9 @@ class Upstream:
         self._on_change()
 
     def _rank(self, line: Line) -> tuple[bool, ...]:
-        is_master = line.status is not None and line.status.is_master
-        return line.shunned_until <= self._clock.seconds(), is_master, line.wire is self._wire
+        status, is_shunned = line.status, self._clock.seconds() < line.shunned_until
+        assert status is not None, "it can be used"
+        return not is_shunned, status.is_master, status.has_master, line.wire is self._wire
 
     def _switch(self, line: Line) -> None:
         if self.current is not None and self.current is not line and self.current.status:

@@ -7,7 +7,6 @@ Only the wait can time out. So no client gets nil while its pop may still take a
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import Any
 
 from typing_extensions import override
 
@@ -19,6 +18,7 @@ from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.redis.commands.relayed import Await, Leave
 from multipaxos.runtime.redis.port.pops import Pop, Pops
 from multipaxos.runtime.redis.port.waiters import Waiter
+from multipaxos.runtime.redis.service import Service
 
 SHORTEST_SECONDS = 0.001
 
@@ -26,7 +26,7 @@ SHORTEST_SECONDS = 0.001
 class _Pops(Pops):
     @override
     def withdraw(self, pop: Pop) -> None:
-        """Drop *pop* unless it was sent; otherwise its element is put back."""
+        """Keep *pop* from being applied, or else undo it."""
         pop.on_outcome = None
         self._server.requests.withdraw(pop.request_id)
 
@@ -45,7 +45,7 @@ class Waits:
     State: the place of each waiter, and the notices of those who have *left*.
     """
 
-    def __init__(self, service: Any, upstream: Upstream, clock: Scheduler) -> None:
+    def __init__(self, service: Service, upstream: Upstream, clock: Scheduler) -> None:
         """Wait through *upstream*, and pop through the requests of *service*."""
         self.left: list[Leave] = []
         self._upstream, self._clock = upstream, clock

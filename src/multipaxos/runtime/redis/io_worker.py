@@ -183,7 +183,7 @@ class IoWorker:
             return
         reads = dict(compress(commands.items(), map(self._is_read, commands.values())))
         may_read = reads and server.requests.are_light(reads.values())
-        if may_read and (found := server.requests.read_at_once(reads)):
+        if may_read and (found := self._port.node.requests.read_at_once(reads)):
             self._reply({client: commands.pop(client) for client in found}, found.values(), Chosen)
         if commands:
             self._coalescer.waits.update(commands)

@@ -50,6 +50,7 @@ class Status(Message):
     members: str
     why_not: str | None
     is_master: bool
+    has_master: bool
     machine: str
     value_bytes_max: int
     rights: Rights

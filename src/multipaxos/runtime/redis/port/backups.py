@@ -89,16 +89,14 @@ class BackupSender:
         if self._parts is None and len(self._port.backups) >= BACKUPS_MAX:
             return TOO_MANY_BACKUPS
         rights = self._intake.caller.login.rights
-        self._parts = _parts_after(
-            outcome.link, self._port.service.replica, rights, is_stale=is_stale
-        )
+        self._parts = _parts_after(outcome.link, self._port.node.replica, rights, is_stale=is_stale)
         self._port.backups.add(self)
         self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
         return resp.integer(outcome.link)
 
     def _begin_stale(self) -> resp.Reply:
         """Begin a backup of whatever this server has, without asking the others."""
-        replica = self._port.service.replica
+        replica = self._port.node.replica
         if not replica.chain_id:
             return resp.error("REFUSED this server has no state")
         return self._begin(Chosen(link=replica.instance - 1, result=None), is_stale=True)

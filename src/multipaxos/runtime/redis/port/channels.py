@@ -30,7 +30,6 @@ from multipaxos.machines.texts import spelled
 from multipaxos.machines.texts.patterns import matcher, searched_length, work_to_match
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
-from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Ask, NameKind, Subscribe
@@ -40,6 +39,7 @@ from multipaxos.runtime.redis.port.census import STEP_WORK, SUBSCRIPTION_WORK, C
 from multipaxos.runtime.redis.port.delivery import KIND_OF, JobQueue, Run, push, runs_of
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.sentinel import followed_by, own_address, to_announce
+from multipaxos.runtime.redis.service import Service
 from multipaxos.system.memory import WORD_BYTES
 
 PATTERNS_MAX = 1024
@@ -76,7 +76,7 @@ class Channels:
     """
 
     def __init__(
-        self, server: Node, clock: Scheduler, soon: Callable[[Callable[[], None]], None]
+        self, server: Service, clock: Scheduler, soon: Callable[[Callable[[], None]], None]
     ) -> None:
         """Announce the masters of *server*; *soon* schedules a call for a subscriber's turn."""
         self.soon = soon

@@ -136,7 +136,7 @@ class ClientConnection(Protocol):
 
     def handshakeCompleted(self) -> None:  # noqa: N802 - Twisted's name
         """Log in as the user that has the client's certificate, if any."""
-        login = self.port.service.logins.without_password(cast("Any", self.tcp).common_name())
+        login = self.port.node.logins.without_password(cast("Any", self.tcp).common_name())
         self.intake.become(self.intake.caller._replace(login=login, first_login=login))
 
     @override

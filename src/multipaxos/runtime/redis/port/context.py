@@ -4,7 +4,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from functools import cached_property
 from operator import methodcaller
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Outcome
@@ -23,7 +23,8 @@ from multipaxos.runtime.redis.port.message_log import MessageLog
 from multipaxos.runtime.redis.port.recorder import Recorder
 from multipaxos.runtime.redis.port.waiters import Waiters
 from multipaxos.runtime.redis.port.watched_keys import WatchedKeys
-from multipaxos.runtime.redis.scripting.scripts import Scripts
+from multipaxos.runtime.redis.scripting.scripts import ScriptRequests
+from multipaxos.runtime.redis.service import Service
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
 CONNECTIONS_MAX = 10_000
@@ -45,9 +46,9 @@ class PortContext:
 
     def __init__(
         self,
-        service: Node,
+        service: Service,
         *,
-        scripts: Scripts,
+        scripts: ScriptRequests,
         on_served: OnServed | None,
         connections_max: int = CONNECTIONS_MAX,
     ) -> None:
@@ -74,16 +75,25 @@ class PortContext:
             int(CLIENTS_SHARE * memory_bytes()), methodcaller("evict")
         )
         self.channels = Channels(service, self.clock, self.tell_soon)
-        self.waiters = Waiters(service, self.clock)
         self.watched_keys = WatchedKeys()
         self.io_worker: Any = None
         """The IoWorker, if there is one. Like the connections, it imports this module."""
         self.requests = self.opened = self.turned_away = 0
 
     @cached_property
+    def node(self) -> Node:
+        """The service as a whole server. Nothing that runs at a proxy may ask for it."""
+        return cast("Node", self.service)
+
+    @cached_property
+    def waiters(self) -> Waiters:
+        """Those who wait with a blocking command."""
+        return Waiters(self.node, self.clock)
+
+    @cached_property
     def message_log(self) -> MessageLog:
         """The newest messages, from the first time that a proxy connects."""
-        return MessageLog(self.service)
+        return MessageLog(self.node)
 
     def callers(self) -> Iterable[ConnectionState]:
         """Return the caller of each connection."""

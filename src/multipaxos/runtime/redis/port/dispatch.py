@@ -184,13 +184,13 @@ class Dispatcher:
                 self.perform(replace(asked.then, caller=asked.then.caller._replace(login=login)))
             self._proposals.on_reply(WRONG_PASSWORD if login is None else b"", None)
 
-        logins = self._port.service.logins
+        logins = self._port.node.logins
         attempt = Attempt(asked.user, asked.password, self._intake.caller.peer, judged)
         self.end_waiting = partial(logins.withdraw, attempt)
         logins.check(attempt)
 
     def _reply_to(self, question: Question) -> None:
-        service = self._port.service
+        service = self._port.node
         if not isinstance(question, ReadStale):
             self._output.send(reply_at_once(question, self._port, self._intake.caller))
         elif steps := service.stale_steps(question.command):
@@ -205,7 +205,7 @@ class Dispatcher:
 
     def _greet(self, words: tuple[str, ...]) -> None:
         """Reply with the link in progress, unless *words* name another cluster or server."""
-        service = self._port.service
+        service = self._port.node
         if words in ((), (service.cluster, service.uid)):
             self._output.send(resp.integer(service.instance))
         elif len(words) == 1:
@@ -249,7 +249,7 @@ class Dispatcher:
         port.follow_links()
 
     def _watch(self, watch: Watch) -> None:
-        service = self._port.service
+        service = self._port.node
         try:
             feed = WatchFeed(
                 service.change_log,

@@ -16,9 +16,9 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.machines.commands.waits import undoing
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.runtime.loop.reactor import Scheduler
-from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 from multipaxos.runtime.redis.scripting.notes import note
+from multipaxos.runtime.redis.service import Service
 
 RETRY_SECONDS = 1.0
 """How often a server tries again, if it is too busy or too full to put an element back."""
@@ -46,7 +46,7 @@ class Pops:
     State: the pool of their ids.
     """
 
-    def __init__(self, server: Node, clock: Scheduler) -> None:
+    def __init__(self, server: Service, clock: Scheduler) -> None:
         """Submit to *server*."""
         self._server, self._clock = server, clock
         self._ids = RequestIDPool(partial(client_id, "pop"))

@@ -11,6 +11,7 @@ from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.scripting.scripts import Scripts
 
 CUT_OFF_SECONDS_MAX = 4.5
 """Once a server has known for this long that it is cut off, those who wait there must go."""
@@ -20,6 +21,7 @@ class ClientPort(PortContext, Factory):
     """Opens and ends the connections of clients."""
 
     noisy = False
+    scripts: Scripts
     connections: set[ClientConnection]
 
     def __init__(self, service: Node, **shared: Any) -> None:
@@ -37,7 +39,7 @@ class ClientPort(PortContext, Factory):
 
     def found_cut_off(self, reason: str) -> None:
         """Fail the requests that have no client-supplied id; later, send away all who wait."""
-        is_lasting = self.service.contact.cut_off_seconds >= CUT_OFF_SECONDS_MAX
+        is_lasting = self.node.contact.cut_off_seconds >= CUT_OFF_SECONDS_MAX
         for connection in tuple(self.connections):
             connection.proposals.fail(reason)
         self.waiters.refuse_unread(reason)

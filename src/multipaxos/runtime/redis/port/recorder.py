@@ -18,9 +18,9 @@ from multipaxos.machines.pipelines import NAMES, TRANSACTION, commands_of
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.escapes import readable
-from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.redis.commands.actions import ConnectionState
 from multipaxos.runtime.redis.commands.script_tasks import log_entries
+from multipaxos.runtime.redis.service import Log
 
 ACTS = CLEARING | {MULTIPAXOS}
 """The commands of the chain that count as administrative."""
@@ -38,9 +38,7 @@ class Recorder:
     State: how many lines were *lost* since the audit log could last be written.
     """
 
-    def __init__(
-        self, log: OperatorLog, machine: StateMachine, uid: str, path: Path | None
-    ) -> None:
+    def __init__(self, log: Log, machine: StateMachine, uid: str, path: Path | None) -> None:
         """Audit to the file *path*, if any; raise ConfigError if it cannot be written."""
         self.is_auditing = path is not None
         self._log, self._machine, self._uid, self._path = log, machine, uid, path

@@ -135,7 +135,7 @@ class Relay:
 
     def _submit(self, call: relayed.Submit) -> None:
         port, caller, task = self._port, self._intake.caller, None
-        if not knows_effects(port.service.replica.machine):
+        if not knows_effects(port.node.replica.machine):
             raise RefusedError(f"REFUSED {relayed.NOT_UPGRADED}")
         if len(self._submitted) >= relayed.SUBMITTED_MAX:
             self._answer(call.number, busy("too many requests of this proxy wait already"))
@@ -146,13 +146,13 @@ class Relay:
             count_subscribers(task, port.channels)
         command = self._checked(call.command) if task is None else request_for(task)
         if command[0] == "FINGERPRINT":
-            port.watched_keys.add(command[1:], port.service.change_log)
+            port.watched_keys.add(command[1:], port.node.change_log)
 
         def answer(outcome: Outcome) -> resp.Reply:
             self._submitted.pop(proposals, None)
             if task is not None:
                 self._note_run(task, outcome)
-            elif isinstance(outcome, Chosen) and port.service.machine.is_read(command):
+            elif isinstance(outcome, Chosen) and port.node.machine.is_read(command):
                 outcome = self._unless_too_long(call, outcome)
             self._answer(call.number, outcome)
             return b""
@@ -191,12 +191,13 @@ class Relay:
     # -- what needs no link ------------------------------------------------------------------------
 
     def _status(self) -> relayed.Status:
-        server, login = self._port.service, self._intake.caller.login
+        server, login = self._port.node, self._intake.caller.login
         is_upgraded = knows_effects(server.replica.machine)
         return relayed.Status(
             members=server.members(asks_around=False),
             why_not=server.why_not_ready() or (None if is_upgraded else relayed.NOT_UPGRADED),
             is_master=server.replica.lease is not None,
+            has_master=server.role().is_followed,
             machine=server.machine.kind,
             value_bytes_max=server.value_bytes_max,
             rights=login.rights,
@@ -209,7 +210,7 @@ class Relay:
         match interpret(question.request, caller=caller, rules=port.rules):
             case Ask("INFO", words):
                 # Clients leave a replica, and a proxy takes writes wherever it is connected.
-                role = replication(Role(link=port.service.instance - 1))
+                role = replication(Role(link=port.node.instance - 1))
                 info = {**info_of(port), "Replication": role}
                 return caller.encoding.verbatim(info_text(info, [*map(str.lower, words)]))
             case Ask(name) as asked if name.startswith(relayed.FORWARDED):

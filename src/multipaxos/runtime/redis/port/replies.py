@@ -59,7 +59,7 @@ def reply_at_once(
     if isinstance(question, bytes):
         return question
     if isinstance(question, ReadStale):
-        return _stale_pieces(question.command, port.service, is_packed=caller.is_packed)
+        return _stale_pieces(question.command, port.node, is_packed=caller.is_packed)
     if question.name in ACTS:
         port.recorder.act(caller, (*question.name.split("|"), *question.words))
     try:
@@ -76,28 +76,28 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
     asked: Ask, port: PortContext, caller: ConnectionState
 ) -> resp.Reply:
     """Return the reply to the question that was *asked* about the server."""
-    service, words = port.service, [word.lower() for word in asked.words]
+    words = [word.lower() for word in asked.words]
     match asked.name:
         case "MULTIPAXOS|STATUS":
-            return resp.bulk(_status_for(caller.login.rights, service.status()))
+            return resp.bulk(_status_for(caller.login.rights, port.node.status()))
         case "MULTIPAXOS|MEMBERS":
-            return resp.bulk(service.members(asks_around=bool(words)))
+            return resp.bulk(port.node.members(asks_around=bool(words)))
         case "MULTIPAXOS|RECOVER":
-            return resp.bulk(service.go_on_alone(asked.words[0]))
+            return resp.bulk(port.node.go_on_alone(asked.words[0]))
         case "MULTIPAXOS|HANDOVER":
-            refusal = service.hand_over(asked.words[0])
+            refusal = port.node.hand_over(asked.words[0])
             return resp.OK if refusal is None else resp.error(f"REFUSED {refusal}")
         case "MULTIPAXOS|HISTORY":
-            links = service.history(integer(words[0], "count", HISTORY_COUNT_MAX))
+            links = port.node.history(integer(words[0], "count", HISTORY_COUNT_MAX))
             shown = (at for at, tag in enumerate(TAGS) if json.dumps(tag)[:-1] in links)
             require(caller.login.rights.refusal_of_databases(shown))
             return resp.bulk(links)
         case "INFO":
             return caller.encoding.verbatim(info_text(info_of(port), words))
         case "HELLO":
-            return welcome(caller, service.role())
+            return welcome(caller, port.service.role())
         case "ROLE":
-            return role_reply(service.role())
+            return role_reply(port.service.role())
         case "CLIENT|LIST":
             return caller.encoding.verbatim(list_clients(port, words))
         case "CLIENT|KILL":
@@ -113,7 +113,7 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
             port.scripts.cache.clear()
             return resp.OK
         case _:
-            return sentinel_reply(asked, service, caller)
+            return sentinel_reply(asked, port.node, caller)
 
 
 def _status_for(rights: Rights, whole: str) -> str:
@@ -148,7 +148,7 @@ def stale_reply(read: Chosen | None, *, is_packed: bool) -> resp.Reply | resp.Pi
 
 def info_of(port: PortContext) -> Info:
     """Return the sections of INFO: on the server, its clients and their requests."""
-    server, cached_scripts = port.service, len(port.scripts.cache)
+    server, cached_scripts = port.node, len(port.scripts.cache)
     replica, role = server.replica, server.role()
     keys = key_counts(replica.snapshot.value)
     expires = replica.expiring_keys if isinstance(replica, Expiring) else Counter[int]()

@@ -11,6 +11,7 @@ from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Ask, ConnectionState
+from multipaxos.runtime.redis.service import Service
 
 
 def sentinel_reply(asked: Ask, server: Node, caller: ConnectionState) -> resp.Reply:
@@ -41,13 +42,13 @@ def sentinel_reply(asked: Ask, server: Node, caller: ConnectionState) -> resp.Re
             return resp.array([state(address, flags="slave") for address in replicas])
 
 
-def followed_by(server: Node) -> Address | None:
+def followed_by(server: Service) -> Address | None:
     """Return the master that *server* follows; None if clients should write to *server* itself."""
     role = server.role()
     return role.master if role.is_followed else None
 
 
-def to_announce(server: Node, last: Address | None) -> Address | None:
+def to_announce(server: Service, last: Address | None) -> Address | None:
     """
     Return the master that subscribers should know, as :func:`followed_by` does.
 

@@ -1,5 +1,6 @@
 """The scripts of a server's clients, on their way to the chain and back."""
 
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -29,6 +30,7 @@ from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 from multipaxos.runtime.redis.scripting.older_chains import ConditionalScripts
 from multipaxos.runtime.redis.scripting.runner import ScriptRunner
 from multipaxos.runtime.redis.scripting.threads import Threads
+from multipaxos.runtime.redis.service import Service
 
 TOPIC = "multipaxos:script"
 UNDER_WAY_MAX = 128
@@ -43,14 +45,14 @@ def announcement(source: bytes) -> Command:
     return note(TOPIC, text_of(source))
 
 
-class ScriptRequests:
+class ScriptRequests(ABC):
     """
     Submits the jobs of each turn of the reactor as a request, which whoever proposes it will run.
 
     State: the *cache*; the *waiting* jobs; how many requests are *under way*; the free ids.
     """
 
-    def __init__(self, server: Node, cache: SourceCache) -> None:
+    def __init__(self, server: Service, cache: SourceCache) -> None:
         """Submit to *server*."""
         self.cache, self._server = cache, server
         self._waiting: deque[Job] = deque()
@@ -81,8 +83,9 @@ class ScriptRequests:
                 step.digest = UNKNOWN_DIGEST
         self._queue(job)
 
+    @abstractmethod
     def _catch_up(self, job: Job) -> None:
-        self._server.requests.looks.submit(LOOK, partial(self._caught_up, job))
+        """Learn the newest scripts, then call :meth:`_caught_up`."""
 
     def _queue(self, job: Job) -> None:
         self._waiting.append(job)
@@ -147,6 +150,8 @@ class ScriptRequests:
 class Scripts(ScriptRequests):
     """A server's scripts: it also runs them, and learns their sources from the chain."""
 
+    _server: Node
+
     def __init__(self, server: Node, threads: Threads | None = None) -> None:
         """Serve *server*, and give its protocol a runner. No thread starts before a script does."""
         super().__init__(server, SourceCache())
@@ -167,6 +172,10 @@ class Scripts(ScriptRequests):
         self._runner.close()
         self._conditional.close()
         self._threads.close()
+
+    @override
+    def _catch_up(self, job: Job) -> None:
+        self._server.requests.looks.submit(LOOK, partial(self._caught_up, job))
 
     @override
     def _queue(self, job: Job) -> None:
