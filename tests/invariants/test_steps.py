@@ -123,7 +123,7 @@ def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None
 
 def test_the_manual_tells_how_soon_each_bug_shows() -> None:
     """It names only rules that exist."""
-    table = rows(read("docs/reference/bugs.md"), ("bug", "the rules", "the invariants"))
+    table = rows(read("benchmarks/README.md"), ("bug", "the rules", "the invariants"))
 
     assert [bug.strip("`") for bug, _, _ in table] == [n for n in BUGS if not BUGS[n].plant]
     assert {found.split("`")[1] for _, found, _ in table if found != "none"} <= rules.RULES.keys()
