@@ -26,6 +26,8 @@ settings.load_profile("multipaxos")
 IN_MEMORY = "/dev/shm"  # noqa: S108 - pytest makes a private directory there
 """Where ``tmp_path`` is, unless TMPDIR is set: no test cuts the power, so none waits for a disk."""
 FREE_BYTES_MIN = 2 * 2**30
+OBJECTS_PER_COLLECTION = 1_000_000
+"""A test keeps nearly all that it creates until it ends, so a collection within it is wasted."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -46,7 +48,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ.pop("MULTIPAXOS_CONFIG", None)  # It may name a cluster with real data.
     sys.dont_write_bytecode = False
-    gc.set_threshold(100_000, 20, 50)  # Importing the tests makes millions of objects that stay.
+    gc.set_threshold(OBJECTS_PER_COLLECTION)
     if "TMPDIR" not in os.environ and _has_room(IN_MEMORY):
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", IN_MEMORY)
 
@@ -74,6 +76,12 @@ def pytest_collection_finish() -> None:
     """Let the garbage collector pass over what all tests brought along: it finds nothing there."""
     gc.collect()
     gc.freeze()
+
+
+def pytest_runtest_logfinish() -> None:
+    """Scan the objects of a test once, when they have just become garbage."""
+    gc.collect(0)
+    gc.set_threshold(OBJECTS_PER_COLLECTION)  # A server in this process may have set its own.
 
 
 @pytest.hookimpl(wrapper=True)

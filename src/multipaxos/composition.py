@@ -201,7 +201,8 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
 
     A misspelt hook would never be called, and nobody would notice.
     """
-    hooks = {name for mixin in ORDER for name in dir(mixin) if not name.startswith("_")}
+    layers = {layer for mixin in ORDER for layer in mixin.__mro__}
+    hooks = {name for layer in layers for name in vars(layer) if not name.startswith("_")}
     hooks |= {f"receive_{snake_name(kind)}" for kind in messages_of(found)}
     taken = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
     for name in filter(_is_private, vars(found)):

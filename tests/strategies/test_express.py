@@ -388,14 +388,16 @@ def test_the_fast_path_is_dropped_with_any_strategy_it_covers(name: str) -> None
         assert "express" not in strategy_names(master=True, without=(name,))
 
 
+@cache
+def private_names(*layers: type) -> set[str]:
+    """Return the private names in the source of *layers*."""
+    sources = "".join(map(inspect.getsource, layers))
+    return set(re.findall(r"(?:self\.|def )(_[a-z]\w*)", sources))
+
+
 @pytest.mark.parametrize("strategy", Express.__bases__, ids=lambda mixin: mixin.strategy.name)
 def test_the_fast_path_uses_nothing_private_of_another_strategy(strategy: type) -> None:
     """A strategy says by ``is_steady`` when the fast path is closed, and keeps its own state."""
-
-    def private_names(*layers: type) -> set[str]:
-        sources = "".join(map(inspect.getsource, layers))
-        return set(re.findall(r"(?:self\.|def )(_[a-z]\w*)", sources))
-
     shared = private_names(*SpeedHooks.__mro__[:-1])
 
     assert private_names(Express) & private_names(strategy) <= shared

@@ -71,6 +71,7 @@ def _whole(name: str, may: str, *, head: str = "", held: str = "") -> str:
     return page.replace("</body>", f"{held}<script>{script}</script>\n</body>")
 
 
+@cache
 def bundle(entry: str) -> str:
     """Return the module *entry*, and all that it imports, as one script."""
     parts: dict[str, str] = {}
