@@ -376,9 +376,9 @@ def test_a_command_does_what_is_declared(name: str) -> None:
     declared, drawing = SERVED[name], Drawing(Random(name), SERVED)
     machine, later = Dictionary().at(SECOND), Dictionary().at(3 * SECOND)
 
-    for state, size in [(state, size_of(state)) for state in STATES] * 16:
+    for state, size, tally in [(one, size_of(one), tally_of(one)) for one in STATES] * 16:
         command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
-        keys = machine.keyspace_of(state, tally_of(state))
+        keys = machine.keyspace_of(state, tally)
 
         result = execution.run(machine, keys, command)
 
@@ -388,7 +388,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         assert declared.clears or changed <= {*machine.keys(command)}, command
         assert not (changed and (declared.reads or isinstance(result, Failure))), command
         assert keys.notable == notable_in(after), command
-        assert size + keys.growth == size_of(after), command
+        assert size + keys.growth == (size if after is state else size_of(after)), command
         if keys.new_era is None:
             assert all(type(state.get(key, "")) is type(new.get(key)) is str for key in changed)
             assert all(len(state.get(key, "")) <= ROUTINE_CHARACTERS for key in changed), command

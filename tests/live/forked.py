@@ -48,6 +48,7 @@ LIBRARIES = (
 PACKAGES = ("multipaxos.cli", "multipaxos.client", "multipaxos.runtime")
 MODULES = (
     "multipaxos.instruments.bench.generator",
+    "multipaxos.instruments.diagram",
     *(f"multipaxos.instruments.cli.{name}" for name in ("cluster", "conform", "simulate_campaign")),
 )
 """What the source of the program imports on top of the libraries."""

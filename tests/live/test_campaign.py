@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.live.forked import running_source
+from tests.live.forked import PYTHON_WITH_PROGRAM, running_source
 
 from multipaxos.instruments.cli.processes import wait_until
 
@@ -169,7 +169,7 @@ def _dask_is_imported() -> Iterator[None]:
 def dask_address(_dask_is_imported: None) -> Iterator[str]:
     """Run a Dask cluster on loopback."""
     with subprocess.Popen(
-        [sys.executable, "-c", DASK_CLUSTER],
+        [*PYTHON_WITH_PROGRAM, "-c", DASK_CLUSTER],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
