@@ -29,7 +29,7 @@ TARGETS = {"one request a second": 1_000, "saturated": 40_000}
 """Simulated seconds, and delivered messages, per real second."""
 
 ROOT = Path(__file__).parents[1]
-COMPARED = ("simulate", "--seed", "1", "--seconds", "2000", "--faults", "calm")
+COMPARED = ("simulate", "--seed", "1", "--seconds", "10000", "--faults", "calm")
 """The command that ``--against`` times."""
 
 
@@ -81,7 +81,7 @@ def processor_seconds(source: Path) -> float:
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(  # noqa: S603 - this same program
         [sys.executable, "-m", "multipaxos", *COMPARED],
-        env={**os.environ, "PYTHONPATH": str(source)},
+        env={**os.environ, "PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},
         stdout=subprocess.DEVNULL,
         check=True,
     )

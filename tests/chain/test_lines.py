@@ -135,6 +135,7 @@ def test_lock_refuses_an_invalid_lease(milliseconds: str) -> None:
     assert (state, type(result)) == (Map(), Failure)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("name", ["LOCK", "UNLOCK", "MGET", "GETEX"])
 @pytest.mark.parametrize(
     "key", ["", "k", "k" * KEY_CHARACTERS_MAX, "k" * (KEY_CHARACTERS_MAX + 1)], ids=len

@@ -56,6 +56,7 @@ def test_the_register_also_holds_values_by_key(commands: list[Command]) -> None:
     )
 
 
+@pytest.mark.uncounted
 @given(st.lists(st.one_of(BARE, KEYED)))
 def test_apply_all_equals_applying_each_command(commands: list[Command]) -> None:
     """A pipeline has a quicker way, to the same state."""

@@ -42,6 +42,7 @@ def read(command: Command, order: ScanOrder | None = None) -> Result:
     return result
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "command",
     [

@@ -86,6 +86,7 @@ def padded(*texts: str) -> Command:
     return pack_conditional([], [padding, *(as_command((*one.encode().split(),)) for one in each)])
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "texts",
     [

@@ -311,6 +311,7 @@ def test_nobody_sees_a_shorter_time_to_live_before_a_script_has_acted_on_it(
     assert all(read >= left for left, done in seen if done)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("is_renewed", [False, True])
 def test_what_a_script_reads_ahead_of_time_is_checked_when_the_time_has_come(
     *, is_renewed: bool, monkeypatch: pytest.MonkeyPatch

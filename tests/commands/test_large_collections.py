@@ -153,6 +153,7 @@ def test_each_write_frees_a_bounded_number_of_pages() -> None:
     assert run(after, "SET a 1")[0] == Map(a="1")
 
 
+@pytest.mark.uncounted
 def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
     """The copy is independent of the original."""
     lines = ["EXPIRE list 9", "COPY list a", "RENAME list b", "RPOP a", "TTL a", "TTL b", "LLEN b"]

@@ -44,6 +44,7 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
     assert encoded(f"return {result}", 3) == (resp3 or resp2)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "expression, reply",
     [
@@ -181,6 +182,7 @@ def test_the_cache_drops_the_script_that_was_unused_for_longest() -> None:
     assert [cache.get(name) is not None for name in ("first", "second", "third")] == [1, 0, 1]
 
 
+@pytest.mark.uncounted
 def test_a_stack_overflow_is_the_script_s_even_if_it_comes_in_the_hook(client: Client) -> None:
     """Where the hook is called depends on how many instructions came before."""
     recursion = "local function f() return 1 + f() end f()"

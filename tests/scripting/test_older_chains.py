@@ -18,6 +18,7 @@ def held_at(version: int, **rules: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("version", [2, 6])
 def test_servers_take_turns_at_a_hot_key(version: int) -> None:
     """No count is lost, nobody starves, and a server that vanishes delays the others once."""
@@ -64,6 +65,7 @@ def test_a_script_at_a_stale_server_sees_the_newest_write(script: str, reply: ob
     assert cluster.connect(stale).eval(script, "k") == reply
 
 
+@pytest.mark.uncounted
 def test_writing_back_a_time_to_live_does_not_prolong_a_key() -> None:
     """The writes count from the time that the script had."""
     cluster = held_at(6)

@@ -39,6 +39,7 @@ def test_scripts_that_arrive_with_a_slow_one_do_not_wait_for_it(cluster: Cluster
     assert stop_all(cluster, clients) == [1, 1, 2]
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("rival", [("INCR", "hot"), ("EVAL", ADD, 1, "hot")])
 def test_a_slow_script_on_a_hot_key_gets_through(
     cluster: Cluster, rival: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch
@@ -98,6 +99,7 @@ def test_a_slow_script_is_refused_if_each_run_is_outdated(cluster: Cluster) -> N
     assert writer.ask("GET", "size") is None
 
 
+@pytest.mark.uncounted
 def test_a_slow_script_does_not_wait_for_a_removal_that_it_keeps_out(cluster: Cluster) -> None:
     """Its time lies beyond an expiry, and it has the only place in the master's queue."""
     client = cluster.connect(cluster.master)
@@ -140,6 +142,7 @@ def test_a_script_takes_more_elements_than_a_command_may(client: Client) -> None
     assert client.ask("ZCARD", "z") == 800
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "use, reply",
     [

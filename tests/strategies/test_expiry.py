@@ -141,6 +141,7 @@ WRITES = (
 )
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(2))
 def test_servers_know_all_expiries_although_they_skip_routine_links(seed: int) -> None:
     """Once the due keys are removed, they know what a look at the whole state would find."""
@@ -234,6 +235,7 @@ def test_a_read_hides_nothing_that_no_link_has_removed() -> None:
     assert replica.machine.at(time).apply(state, ("GET", "a"))[1] == "1"
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("master", [False, True])
 @pytest.mark.parametrize("end", ["DEL list", "PEXPIRE list 100"])
 def test_an_idle_chain_frees_the_pages_of_a_collection(

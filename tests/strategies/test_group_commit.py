@@ -349,6 +349,7 @@ def test_a_link_that_the_own_vote_decides_is_saved_at_once() -> None:
 # ---------------------------------------------------------------------------------- in a cluster
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("when", list(Cut))
 def test_a_master_that_dies_at_its_save_loses_nothing(when: Cut) -> None:
     """Whatever its Accept did with the others: it comes back, and all agree."""

@@ -328,6 +328,7 @@ def test_a_read_in_the_event_of_a_renewal_is_checked_by_the_new_lease() -> None:
 # -- a cluster -------------------------------------------------------------------------------------
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("servers, down", [("A", 0), ("ABC", 0), ("ABC", 1), ("ABCDE", 2)])
 def test_a_cluster_at_rest_writes_nothing(servers: str, down: int) -> None:
     """The master keeps its lease, and reads alone, also while a minority is down."""
@@ -406,6 +407,7 @@ def test_a_change_of_rules_behind_a_write_costs_one_bid_and_no_election() -> Non
     assert "Prepare" not in messages(cluster, since=since)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("without", [SHORTCUTS, "heartbeats"])
 def test_a_server_without_heartbeats_gets_links_for_as_long_as_it_runs(without: str) -> None:
     """It is never asked for a grant, and its wait never ends."""

@@ -135,6 +135,7 @@ def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:
     assert not counted.keys() & {"Decided", "CatchUp"}
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("busy", ["A", "C"])
 def test_a_follower_also_gets_the_votes_on_the_links_before_its_own(busy: str) -> None:
     """It counts in turn. The master sends each of them once, and none for later links."""
@@ -169,6 +170,7 @@ def test_writes_that_arrive_together_share_the_masters_vote_on_the_first_link() 
     ]
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("is_flexible, round_trips", [(False, 2), (True, 1)])
 def test_five_servers_take_one_round_trip_only_if_two_votes_decide(
     round_trips: int, *, is_flexible: bool

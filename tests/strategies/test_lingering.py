@@ -131,6 +131,7 @@ def test_a_distant_master_proposes_a_waiter_early_behind_a_link_in_flight() -> N
     assert contest.seconds_of(contest.lock("bob")) < 0.04 + LINGER_SECONDS
 
 
+@pytest.mark.uncounted
 def test_a_busy_lock_takes_one_link_a_turn_and_no_news_between(contest: Contest) -> None:
     """Each link tells the followers of the one before. They hear of the last one, too."""
     cluster, names = contest.cluster, ["ann", "bob", "cid"]

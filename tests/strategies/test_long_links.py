@@ -60,6 +60,7 @@ def _seconds_for(seconds: float, updates: Iterable[Update]) -> float:
     return seconds * any(update.command == LONG for update in updates)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("delay", [1e-4, 0.02], ids=["near", "distant"])
 @pytest.mark.parametrize("asked", [0, -1], ids=["master", "follower"])
 @pytest.mark.parametrize("seconds", [(6,), (4, 7, 7), (7, 4, 4), (5, 4, 7, 6, 7)], ids=str)

@@ -500,6 +500,7 @@ def test_a_server_that_was_away_for_long_fetches_a_large_state(
     assert len(traced(cluster, "caught up", server="C", since=since)) == 1
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 @pytest.mark.parametrize("loses_power", [False, True])
 def test_a_fetched_state_is_saved_in_the_background(
@@ -530,6 +531,7 @@ def test_a_fetched_state_is_saved_in_the_background(
     assert len(set(instances(cluster))) == 1
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(6))
 def test_a_transfer_survives_loss_duplicates_and_the_helpers_crash(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -381,6 +381,7 @@ def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
     assert result_of(read) == ("10",)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "strategies",
     [strategy_names(master=True, without=(name,)) for name in ("pipelining", SHORTCUTS)],
@@ -426,6 +427,7 @@ def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
     assert [read.lease for read in replica.take_outbox().reads] == [replica.lease]
 
 
+@pytest.mark.uncounted
 def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> None:
     """Requests and votes also arrive twice, and long after their link."""
     cluster, master = distant(weather=replace(ROUGH, loss=0.0, detour_seconds_max=ROUND_TRIP))

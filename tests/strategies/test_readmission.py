@@ -39,6 +39,7 @@ def tell(cluster: SimulatedCluster, sender: str, message: OtherChain | Sync, cha
     driver.receive(Envelope(**where, sender=sender, receiver="A", message=message))  # type: ignore[arg-type]
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("candidates, uid", [("A", "A"), ("C", "C"), ("AC", "A"), ("ABC", "B")])
 def test_a_member_that_is_removed_and_added_again_serves_and_leads(
     candidates: str, uid: str

@@ -106,6 +106,7 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
     assert not seen["twice"]
 
 
+@pytest.mark.uncounted
 def test_a_master_that_ignores_the_keys_in_flight_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -23,7 +23,7 @@ def plain(value: object) -> Any:
     its fields with its class's name as ``type``. Sets are sorted, so that equal values look equal.
     """
     kind: type = type(value)
-    if kind in PLAIN_ALREADY:
+    if kind in PLAIN_ALREADY or isinstance(value, (str, int, float)):
         return value
     if kind is ProposalID or kind is RequestID:
         return str(value)
@@ -40,8 +40,6 @@ def plain(value: object) -> Any:
         return named
     if isinstance(value, (list, tuple)):
         return [plain(item) for item in value]
-    if isinstance(value, (str, int, float)):
-        return value
     if isinstance(value, Mapping):
         # A Map iterates in hash order, which differs from run to run.
         keys = sorted(value) if isinstance(value, Map) else value
