@@ -50,7 +50,7 @@ def test_no_client_is_left_waiting_behind_a_one_way_cut(gone: Gone) -> None:
     assert result.answered > 5
 
 
-@pytest.mark.parametrize("focus", ["waiting", "groups"])
+@pytest.mark.parametrize("focus", ["waiting", "groups", "proxy"])
 def test_a_run_with_real_ports_follows_from_its_seed(focus: str) -> None:
     """A port draws random names, keeps connections in a set, and reads the time of day."""
     plan = plan_of(focus, 1, seconds=1.0, traced=True)

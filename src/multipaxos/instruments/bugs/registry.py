@@ -10,7 +10,7 @@ from multipaxos.instruments.bugs.bug import BUGS, Bug, UnknownBugError
 MODULES = (
     *("proposers", "acceptors", "quorums", "learners", "memory", "members", "saving", "overtaking"),
     *("mastership", "leases", "reads", "requests", "catching_up", "early_votes", "renewals"),
-    *("expiry", "scripts", "progress", "waiting", "groups"),
+    *("expiry", "scripts", "progress", "waiting", "groups", "proxy"),
 )
 """The modules that declare bugs, in the order in which these are listed."""
 

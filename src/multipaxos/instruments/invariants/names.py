@@ -24,6 +24,7 @@ STEPS_ALLOWED = "I14 StepsAllowed"
 ONE_TAKER = "I15 OneTaker"
 NO_GAP = "I16 NoGap"
 NO_SILENT_WAIT = "I17 NoSilentWait"
+NO_INTERRUPTION = "I18 NoInterruption"
 
 RULES: Mapping[str, str] = MappingProxyType(
     {
@@ -74,6 +75,7 @@ ALL_RULES: Mapping[str, str] = MappingProxyType(
         ONE_TAKER: "an element goes to one caller, or stays for the next",
         NO_GAP: "a subscriber gets each message once and in order, or is disconnected",
         NO_SILENT_WAIT: "while a majority serves, a client gets what it waits for, or is sent away",
+        NO_INTERRUPTION: "a proxy's client gets no error, and stays connected",
     }
 )
 """Also the rules for Redis clients that wait, which only random runs have."""

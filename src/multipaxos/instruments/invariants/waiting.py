@@ -12,12 +12,17 @@ from typing import Any
 
 from multipaxos.chain.links import RequestID, updates_in
 from multipaxos.instruments.invariants.applied import Applied
+from multipaxos.instruments.invariants.linearizability import Operation
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NO_GAP, ONE_TAKER
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.pipelines import NAMES, commands_of
 from multipaxos.machines.state_machine import Command, Failure
 
+PADDING = "." * 20_000
+"""Ends an element that is too long for an ordinary session to keep."""
+
 _KEYS_OF = {
+    "LPOP": slice(1, 2),
     "BLPOP": slice(1, -1),
     "BRPOP": slice(1, -1),
     "BZPOPMIN": slice(1, -1),
@@ -25,13 +30,13 @@ _KEYS_OF = {
     "BLMPOP": slice(3, 4),
     "BZMPOP": slice(3, 4),
 }
-"""The blocking pops that it knows, and where their keys are."""
+"""The pops that it knows, and where their keys are."""
 _PUSHES = ("LPUSH", "RPUSH", "ZADD")
 
 
 @dataclass(slots=True, kw_only=True)
 class _Call:
-    """An open call. A blocking pop has *keys*, which *were_empty* at some moment since it began."""
+    """An open call. A pop has *keys*, which *were_empty* at some moment since it began."""
 
     command: Command
     keys: tuple[str, ...]
@@ -57,12 +62,13 @@ class WaitingCheck:
 
     State: the next link to read; the elements at each key; those that were moved; the pop that took
     each other one; the client that was given each; all messages, in the chain's order; and each
-    client's open call and subscription.
+    client's open call and subscription. The *history* holds calls that are judged only at the end.
     """
 
     def __init__(self, applied: Applied) -> None:
         """Begin before link 0."""
         self._applied, self._link = applied, 0
+        self.history: list[Operation] = []
         self._elements: dict[str, dict[str, None]] = {}
         self._popped: dict[str, RequestID] = {}
         self._moved: set[str] = set()
@@ -82,7 +88,7 @@ class WaitingCheck:
     def replied(self, client: str, reply: Any) -> None:
         """I11, I15: check the *reply* to *client*, which may have left."""
         self._follow_chain()
-        for element in _elements_in(reply):
+        for element in elements_in(reply):
             self._give(element, client)
         call = self._calls.pop(client, None)
         if call is None or isinstance(reply, Exception):
@@ -127,7 +133,7 @@ class WaitingCheck:
             command = call.command
             timeout = command[1] if command[0].endswith("MPOP") else command[-1]
             if not (call.keys and timeout == "0" and self._are_empty(call.keys)):
-                return f"{client} has no reply to {' '.join(commands_of(command)[0])}"
+                return f"{client} has no reply to {' '.join(commands_of(command)[0]):.200}"
         for client, subscription in self._subscriptions.items():
             if (due := self._next_for(subscription)) is not None:
                 return f"{client} is still subscribed, but lacks {self._messages[due][1]}"
@@ -184,9 +190,9 @@ class WaitingCheck:
         if command[0] == "PUBLISH":
             self._messages.append((command[1], command[2]))
         elif command[0] in _PUSHES:
-            for element in _elements_in(command):
+            for element in elements_in(command):
                 self._push(link, command[1], element)
-        for element in _elements_in(result):
+        for element in elements_in(result):
             for elements in self._elements.values():
                 elements.pop(element, None)
             if command[0] == "BLMOVE":
@@ -205,9 +211,10 @@ class WaitingCheck:
         self._popped.pop(element, None)
 
 
-def _elements_in(value: object) -> Iterator[str]:
+def elements_in(value: object) -> Iterator[str]:
+    """Yield the elements in a command or a reply, without their padding."""
     if isinstance(value, list | tuple):
         for part in value:
-            yield from _elements_in(part)
+            yield from elements_in(part)
     elif isinstance(value, str) and value.startswith("e:"):
-        yield value
+        yield value.removesuffix(PADDING)

@@ -33,6 +33,7 @@ from multipaxos.instruments.simulation.workloads.commands import (
     commands_of,
 )
 from multipaxos.instruments.simulation.workloads.groups import with_groups
+from multipaxos.instruments.simulation.workloads.proxy import with_counting
 from multipaxos.instruments.simulation.workloads.schedule import (
     Request,
     churning,
@@ -59,6 +60,9 @@ RATE_MAX = 1e6
 SHOWN_LENGTH_MAX = 40
 NUMBER_MAX = 10_000_000
 """The highest number of a fault or request, so that a list of them fits in memory."""
+LOST_REPLIES = (0.03, 0.1, 0.3)
+
+_REDIS_WORKLOADS = {"waiting": with_waiting, "groups": with_groups, "proxy": with_counting}
 
 
 class PlanError(MultipaxosError, ValueError):
@@ -198,7 +202,12 @@ class RunPlan:
         is_possible = self.asked_machine.forms == Dictionary.forms and not self.changes_members
         # A Redis client stays with its server, whose requests must find their way to the master.
         has_way = not (self.master and {"forwarding", "detours"} & {*self.without})
-        return self.focus in ("waiting", "groups") and is_possible and has_way
+        return self.focus in _REDIS_WORKLOADS and is_possible and has_way
+
+    @property
+    def has_proxies(self) -> bool:
+        """Whether those clients connect to proxies."""
+        return self.focus == "proxy" and self.has_waiters
 
     @property
     def demands_progress(self) -> bool:
@@ -226,6 +235,8 @@ class RunPlan:
             if swarm.replay_seconds and not self.operations:
                 plan = replace(plan, replay_seconds=swarm.replay_seconds, gone=Gone.DEAD)
             plan = replace(plan, gone=swarm.gone or plan.gone)
+            if self.has_proxies:
+                plan = replace(plan, lost_replies=LOST_REPLIES[self.seed % len(LOST_REPLIES)])
         return plan.without(*self.switched_off)
 
     @property
@@ -297,10 +308,8 @@ class RunPlan:
         )
         if self.runs_scripts:
             drawn = tuple(with_scripts(drawn, self.seed))
-        elif self.has_waiters:
-            drawn = tuple(
-                (with_groups if self.focus == "groups" else with_waiting)(drawn, self.seed)
-            )
+        elif self.focus and self.has_waiters:
+            drawn = tuple(_REDIS_WORKLOADS[self.focus](drawn, self.seed))
         swarm, machine, asked_machine = self.swarm, self.machine, self.asked_machine
         if swarm.churns:
             drawn = tuple(churning(each, machine, swarm.entries) for each in drawn)

@@ -172,6 +172,12 @@ class RandomRun:
         self.cluster.expects_stray_chains = plan.changes_members
         self.cluster.has_real_requests = True
         self.cluster.gathers_requests = swarm.gathers
+        self.nemesis = Nemesis(
+            self.cluster,
+            self.faults,
+            clock_error=plan.clock_error,
+            draw_read=self._draw_read if swarm.servers else None,
+        )
         self.redis = self._redis_clients() if plan.has_waiters else None
         make_client = self._kind_of_client()
         self.clients = [
@@ -182,12 +188,6 @@ class RandomRun:
         self.listeners = [
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
         ]
-        self.nemesis = Nemesis(
-            self.cluster,
-            self.faults,
-            clock_error=plan.clock_error,
-            draw_read=self._draw_read if swarm.servers else None,
-        )
         self.operator = self.runbook = None
         if plan.operations:
             self.runbook = Runbook(
@@ -282,10 +282,16 @@ class RandomRun:
 
     def _redis_clients(self) -> "RedisRun":
         # Only these clients, and those with scripts, need the libraries of a real server.
+        from multipaxos.instruments.simulation.redis.proxy_run import ProxyRun  # noqa: PLC0415
         from multipaxos.instruments.simulation.redis.run import RedisRun  # noqa: PLC0415
 
-        plant = None if self.plan.bug is None else find_bug(self.plan.bug).plant
-        return RedisRun(self.cluster, self.requests, plant, has_group=self.plan.focus == "groups")
+        plan, bug = self.plan, None if self.plan.bug is None else find_bug(self.plan.bug)
+        plant = None if bug is None else bug.plant
+        is_in_proxy = bug is not None and bug.plan.get("focus") == "proxy"
+        in_server, in_proxy = (None, plant) if is_in_proxy else (plant, None)
+        if plan.has_proxies:
+            return ProxyRun(plan, self.nemesis, in_server=in_server, in_proxy=in_proxy)
+        return RedisRun(self.cluster, self.requests, in_server, has_group=plan.focus == "groups")
 
     def _kind_of_client(self) -> Callable[..., Any]:
         if self.plan.runs_scripts:
@@ -506,8 +512,9 @@ class RandomRun:
         """I11: what the clients saw fits one order of single steps."""
         try:
             if self.redis is not None:
-                return  # Their replies were compared with the chain as they came.
-            if self.plan.runs_scripts:
+                # Their other replies were compared with the chain as they came.
+                check_linearizable(self.redis.check.history, self.cluster.machine)
+            elif self.plan.runs_scripts:
                 check_timed(unit for client in self.clients for unit in client.units())
             elif self.plan.uses_collections:
                 check_linearizable(history_of(self.cluster), PlainCollections())

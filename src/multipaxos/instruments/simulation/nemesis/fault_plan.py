@@ -20,7 +20,7 @@ HARD_LEVELS = ("rough", "cruel")
 
 PARTS = (
     *("loss", "duplication", "detour", "delay", "clocks", "gone"),
-    *("replays", "hand-overs", "stale-votes"),
+    *("replays", "hand-overs", "stale-votes", "lost-replies"),
 )
 """The parts of a plan that can be switched off, besides individual faults."""
 
@@ -65,6 +65,7 @@ class FaultPlan:
     the allowed error. *gone* says whether a minority stays away when the faults end. Recorded
     messages are replayed every *replay_seconds*, and an operator asks for so many *hand_overs*.
     A share *stale_votes* of the requests to accept reaches only a minority, which is then cut off.
+    A share *lost_replies* of the answers to proxies meets a fault on its way.
     """
 
     network: NetworkModel = CALM
@@ -75,6 +76,7 @@ class FaultPlan:
     replay_seconds: float = 0.0
     hand_overs: int = 0
     stale_votes: float = 0.0
+    lost_replies: float = 0.0
 
     def without(self, *parts: str) -> "FaultPlan":
         """Return a copy with some of :data:`PARTS` switched off."""
@@ -98,6 +100,7 @@ class FaultPlan:
             replay_seconds=0.0 if "replays" in parts else self.replay_seconds,
             hand_overs=0 if "hand-overs" in parts else self.hand_overs,
             stale_votes=0.0 if "stale-votes" in parts else self.stale_votes,
+            lost_replies=0.0 if "lost-replies" in parts else self.lost_replies,
         )
 
     def describe(self) -> list[str]:
@@ -131,6 +134,8 @@ class FaultPlan:
             lines.append(f"hand-overs: an operator asks for {self.hand_overs}")
         if self.stale_votes:
             lines.append(f"stale votes: after {self.stale_votes:.0%} of the requests to accept")
+        if self.lost_replies:
+            lines.append(f"lost replies: a fault at {self.lost_replies:.0%} of those to proxies")
         if self.replay_seconds:
             lines.append(
                 f"replays: every {self.replay_seconds:g} s, also when the faults have ended"

@@ -82,7 +82,6 @@ _WAITING = Focus(
     settings={**_BRISK, "lease_seconds": 0.5, "catch_up_seconds": 0.05},
     limits={"kept_links_max": 2, "link_bytes_max": 65536},
     is_complete=True,
-    weight=2,
     messages=(Accept, Forward),
     delay_seconds=0.05,
     aimed=0.7,
@@ -209,7 +208,14 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 30.0},
     ),
     "waiting": _WAITING,
-    "groups": replace(_WAITING, weight=1),
+    "proxy": replace(
+        _WAITING,
+        aimed=0.3,
+        faults=(*_WAITING.faults, FaultKind.CRASH_IN_SAVE, FaultKind.LOST_DISK),
+        ends=tuple(Gone),
+        plan={**_WAITING.plan, "seconds": 4.0, "rate": 25.0},
+    ),
+    "groups": _WAITING,
     "rest": Focus(
         settings=_SHORT_LEASES,
         strategies=("heartbeats",),

@@ -69,7 +69,7 @@ class Nemesis:
         """Plan all faults; those with an aim wait for their moment."""
         for fault in self.faults:
             if fault.aim is None:
-                self.cluster.time.call_at(fault.at, partial(self._strike, fault))
+                self.cluster.time.call_at(fault.at, partial(self.strike, fault))
 
     def meet(self, uid: PeerID, aim: Aim) -> None:
         """
@@ -81,9 +81,9 @@ class Nemesis:
             if fault.aim is aim:
                 aimed = fault.aimed_at(uid, self.cluster.uids)
                 if fault.kind is FaultKind.CRASH_IN_SAVE and not fault.at:
-                    self._strike(aimed)
+                    self.strike(aimed)
                 else:
-                    self.cluster.time.call_later(fault.at, partial(self._strike, aimed))
+                    self.cluster.time.call_later(fault.at, partial(self.strike, aimed))
 
     def stop(self, gone: Gone = Gone.NOBODY) -> None:
         """Restart all servers and heal the network, except for a minority that stays *gone*."""
@@ -128,7 +128,7 @@ class Nemesis:
                 majority = draw_majority(cluster, cluster.rng)
         return tuple(uid for uid in cluster.enabled() if uid not in majority)
 
-    def _strike(self, fault: Fault) -> None:
+    def strike(self, fault: Fault) -> None:
         """Call the method that is named after the kind of *fault*; it returns whether it hit."""
         strike = getattr(self, f"_{fault.kind.name.lower()}")
         if not self.stopped and strike(fault, fault.server(self.cluster.uids)):

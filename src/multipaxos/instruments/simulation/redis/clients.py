@@ -5,10 +5,11 @@ from typing import Any
 
 import hiredis
 
+from multipaxos.instruments.invariants.proxy import BATCH
 from multipaxos.instruments.invariants.waiting import WaitingCheck
 from multipaxos.instruments.simulation.clock import VirtualTime
 from multipaxos.instruments.simulation.redis.connections import Endpoint, connect
-from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.pipelines import NAMES, commands_of, unpack
 from multipaxos.machines.state_machine import Command
 
 _INCOMPLETE = object()
@@ -18,7 +19,7 @@ class RedisClient:
     """
     One connection to *endpoint*, with one call at a time. It never retries.
 
-    State: whether it *is_connected*; the number of replies that are due, and what takes the last.
+    State: whether it *is_connected*; the replies so far, how many are due, and what takes the last.
     """
 
     def __init__(
@@ -28,7 +29,8 @@ class RedisClient:
         self.name, self.endpoint = f"{name} at {endpoint.name}", endpoint
         self._check = check
         self._reader = hiredis.Reader(encoding="utf-8", notEnoughData=_INCOMPLETE)
-        self._replies_due = 0
+        self._replies: list[Any] = []
+        self._replies_due, self._is_batch = 0, False
         self._on_end: Callable[[Any], None] | None = None
         self._pipe = connect(time, self, endpoint, seconds)
 
@@ -39,12 +41,15 @@ class RedisClient:
 
     def call(self, request: Command, on_end: Callable[[Any], None]) -> None:
         """
-        Send *request*: a command, or a pipeline, which becomes a transaction.
+        Send *request*: a command, a batch, or a pipeline, which becomes a transaction.
 
         *on_end* gets the reply. That is an exception for an error, or if the connection ends first.
+        The reply to a batch is the list of all its replies.
         """
-        commands = commands_of(request)
-        commands = commands if len(commands) == 1 else (("MULTI",), *commands, ("EXEC",))
+        self._replies, self._is_batch = [], request[0] == BATCH
+        commands = unpack(request) if self._is_batch else commands_of(request)
+        if request[0] in NAMES:
+            commands = ("MULTI",), *commands, ("EXEC",)
         self._replies_due, self._on_end = len(commands), on_end
         self._check.called(self.name, request)
         if self._pipe is None:
@@ -67,8 +72,9 @@ class RedisClient:
             if isinstance(reply, list) and reply[:1] in (["message"], ["pmessage"]):
                 self._check.heard(self.name, *reply[-2:])
                 continue
-            self._replies_due -= 1
-            if not self._replies_due:
+            self._replies.append(reply)
+            if len(self._replies) == self._replies_due:
+                reply = self._replies if self._is_batch else reply
                 self._check.replied(self.name, reply)
                 self._end(reply)
 

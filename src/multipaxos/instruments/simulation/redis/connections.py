@@ -6,6 +6,9 @@ from typing import Protocol
 
 from multipaxos.instruments.simulation.clock import VirtualTime
 
+DISTANCES = (0.0001, 0.001, 0.003)
+"""The seconds between a client and its endpoint."""
+
 
 class Receiver(Protocol):
     """One end of a connection."""

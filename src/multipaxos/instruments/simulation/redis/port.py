@@ -5,14 +5,16 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from typing_extensions import override
 
+from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Outcome, RequestID
 from multipaxos.chain.messages import Envelope
+from multipaxos.chain.proxy_sessions import OF_PROXY
 from multipaxos.configuration.config import built_in_config
-from multipaxos.instruments.simulation.clock import SimulatedClock
+from multipaxos.instruments.simulation.clock import Gate, SimulatedClock
 from multipaxos.instruments.simulation.cluster import EPOCH_MICROSECONDS
 from multipaxos.instruments.simulation.redis.connections import Pipe, Receiver
 from multipaxos.instruments.simulation.servers.calls import SimulatedRequests
@@ -20,10 +22,12 @@ from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import SLICE_SECONDS, Slices
+from multipaxos.runtime.node import status
 from multipaxos.runtime.node.contact import Contact
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.operator_log import OperatorLog
-from multipaxos.runtime.node.status import Role
+from multipaxos.runtime.node.status import Addresses, Role
+from multipaxos.runtime.peers.address_book import Position
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.port import ClientPort
 
@@ -36,7 +40,7 @@ _ADDRESS = SimpleNamespace(host="192.0.2.1", port=6379)
 
 
 @dataclass(eq=False)
-class _Reactor:
+class Reactor:
     """Schedules calls on *clock*. If a turn takes time, so does each step of a long job."""
 
     clock: SimulatedClock
@@ -44,10 +48,12 @@ class _Reactor:
     _worked_seconds: float = 0.0
 
     def seconds(self) -> float:
+        """Return the time."""
         self._worked_seconds += SLICE_SECONDS if self.turn_seconds else 0.0
         return self.clock.peek() + self._worked_seconds
 
     def callLater(self, delay: float, action: Callable[[], Any]) -> Any:  # noqa: N802
+        """Call *action* in the first turn after *delay* seconds."""
         cancel = self.clock.call_later(delay + self.turn_seconds, action)
         return SimpleNamespace(active=lambda: True, cancel=cancel)
 
@@ -92,6 +98,8 @@ class RenamedRequests:
         self._requests.withdraw(self._renamed(asked))
 
     def _renamed(self, asked: RequestID) -> RequestID:
+        if asked.client.startswith(OF_PROXY):
+            return asked  # It must be the same at every server.
         kind = asked.client.partition("-")[0]
         name = f"{kind}-{self._requests.name}-{len(self.names) + 1}"
         return RequestID(self.names.setdefault(asked.client, name), asked.sequence)
@@ -113,7 +121,7 @@ class SimulatedNode:
         self.config, self.machine = built_in_config(), self.replica.newest_machine
         self.value_bytes_max = self.config.value_bytes_max
         turn_seconds = Random(f"{seed}/{server.requests.name}/turn").choice(TURNS_SECONDS)
-        self.reactor = cast("Any", _Reactor(server.clock, turn_seconds))
+        self.reactor = cast("Any", Reactor(server.clock, turn_seconds))
         self.slices = Slices(self.reactor)
         self._skew_seconds = Random(f"{seed}/{server.requests.name}/day").choice(SKEWS_SECONDS)
         self.requests = RenamedRequests(server.requests, self._dated)
@@ -123,7 +131,9 @@ class SimulatedNode:
         self.contact = Contact(self.replica, server.clock.peek, ask=server.ask_where, log=self.log)
         node: Any = self
         self.port = ClientPort(node, scripts=None, on_served=None)
-        self.ends: dict[_ServersEnd, None] = {}
+        self.ends: dict[AcceptedEnd, None] = {}
+        self.gate = server.gate
+        self._first_heard_at: dict[str, Position] = {}
         host = self.driver.host
         self.driver.host = replace(host, on_charter=partial(self._charter_changed, host.on_charter))
         self._plan_look()
@@ -135,11 +145,32 @@ class SimulatedNode:
 
     def role(self) -> Role:
         """Name no other master: simulated clients do not ask Sentinel."""
-        return Role(link=self.instance - 1)
+        is_respected = self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0
+        is_followed = is_respected or self.contact.has_master_beyond_a_cut()
+        return Role(link=self.instance - 1, is_followed=is_followed)
 
     def hear(self, envelope: Envelope) -> None:
         """Take note of a peer's message, before the protocol does."""
+        self._first_heard_at.setdefault(envelope.sender, (envelope.chain_id, envelope.instance))
         self.contact.hear(envelope)
+
+    def members(self, **_: bool) -> str:
+        """Return the members without addresses: a simulated proxy is given all of them."""
+        unknown = dict.fromkeys(self.replica.membership.servers, Addresses(peer=None, client=None))
+        return status.members(self.replica, silence_seconds={}, addresses=unknown)
+
+    def why_not_ready(self) -> str | None:
+        """Describe what the server is waiting for; return None if it is ready."""
+        why_not_in_touch = self.contact.why_not_in_touch()
+        return status.why_not_ready(self.replica, why_not_in_touch, self._first_heard_at)
+
+    def build(self) -> ClientConnection:
+        """Return the protocol of a new connection."""
+        return _NumberedConnection(self.port)
+
+    def closed(self, end: "AcceptedEnd") -> None:
+        """Forget *end*."""
+        self.ends.pop(end, None)
 
     def _dated(self, command: Command) -> Command:
         seconds = self.server.clock.peek() + self._skew_seconds
@@ -171,20 +202,37 @@ class _NumberedConnection(ClientConnection):
         return self._number
 
 
-class _ServersEnd:
-    """A connection at *node*: it is a receiver to the client, and a transport to the port."""
+class Listener(Protocol):
+    """A process that accepts connections. Its events pass through its *gate*."""
 
-    def __init__(self, node: SimulatedNode, to_client: Pipe) -> None:
-        self.to_client, self._node = to_client, node
-        self._connection: ClientConnection
-        node.ends[self] = None
+    gate: Gate
+    reactor: Any
+
+    def build(self) -> ClientConnection:
+        """Return the protocol of a new connection."""
+
+    def closed(self, end: "AcceptedEnd") -> None:
+        """Learn that the protocol has closed *end*."""
+
+
+class AcceptedEnd:
+    """A receiver to a client, and a transport to the *connection* that serves it."""
+
+    def __init__(self, listener: Listener, to_client: Pipe) -> None:
+        """Connect *to_client* as soon as *listener* runs."""
+        self.to_client, self._listener = to_client, listener
+        self.has_client_left = False
+        self.connection: ClientConnection
         self._run(self._open)
 
     def receive(self, data: bytes) -> None:
-        self._run(lambda: self._connection.dataReceived(data))
+        """Pass *data* on."""
+        self._run(lambda: self.connection.dataReceived(data))
 
     def receive_close(self) -> None:
-        self._run(lambda: self._connection.readConnectionLost())  # noqa: PLW0108 - it may not exist
+        """Pass on that the client has left."""
+        self.has_client_left = True
+        self._run(lambda: self.connection.readConnectionLost())  # noqa: PLW0108 - it may not exist
 
     def _run(self, event: Callable[[], None]) -> None:
         def run_if_open() -> None:
@@ -192,21 +240,21 @@ class _ServersEnd:
                 event()
 
         if not self.to_client.is_closed:
-            self._node.server.gate.run(run_if_open)
+            self._listener.gate.run(run_if_open)
 
     def _open(self) -> None:
-        self._connection = _NumberedConnection(self._node.port)
-        cast("Any", self._connection).makeConnection(self)
+        self.connection = self._listener.build()
+        cast("Any", self.connection).makeConnection(self)
 
-    # ruff: disable[N802]
+    # ruff: disable[N802, D102]
     def write(self, data: bytes) -> None:
         self.to_client.send(data)
 
     def loseConnection(self) -> None:
         if not self.to_client.is_closed:
             self.to_client.close()
-            del self._node.ends[self]
-            self._node.reactor.callLater(0, self._connection.connectionLost)
+            self._listener.closed(self)
+            self._listener.reactor.callLater(0, self.connection.connectionLost)
 
     def getPeer(self) -> object:
         return _ADDRESS
@@ -217,7 +265,7 @@ class _ServersEnd:
     abortConnection, getHost = loseConnection, getPeer  # noqa: N815
     setTcpNoDelay = registerProducer = unregisterProducer = _ignore  # noqa: N815
     pauseProducing = resumeProducing = _ignore  # noqa: N815
-    # ruff: enable[N802]
+    # ruff: enable[N802, D102]
 
 
 class ServersPort:
@@ -230,7 +278,11 @@ class ServersPort:
 
     def accept(self, to_client: Pipe) -> Receiver | None:
         """Return the server's end of a new connection; None while it is down."""
-        return None if self.node is None else _ServersEnd(self.node, to_client)
+        if self.node is None:
+            return None
+        end = AcceptedEnd(self.node, to_client)
+        self.node.ends[end] = None
+        return end
 
     def close(self) -> None:
         """Close all connections, as the system does for a process that has ended."""

@@ -17,15 +17,12 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.waiting import WaitingCheck
 from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
 from multipaxos.instruments.simulation.redis.clients import RedisClient
-from multipaxos.instruments.simulation.redis.connections import Endpoint
+from multipaxos.instruments.simulation.redis.connections import DISTANCES, Endpoint
 from multipaxos.instruments.simulation.redis.port import ServersPort, SimulatedNode
 from multipaxos.instruments.simulation.workloads.groups import last_entries, sequel
 from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.instruments.simulation.workloads.waiting import LAST_WAITS, feast
 from multipaxos.machines.state_machine import Command
-
-DISTANCES = (0.0001, 0.001, 0.003)
-"""The seconds between a client and its endpoint."""
 
 SILENCE_SECONDS_MAX = 8.0
 """A server that is cut off sends its clients away after 5 s, once it has noticed."""
@@ -105,8 +102,7 @@ class RedisRun:
             self.ended[_end_of(reply)] += 1
             if not stays:
                 self._idle.setdefault(endpoint, []).append(client)
-            if following := sequel(command, reply, self._rng):
-                self._call(self._rng.choice(self.endpoints), following, patience_seconds)
+            self._go_on(endpoint, command, reply, patience_seconds)
 
         def leave() -> None:
             if stays or not replies:
@@ -116,6 +112,11 @@ class RedisRun:
         if patience_seconds < inf:
             self._cluster.time.call_later(patience_seconds, leave)
         return replies
+
+    def _go_on(self, endpoint: Endpoint, command: Command, reply: object, patience: float) -> None:  # noqa: ARG002
+        """Make the call that follows from *reply*, if there is one."""
+        if following := sequel(command, reply, self._rng):
+            self._call(self._rng.choice(self.endpoints), following, patience)
 
     def _client_of(self, endpoint: Endpoint) -> RedisClient:
         idle = self._idle.get(endpoint, [])
@@ -140,12 +141,15 @@ class RedisRun:
             for command in LAST_WAITS:
                 self._call(endpoint, command)
         self._await(NO_SILENT_WAIT, self.check.silent_wait)
-        self._serve_all([port for uid, port in self._ports.items() if uid not in gone])
+        self._serve_all(self._serving(gone))
         self._await(NO_SILENT_WAIT, self.check.silent_wait)
         may_lose = partial(self._may_lose, gone)
         self._await(ONE_TAKER, partial(self.check.lost_element, may_lose))
 
-    def _serve_all(self, ports: list[ServersPort]) -> None:
+    def _serving(self, gone: Collection[PeerID]) -> list[Endpoint]:
+        return [port for uid, port in self._ports.items() if uid not in gone]
+
+    def _serve_all(self, ports: list[Endpoint]) -> None:
         """I12: push an element for each waiter, and publish on each channel."""
         cluster, tries = self._cluster, 0
         end = cluster.time.now + SERVED_SECONDS_MAX
