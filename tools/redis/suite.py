@@ -18,13 +18,13 @@ from pathlib import Path
 
 import multipaxos
 
-UNITS = ("hash", "set", "zset", "list", "list-2", "list-3", "scan", "pubsub")
-UNITS += ("stream", "stream-cgroups", "keyspace")
+TYPES = ("hash", "set", "zset", "list", "list-2", "list-3", "stream", "stream-cgroups")
+UNITS = (*TYPES, "keyspace", "scan", "sort", "bitfield", "pubsub", "pubsubshard")
 OPTIONS = ("--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
 NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'")
 """A command is unknown. Redis' runner cuts off the beginning of such an error."""
-NOT_RUN = r"SORT\.\.STORE|sanitize dump"
-"""These need SORT or DUMP. The first would leave a client blocked, which fails later tests."""
+NOT_RUN = "sanitize dump"
+"""These need DUMP."""
 OUTCOME = re.compile(r"(?ms)^\[(ok|err|ignore|skip|exception|TIMEOUT)\]: (.*?)(?=^\[|\Z)")
 
 
@@ -87,7 +87,7 @@ def proxy(directory: Path, port: int) -> Iterator[int]:
 
 def run(unit: str, directory: Path, port: int, others: list[str]) -> Counter[str]:
     """Run the tests of *unit*, print those that fail, and count all outcomes."""
-    name = f"unit/{unit}" if unit in ("keyspace", "scan", "pubsub") else f"unit/type/{unit}"
+    name = f"unit/type/{unit}" if unit in TYPES else f"unit/{unit}"
     command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", str(port)]
     command += [*OPTIONS, "--tags", "-needs:debug -needs:repl", "--timeout", "3600"]
     command += ["--skiptest", f"/{NOT_RUN}", "--single", name, *others]

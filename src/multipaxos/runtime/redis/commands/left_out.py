@@ -5,7 +5,7 @@ _COMMANDS = {
         "GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUS_RO GEORADIUSBYMEMBER "
         "GEORADIUSBYMEMBER_RO GEOSEARCH GEOSEARCHSTORE"
     ),
-    "there are no bitmaps here, but for BITFIELD": "BITCOUNT BITOP BITPOS GETBIT SETBIT",
+    "there are no bitmaps here": "BITCOUNT BITOP BITPOS GETBIT SETBIT",
     "there are no HyperLogLogs here": "PFADD PFCOUNT PFMERGE",
     "there are no functions here: use EVAL": "FCALL FCALL_RO FUNCTION",
     "there are no shards here": "ASKING CLUSTER READONLY READWRITE RESTORE-ASKING",
