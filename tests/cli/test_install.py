@@ -1,6 +1,7 @@
 """``multipaxos install``, and its script. ``tools/hosts`` runs both under a real systemd."""
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -60,6 +61,11 @@ def test_servers_restart_last_and_only_if_they_can_be_spared(
     assert "".join(visits) == order
     assert said in result.output
     assert result.exit_code == bool(said)
+
+
+def test_the_play_finds_its_commands_in_the_manual() -> None:
+    """It is not part of these tests, so a renamed heading would break it unnoticed."""
+    assert runpy.run_module("tools.hosts.steps")["INSTALL"] == ["multipaxos install ~/main"]
 
 
 # --------------------------------------------------------------------------------------- the script

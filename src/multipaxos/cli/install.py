@@ -67,7 +67,7 @@ def install(folder: Path, uids: tuple[str, ...], ssh_user: str, force: bool) -> 
     for uid in [uid for uid, code in codes.items() if code == EXIT_NEEDS_RESTART]:
         if any(code not in (0, EXIT_NEEDS_RESTART, EXIT_OF_SSH) for code in codes.values()):
             break  # The same change might stop this server too.
-        if not force and (why := why_needed(uid, hosts.statuses())):
+        if not force and (why := hosts.why_needed(uid)):
             click.echo(f"{uid}: has the users and keys, but was not restarted: {why}.", err=True)
             continue
         codes[uid] = hosts.update(uid)
@@ -87,6 +87,11 @@ class Hosts:
         """Ask their servers."""
         config = client_config(self.set_up.folder / plan.CONFIG)
         return ask_everybody(Targets.of(config, TIMEOUT_SECONDS))[1]
+
+    def why_needed(self, uid: str) -> str | None:
+        """Say why the server *uid* must not stop now; None if it may."""
+        # A server that has just started may be too slow at its first login, so ask twice.
+        return _why_needed(uid, self.statuses()) and _why_needed(uid, self.statuses())
 
     def update(self, uid: str, *options: str) -> int:
         """Send *uid* its folder, and run its script with *options*; return the exit code."""
@@ -108,8 +113,7 @@ class Hosts:
         return packed.getvalue()
 
 
-def why_needed(uid: str, found: Found) -> str | None:
-    """Say why the server *uid* must not stop now, given all statuses; None if it may."""
+def _why_needed(uid: str, found: Found) -> str | None:
     statuses = answered(found)
     if not statuses:
         return f"no server can be asked ({found[uid]}); --force restarts it anyway"
