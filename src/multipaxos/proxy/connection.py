@@ -201,7 +201,6 @@ class ProxyConnection(ClientConnection):
                 self.close()
 
         super().connectionMade()
-        self._silence.cancel()  # Like Redis, it keeps idle clients.
         self._await_verdict(self.port, judged)
 
     @override
