@@ -9,6 +9,7 @@ from tests.waiting.cluster import Cluster, running
 from multipaxos.chain import proxy_sessions
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions
 from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
+from multipaxos.proxy.upstream import WAITS_TOGETHER
 from multipaxos.runtime.codec.parts import snapshot_from_wire, snapshot_to_wire
 from multipaxos.runtime.redis.commands.relayed import SUBMITTED_MAX
 from multipaxos.runtime.redis.port import relay
@@ -169,6 +170,20 @@ def test_many_clients_share_few_sessions_and_leave_nothing(cluster: Cluster, fro
     assert len(kept(cluster).sessions) <= SUBMITTED_MAX
     assert not any([port.waiters, port.channels, *port.named_at_proxies.values()])
     assert not front.proxy.accounts[()].upstream.calls
+
+
+def test_a_write_need_not_wait_until_all_waiters_have_moved(cluster: Cluster, front: Front) -> None:
+    """Otherwise thousands of them would stall each server in turn, and the proxy would leave it."""
+    waiters = [front.connect("BLPOP q 0") for _ in range(2 * WAITS_TOGETHER)]
+    cluster.run()
+
+    front.kill(front.used)
+    front.mute.update("ABC")
+    front.connect("INCR n")
+    cluster.run()
+
+    moved = len(cluster.servers[front.used].port.waiters)
+    assert (moved, cluster.ask("GET n")) == (len(waiters) / 2, "1")
 
 
 def test_a_subscriber_that_does_not_read_harms_no_other(cluster: Cluster, front: Front) -> None:

@@ -109,6 +109,8 @@ class Line:
         self.status: Status | None = None
         self.chain, self.link, self._failure = "", 0, SILENT
         self.is_refused = False
+        self.waits = 0
+        """How many waits were sent since the last status."""
         self.shunned_until = self._next_at = -inf
         self._due_at, self._sent_bytes = inf, 0
         self._receiver = Receiver(self)
@@ -138,7 +140,13 @@ class Line:
         if now > self._due_at + SILENCE_SECONDS_MAX:
             self.is_refused = False
             self.close(SILENT)
-        if now >= self._next_at and self._due_at == inf:
+        if now >= self._next_at:
+            self.ping()
+
+    def ping(self) -> None:
+        """Ask for the status, unless one is due."""
+        if self._due_at == inf:
+            now = self._around.clock.seconds()
             if self.wire is None:
                 self._open()
             self.send([Ping()])
@@ -194,7 +202,7 @@ class Line:
 
     def _learn(self, status: Status) -> None:
         servers, told = self._around.servers, read_member_list(status.members)
-        self.status, self.is_refused, self._due_at = status, False, inf
+        self.status, self.is_refused, self._due_at, self.waits = status, False, inf, 0
         self.chain, self.link, known = told.chain, told.link, servers.chain
         if status.why_not or not servers.follow(told.chain, succeeds=told.succeeds, link=told.link):
             return

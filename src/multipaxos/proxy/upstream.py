@@ -21,6 +21,8 @@ BYTES_UNDER_WAY = 4 * 2**20
 """Further requests wait while those under way are this long."""
 LONG_BYTES = 64 * 1024
 """A longer request is sent by itself."""
+WAITS_TOGETHER = 128
+"""After so many waits, the server must answer a ping: thousands at once would stall it."""
 RESTORED = Unknown(reason="the cluster was restored or recovered meanwhile")
 
 
@@ -37,6 +39,7 @@ class Call:
     on_outcome: Callable[[Outcome], None]
     is_write: bool = False
     size: int = 0
+    is_wait: bool = False
     number: int = 0
     open: int = 0
     deadline: float = inf
@@ -78,6 +81,7 @@ class Upstream:
         self._chain = ""
         self._numbers = count(1)
         self._unsent: dict[Call, None] = {}
+        self._unsent_waits: OrderedDict[Call, None] = OrderedDict()
         self._retried: dict[Call, Refused | Unknown] = {}
         self._sizes: dict[Call, int] = {}
         self._queued: OrderedDict[Call, None] = OrderedDict()
@@ -104,7 +108,8 @@ class Upstream:
         if call.size:
             self._queued[call] = None
         else:
-            self.calls[call.number], self._unsent[call] = call, None
+            self.calls[call.number] = call
+            self._send_later([call])
             self.flush_soon()
         return call
 
@@ -112,7 +117,7 @@ class Upstream:
         """Forget *call*, which a server may still have. Tell whether it lacked its outcome."""
         if not (self.calls.pop(call.number, None) or call in self._queued):
             return False
-        for table in (self._unsent, self._retried, self._sizes, self._queued):
+        for table in (self._unsent, self._unsent_waits, self._retried, self._sizes, self._queued):
             table.pop(call, None)
         call.on_outcome = lambda _: None  # This also breaks a cycle that may hold a long command.
         return True
@@ -133,6 +138,9 @@ class Upstream:
             call, _ = self._queued.popitem(last=False)
             self.calls[call.number], self._unsent[call], self._sizes[call] = call, None, call.size
             room -= call.size
+        while self._unsent_waits and self.current.waits < WAITS_TOGETHER:
+            self._unsent[self._unsent_waits.popitem(last=False)[0]] = None
+            self.current.waits += 1
         calls, self._unsent, messages = self._unsent, {}, [*self._notices()]
         for call in calls:
             call.open += 1
@@ -142,6 +150,8 @@ class Upstream:
                 messages = []
         if messages:
             self.current.send(messages)
+        if self._unsent_waits:
+            self.current.ping()
 
     def shun(self) -> None:
         """Move on to another server, if one can be used."""
@@ -155,6 +165,10 @@ class Upstream:
         self.current = None
         while self.lines:
             self.lines.popitem()[1].close("")
+
+    def _send_later(self, calls: Iterable[Call]) -> None:
+        for call in calls:
+            (self._unsent_waits if call.is_wait else self._unsent)[call] = None
 
     # -- which server ------------------------------------------------------------------------------
 
@@ -187,6 +201,7 @@ class Upstream:
         elif best is not None:
             for call in chain(self.calls.values(), self._queued):
                 call.deadline = inf
+        if was_down or self._unsent_waits:
             self.flush_soon()
         self._on_change()
 
@@ -201,7 +216,8 @@ class Upstream:
         self.current, self._wire = line, line.wire
         sent = [call for call in self.calls.values() if call.open]
         self.retries += sum(call in self._sizes for call in sent)
-        self._unsent, self._retried = dict.fromkeys(self.calls.values()), {}
+        self._unsent, self._unsent_waits, self._retried = {}, OrderedDict(), {}
+        self._send_later(self.calls.values())
         known, self._chain = self._chain, line.chain
         if known not in ("", line.chain):  # It may have a request's effect without its session.
             for call in tuple(self.calls.values()):
@@ -230,7 +246,7 @@ class Upstream:
 
     def _retry_or_give_up(self) -> None:
         now, stuck = self._clock.seconds(), {c: why.reason for c, why in self._retried.items()}
-        self._unsent.update(dict.fromkeys(self._retried))
+        self._send_later(self._retried)
         self._retried.clear()
         if self.why_not:
             stuck = dict.fromkeys(chain(self.calls.values(), self._queued), self.why_not)

@@ -92,7 +92,7 @@ class Waits:
             left = max(SHORTEST_SECONDS, place.ends_at - self._clock.seconds())
             return Await(number, place.ticket, waiter.command, waiter.wait.seconds and left)
 
-        place.call = self._upstream.add(Call(make, partial(self._waited, waiter)))
+        place.call = self._upstream.add(Call(make, partial(self._waited, waiter), is_wait=True))
 
     def _waited(self, waiter: Waiter, outcome: Outcome) -> None:
         if isinstance(outcome, Chosen) and outcome.result is True:
