@@ -6,6 +6,8 @@ import pytest
 from tests.proxy.wiring import TIMEOUT_SECONDS, Front
 from tests.waiting.cluster import Cluster, leave
 
+from multipaxos.runtime.node.contact import NO_MAJORITY
+
 LONG = "x" * (2 * 2**20 - 2)
 COUNT = "return {redis.call('INCR', 'n'), string.rep('x', 100000)}"
 FAULTS = ("killed", "frozen", "cut off")
@@ -213,10 +215,54 @@ def test_subscribers_leave_only_if_no_server_has_their_messages(
         server.port.message_log.complete_after = server.instance - 1
     fail(cluster, front)
     front.ask("PUBLISH news 2")
-    cluster.run(1)
+    cluster.run(3)
 
     assert listener.transport.is_open() == (lacking == 1)
     assert [one[-1] for one in listener.read()[1:]] == (["1", "2"] if lacking == 1 else [])
+
+
+def test_subscribers_wait_for_a_server_that_is_briefly_away(cluster: Cluster, front: Front) -> None:
+    """It alone has their messages, and its connection has just broken."""
+    listener = front.connect("SUBSCRIBE news")
+    cluster.run()
+    front.mute.add(front.used)
+    cluster.ask("PUBLISH news 1")
+    cluster.run()
+    for server in [cluster.servers[uid] for uid in cluster.followers]:
+        server.port.message_log.complete_after = server.instance - 1
+
+    front.kill(front.used)
+    cluster.run(0.2)
+    front.dead.clear()
+    front.mute.clear()
+    cluster.run(3)
+
+    assert listener.transport.is_open()
+    assert listener.read()[1:] == [["message", "news", "1"]]
+
+
+def test_a_long_wait_outlasts_refusals_that_are_far_apart(cluster: Cluster, front: Front) -> None:
+    """The timeout counts anew from each."""
+    waiter = front.connect("BLPOP q 0")
+    cluster.run()
+
+    for seconds in (TIMEOUT_SECONDS + 1, 0.5):
+        cluster.servers[front.used].port.waiters.interrupt(NO_MAJORITY)
+        cluster.run(seconds)
+    front.ask("RPUSH q x")
+    cluster.run()
+
+    assert waiter.read() == [["q", "x"]]
+
+
+def test_a_full_queue_is_refilled_as_soon_as_it_has_room(cluster: Cluster, front: Front) -> None:
+    """Otherwise the backlog of a failover would advance by one queue in each tick."""
+    cluster.servers[front.used].replica.queue_max = 1
+
+    clients = [front.connect("INCR n", "INCR n") for _ in range(30)]
+    cluster.run(0.5)
+
+    assert [len(client.read()) for client in clients] == [2] * 30
 
 
 def test_without_a_majority_errors_say_what_may_have_happened(

@@ -71,7 +71,7 @@ SEEN_BEFORE = {
     ("silent-gap", None): 3,
     ("new-id-for-retry", None): 3,
     ("pop-after-timeout", None): 3,
-    ("resume-skips-link", None): 9,
+    ("resume-skips-link", None): 17,
     ("hearing-is-health", None): 4,
     ("lease-not-waited-out", None): 17,
     ("lease-from-catch-up", None): 34,

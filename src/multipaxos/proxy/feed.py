@@ -17,12 +17,15 @@ from typing_extensions import override
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.servers import Endpoint
 from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.proxy.upstream import Call, Upstream
-from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.proxy.upstream import TICK_SECONDS, Call, Upstream
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.redis.commands.actions import NameKind, Subscribe
 from multipaxos.runtime.redis.commands.relayed import GAP, Audiences, Listen
 from multipaxos.runtime.redis.port.channels import PATTERN, Channels, Subscriber
 from multipaxos.runtime.redis.service import Service
+
+GAP_SECONDS = 2.0
+"""For so long, subscribers wait for a server that is away and may have their messages."""
 
 
 class Change(NamedTuple):
@@ -39,7 +42,7 @@ class Feed(Channels):
 
     State: the link *after* which messages are yet to come; the call, and the changes that wait for
     it or for the next; the subscriptions that these will add; the names whose counts the server
-    has yet to hear; and the servers that have reported a gap.
+    has yet to hear; and when each server first reported a gap.
     """
 
     def __init__(
@@ -60,7 +63,8 @@ class Feed(Channels):
         self._next: list[Change] = []
         self._coming: Counter[tuple[NameKind, str]] = Counter()
         self._untold: dict[tuple[NameKind, str], None] = {}
-        self._lacking: set[Endpoint] = set()
+        self._lacking: dict[Endpoint, float] = {}
+        self._pause = Timeout()
 
     def change(self, change: Change) -> None:
         """Perform *change* after all messages that the server has now."""
@@ -119,6 +123,9 @@ class Feed(Channels):
             self._asked = []
         elif outcome == GAP and self._has_other_server():
             self._upstream.shun()
+        elif outcome == GAP and self._expects_other_server():
+            self._pause.set(self._clock, TICK_SECONDS, self._listen)
+            return
         elif self._upstream.why_not:
             self._refuse(outcome, lambda _: True)
         elif outcome == GAP or isinstance(outcome, Unknown):
@@ -144,8 +151,13 @@ class Feed(Channels):
 
     def _has_other_server(self) -> bool:
         assert self._upstream.current is not None, "it has just answered"
-        self._lacking.add(self._upstream.current.server)
+        self._lacking.setdefault(self._upstream.current.server, self._clock.seconds())
         return any(line.server not in self._lacking for line in self._upstream.usable())
+
+    def _expects_other_server(self) -> bool:
+        """Tell whether to wait for one. Even the server that was just left must be dialed again."""
+        is_recent = self._clock.seconds() < max(self._lacking.values()) + GAP_SECONDS
+        return is_recent and any(server not in self._lacking for server in self._upstream.lines)
 
     def _begin_anew(self, why: str) -> None:
         self.after = None

@@ -17,6 +17,8 @@ from multipaxos.runtime.redis.commands.relayed import NOT_UPGRADED, SUBMITTED_MA
 TICK_SECONDS = 0.1
 SHUN_SECONDS = 1.0
 """For so long, any other server is preferred to one that could not help."""
+RESUMED_SECONDS = 1.0
+"""A wait that a server has kept for this long gets a new deadline when it is next stuck."""
 BYTES_UNDER_WAY = 4 * 2**20
 """Further requests wait while those under way are this long."""
 LONG_BYTES = 64 * 1024
@@ -32,7 +34,8 @@ class Call:
     A call whose message *make* builds for each attempt, given its number.
 
     One with a *size* waits for room among the requests under way. State: its *number*; how many
-    attempts are *open*, that is sent and not refused; and its *deadline* while it cannot go on.
+    attempts are *open*, that is sent and not refused; its *deadline* while it cannot go on; and
+    when it was last *stuck*.
     """
 
     make: Callable[[int], Message]
@@ -43,6 +46,7 @@ class Call:
     number: int = 0
     open: int = 0
     deadline: float = inf
+    stuck_at: float = -inf
 
 
 class Upstream:
@@ -233,6 +237,8 @@ class Upstream:
             return
         if isinstance(outcome, Chosen):
             self._around.servers.progress.hear(outcome.link + 1, self.current.server)
+            if self._retried and call.deadline < inf:  # The server was busy, and has room again.
+                self._retry_oldest()
             self._end(call, outcome)
             return
         call.open -= isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED
@@ -244,6 +250,12 @@ class Upstream:
             return
         self._retried[call] = outcome
 
+    def _retry_oldest(self) -> None:
+        oldest = next(iter(self._retried))
+        del self._retried[oldest]
+        self._unsent[oldest] = None
+        self.flush_soon()
+
     def _retry_or_give_up(self) -> None:
         now, stuck = self._clock.seconds(), {c: why.reason for c, why in self._retried.items()}
         self._send_later(self._retried)
@@ -251,6 +263,9 @@ class Upstream:
         if self.why_not:
             stuck = dict.fromkeys(chain(self.calls.values(), self._queued), self.why_not)
         for call, reason in stuck.items():
+            if not call.size and now - call.stuck_at > RESUMED_SECONDS:
+                call.deadline = inf
+            call.stuck_at = now
             call.deadline = min(call.deadline, now + self._around.timeout_seconds)
             if now >= call.deadline or (reason == NOT_UPGRADED and not self._chain):
                 self.timeouts += bool(call.size)
