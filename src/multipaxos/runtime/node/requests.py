@@ -39,6 +39,7 @@ from multipaxos.runtime.node.trials import (
     LONG_ELEMENT_BYTES,
     ON_COLLECTIONS,
     TRIAL_SECONDS,
+    TRIAL_WORDS,
     WORK_TOGETHER,
     Trial,
     element_bytes,
@@ -262,11 +263,11 @@ class Requests:
         may_be_long = not ON_COLLECTIONS.isdisjoint(command)
         if may_be_long and self._element_bytes(commands_of(command)) > LONG_ELEMENT_BYTES:
             return False
-        return is_light(command) or bool(trial_of(self._replica, [command], FREE_WORK)().finished)
+        return is_light(command) or bool(self._try_out([command], FREE_WORK).finished)
 
     def _try_out(self, commands: Sequence[Command], work_max: int, limit: int = 0) -> Trial:
         """Run *commands* for a moment; those that take longer are not finished."""
-        if len(commands[0]) > WORDS_MAX:
+        if len(commands[0]) > TRIAL_WORDS and self._replica.machine.is_built_in:
             return Trial(finished=0)
         deadline = self._stopwatch() + TRIAL_SECONDS
         trial = trial_of(self._replica, commands, work_max, limit=limit)

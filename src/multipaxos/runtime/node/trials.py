@@ -28,7 +28,9 @@ FREE_WORK = LOOK_WORK
 WORK_TOGETHER = 20_000_000
 """What a server's requests under way may spend, unless one alone spends more."""
 TRIAL_SECONDS = 0.03
-"""A trial that takes longer is abandoned, and its request counts as costly."""
+"""A trial that takes longer is abandoned, and its request counts as costly ..."""
+TRIAL_WORDS = 4096
+"""... as does one with more words, which would take that long to parse."""
 LONG_ELEMENT_BYTES = 8192
 """No command is cheap on a collection whose elements are longer than this on average ..."""
 HUGE_ELEMENT_BYTES = 256 * 1024
