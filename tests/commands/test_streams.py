@@ -15,6 +15,7 @@ from tests.commands.ways import Store
 from multipaxos.machines.collections import streams, tree
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, TOO_LARGE
 from multipaxos.machines.commands.streams import BLOCKING_COUNT
+from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.json_values import freeze
 from multipaxos.machines.keyspace import work
@@ -108,6 +109,11 @@ def test_a_rough_trim_takes_whole_steps(options: str, trimmed: int) -> None:
     assert run(filled(MANY), f"XTRIM s {options}", "XLEN s")[1] == (trimmed, MANY - trimmed)
 
 
+def test_a_rough_trim_completes_the_step_that_an_exact_one_began() -> None:
+    """As in Redis."""
+    assert run(filled(MANY), "XTRIM s MINID 31", "XTRIM s MINID ~ 150")[1] == (30, 70)
+
+
 def test_long_entries_are_trimmed_one_by_one() -> None:
     """A hundred more than were asked for could fill the store."""
     assert run(Map(), *[f"XADD s MAXLEN ~ 3 * a {'x' * 5000}"] * 9, "XLEN s")[1][-1] == 3
@@ -148,6 +154,7 @@ def test_a_field_may_look_like_the_time_of_day() -> None:
     """Even if a transaction dates its command again."""
     state, added = MACHINE.apply(Map(), MACHINE.dated(command_in("XADD s * NOW 5"), 7))
 
+    assert MACHINE.refusal(("XADD", "s", "*", "NOW", "5")) == NO_TIME_OF_DAY
     assert (added, *run(state, "XRANGE s - +")[1]) == ("7-0", (("7-0", ("NOW", "5")),))
 
 
@@ -182,6 +189,7 @@ def test_a_slow_script_runs_again_if_its_claim_would_take_more() -> None:
     [
         (f"XADD s {HIGHEST_ID.decode()} a 1; XADD s * a 1", "has exhausted the last possible ID"),
         (f"XADD s {2**64} a 1", "Invalid stream ID"),
+        ("XADD s 0 a 1", "must be greater than 0-0"),
         ("XADD s * a 1 b", "wrong number of arguments for 'xadd'"),
         ("XADD s MAXLEN 1 MINID 1 * a 1", "syntax error"),
         ("XREAD STREAMS s t 0", "Unbalanced 'xread' list"),

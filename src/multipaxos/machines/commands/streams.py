@@ -56,7 +56,8 @@ def _trimmed(stream: Stream, given: Given) -> int:
         step = max(1, min(STEP_ENTRIES_MAX, LEAF_CHARACTERS_MAX // size))
         usual = min(STEPS_MAX * step, 1 + TRIMMED_BYTES_MAX // size)
         count = min(count, given.get("limit", usual) or count)
-        count -= count % step if count < len(stream) else 0
+        if count < len(stream):  # The steps count from the first entry that was ever added.
+            count = max(0, count - (stream.added - len(stream) + count) % step)
     stream.trim(count)
     return count
 
