@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.scripting.servers import Client, Cluster
+from tests.scripting.servers import Client, Cluster, Server
 
 from multipaxos.chain.links import Snapshot
 from multipaxos.machines import workspace
@@ -260,6 +260,20 @@ def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
     refusals = replies[1], replies[2], replies[5], client.eval("redis.call('select', 1)")
     assert all("'multipaxos upgrade finish'" in refusal for refusal in refusals)
     assert (replies[-1][:10], state_of(cluster)) == ("-EXECABORT", Map(k="1"))
+
+
+@pytest.mark.parametrize("version", [6, 7])
+def test_a_server_without_memory_selects_only_once_it_knows_the_version(version: int) -> None:
+    """Until then it could not send a command's database along."""
+    cluster = Cluster(has_master=False, holds_version=True)
+    cluster.set_rules(Map(k="1"), machine_version=version)
+    cluster.servers["C"].driver.stop()
+    cluster.servers["C"] = Server(cluster, "C")
+
+    replies = ask(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
+
+    assert replies[-1] == ["OK", 0] if version == 7 else "upgrade finish" in replies[1]
+    assert state_of(cluster) == Map(k="1")
 
 
 def test_a_server_that_has_missed_the_upgrade_asks_before_it_refuses() -> None:

@@ -257,11 +257,14 @@ class Migration:
 
 def _ahead(items: Iterator[T]) -> Generator[T]:
     """Yield *items*, while a thread fetches the next ones. So both sides work at the same time."""
+
+    def fetch() -> list[T]:
+        return [*islice(items, 2)]  # A batch and its cursor.
+
     with ThreadPoolExecutor(1) as thread:
-        fetch = partial(thread.submit, lambda: [*islice(items, 2)])  # A batch and its cursor.
-        fetched = fetch()
+        fetched = thread.submit(fetch)
         while some := fetched.result():
-            fetched = fetch()
+            fetched = thread.submit(fetch)
             yield from some
 
 

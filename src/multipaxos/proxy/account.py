@@ -56,6 +56,7 @@ class _Service:
     def __init__(self, around: Surroundings, requests: Requests) -> None:
         self.reactor = self.clock = around.clock
         self.log, self.requests, self.slices = around.log, requests, Slices(around.clock)
+        self.founding = self  # A proxy uses only servers that have a chain.
         self.replica = self.contact = self.driver = self.config = self.logins = self
         self.change_log = ChangeLog(0)
         self._progress = around.servers.progress

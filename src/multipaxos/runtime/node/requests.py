@@ -12,6 +12,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.execution import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.machines.keyed import HEAVY, TAKING
+from multipaxos.machines.keyspace.databases import TAG
 from multipaxos.machines.keyspace.work import abandoning
 from multipaxos.machines.pipelines import NAMES, commands_of, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
@@ -360,10 +361,7 @@ class Requests:
         if replica.founding is None or not knows_fingerprints(replica.machine):
             requests = [(name, with_durations(asked), since) for name, asked, since in requests]
         if replica.founding is None:  # The version is unknown, but each takes an escaped value.
-            return [
-                (name, (*map(as_text, without_limits(asked)),), since)
-                for name, asked, since in requests
-            ]
+            return [(name, _for_any_version(asked), since) for name, asked, since in requests]
         if replica.machine.version <= FOURTH_VERSION:
             machine = replica.machine
             return [(name, asked_of(machine, asked), since) for name, asked, since in requests]
@@ -517,3 +515,10 @@ class Submitter:
 
         self._requests.submit(request_id, command, answered)
         return cancel
+
+
+def _for_any_version(command: Command) -> Command:
+    """Escape the values of *command*. One that names a database is for a version that packs."""
+    if any(word.startswith(TAG) for word in command):
+        return command
+    return (*map(as_text, without_limits(command)),)

@@ -155,7 +155,8 @@ class Dispatcher:
         self._intake.become(caller)
 
     def _has_databases(self) -> bool:
-        return knows_databases(self._port.service.replica.machine)
+        replica = self._port.service.replica  # Without memory, its machine is just the newest.
+        return replica.founding is not None and knows_databases(replica.machine)
 
     def _select_if_upgraded(self, action: Become, outcome: Outcome) -> resp.Reply:
         if self._has_databases():

@@ -137,6 +137,9 @@ class Relay:
         port, caller, task = self._port, self._intake.caller, None
         if not knows_effects(port.node.replica.machine):
             raise RefusedError(f"REFUSED {relayed.NOT_UPGRADED}")
+        if port.node.replica.founding is None:
+            self._answer(call.number, busy("this server has no memory yet"))
+            return
         if len(self._submitted) >= relayed.SUBMITTED_MAX:
             self._answer(call.number, busy("too many requests of this proxy wait already"))
             return
