@@ -155,6 +155,17 @@ def test_it_reaches_a_new_master_through_a_follower(cluster: Cluster, front: Fro
     assert (client.read(), cluster.reactor.seconds() - began < 2) == ([1], True)
 
 
+def test_a_long_upload_does_not_keep_it_at_a_frozen_master(cluster: Cluster, front: Front) -> None:
+    """That server gets more time to answer, but only until another is the master."""
+    front.connect(f"SET a {LONG}")
+    fail(cluster, front, "frozen")
+
+    client = front.connect("INCR n")
+    cluster.run(2)
+
+    assert client.read() == [1]
+
+
 def test_it_retries_nothing_in_a_recovered_cluster(cluster: Cluster, front: Front) -> None:
     """That may have the effect without the record. Subscribers may have missed something."""
     listener, alone = front.connect("SUBSCRIBE c"), cluster.followers[0]

@@ -1,6 +1,7 @@
 """Long replies, and slow or many clients, cost bounded memory, at the proxy and in the chain."""
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 from tests.proxy.wiring import Front
@@ -72,6 +73,27 @@ def test_long_reads_go_one_by_one(cluster: Cluster, front: Front) -> None:
     cluster.run()
 
     assert [reply for client in clients for reply in client.read()] == [ELEMENT] * 8
+
+
+def test_long_reads_let_other_replies_pass(cluster: Cluster, front: Front) -> None:
+    """Here each of them fills the server's buffer for 10 ms."""
+    cluster.ask(f"SET a {7 * ELEMENT}")
+    wire: Any = [one for one in front.wires if one.uid == front.used][-1]
+
+    def write(data: bytes, write: Any = wire.write) -> None:
+        write(data)
+        if len(data) > len(ELEMENT):
+            wire.connection.pauseProducing()
+            cluster.reactor.callLater(0.01, wire.connection.resumeProducing)
+
+    wire.write = write
+    readers = [front.connect("GET a") for _ in range(20)]
+    cluster.run(0.02)
+
+    assert front.ask("INCR n") == 1
+    assert sum(len(one.read()) for one in readers) < 10
+    cluster.run(0.5)
+    assert [one.read() for one in readers] == [[7 * ELEMENT]] * 20
 
 
 def test_the_results_of_a_dead_proxy_expire(

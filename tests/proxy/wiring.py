@@ -26,10 +26,10 @@ class _Wire(Transport):
         super().__init__()
         self.uid, self._front, self._receiver = uid, front, receiver
         self.held = b""
-        self._connection: Any = None
+        self.connection: Any = None
         if uid in front.servers and uid not in front.dead:
-            self._connection = front.servers[uid].port.buildProtocol(None)
-            self._connection.makeConnection(self)
+            self.connection = front.servers[uid].port.buildProtocol(None)
+            self.connection.makeConnection(self)
             front.wires.append(self)
         else:
             self.close()
@@ -41,14 +41,14 @@ class _Wire(Transport):
     def deliver(self) -> None:
         if self.held and self.is_open() and self.uid not in self._front.frozen:
             data, self.held = self.held, b""
-            self._connection.dataReceived(data)
+            self.connection.dataReceived(data)
 
     def close(self) -> None:
         if self.is_open() and self.uid not in self._front.frozen:
             self.closed = "at once"
             self._front.clock.callLater(0, self._receiver.receive_close)
-            if self._connection is not None:
-                self._front.clock.callLater(0, self._connection.connectionLost)
+            if self.connection is not None:
+                self._front.clock.callLater(0, self.connection.connectionLost)
 
     @override
     def write(self, data: bytes) -> None:

@@ -18,8 +18,10 @@ from multipaxos.runtime.redis.commands.relayed import NOT_UPGRADED, Answer, Mess
 from multipaxos.runtime.redis.service import Log
 
 PING_SECONDS = 0.2
-PATIENCE_SECONDS = 0.7
+PATIENCE_SECONDS = 1.2
 """A server that has owed an answer for this long may be frozen, so another is preferred."""
+FADING = 0.7
+"""A slow server gets twice the time that it has needed. Each quick answer shortens that so."""
 SILENCE_SECONDS_MAX = 8.0
 """After this much longer, its connection is opened anew: TCP would back off for minutes."""
 REFUSED_SECONDS = 5.0
@@ -112,7 +114,7 @@ class Line:
         self.waits = 0
         """How many waits were sent since the last status."""
         self.shunned_until = self._next_at = -inf
-        self._due_at, self._sent_bytes = inf, 0
+        self._due_at, self._sent_bytes, self._patience = inf, 0, PATIENCE_SECONDS
         self._receiver = Receiver(self)
 
     @property
@@ -150,7 +152,7 @@ class Line:
             if self.wire is None:
                 self._open()
             self.send([Ping()])
-            self._due_at = now + PATIENCE_SECONDS + self._sent_bytes / SLOWEST_BYTES_A_SECOND
+            self._due_at = now + self._patience + self._sent_bytes / SLOWEST_BYTES_A_SECOND
             self._next_at, self._sent_bytes = now + PING_SECONDS, 0
 
     def send(self, messages: Sequence[Message]) -> None:
@@ -177,7 +179,7 @@ class Line:
 
     def note_life(self) -> None:
         """Be patient: something arrives, and the status may come behind it."""
-        self._due_at = max(self._due_at, self._around.clock.seconds() + PATIENCE_SECONDS)
+        self._due_at = max(self._due_at, self._around.clock.seconds() + self._patience)
 
     def receive(self, reply: Any) -> None:
         """Take a *reply* of the server."""
@@ -202,6 +204,9 @@ class Line:
 
     def _learn(self, status: Status) -> None:
         servers, told = self._around.servers, read_member_list(status.members)
+        needed = self._around.clock.seconds() - (self._next_at - PING_SECONDS)
+        ample = min(2 * needed, SILENCE_SECONDS_MAX)
+        self._patience = max(PATIENCE_SECONDS, FADING * self._patience, ample)
         self.status, self.is_refused, self._due_at, self.waits = status, False, inf, 0
         self.chain, self.link, known = told.chain, told.link, servers.chain
         if status.why_not or not servers.follow(told.chain, succeeds=told.succeeds, link=told.link):

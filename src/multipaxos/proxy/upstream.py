@@ -209,10 +209,11 @@ class Upstream:
             self.flush_soon()
         self._on_change()
 
-    def _rank(self, line: Line) -> tuple[bool, ...]:
+    def _rank(self, line: Line) -> tuple[int, ...]:
         status, is_shunned = line.status, self._clock.seconds() < line.shunned_until
         assert status is not None, "it can be used"
-        return not is_shunned, status.is_master, status.has_master, line.wire is self._wire
+        reign = line.link if status.is_master else -1  # A frozen master's last status stays.
+        return not is_shunned, reign, status.has_master, line.wire is self._wire
 
     def _switch(self, line: Line) -> None:
         if self.current is not None and self.current is not line and self.current.status:

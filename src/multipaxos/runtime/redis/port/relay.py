@@ -40,8 +40,6 @@ from multipaxos.runtime.redis.scripting.scripts import TOPIC
 
 TOGETHER_CHARACTERS_MAX = 2 * 2**20
 """Reads with longer results are divided: their clients may be slow to take them."""
-UNSENT_BYTES = 16 * 2**20
-"""While more waits to be sent, long reads are refused for now."""
 NAME_BYTES = 4096
 """The most memory that a named client takes."""
 
@@ -170,8 +168,8 @@ class Relay:
         length = characters_of(read.result)
         if call.is_divisible and call.command[0] == READS and length > TOGETHER_CHARACTERS_MAX:
             return Chosen(link=0, result=relayed.DIVIDE)
-        if length > resp.PIECE_CHARACTERS and self._output.held_bytes > UNSENT_BYTES:
-            return busy("too many long replies are on their way to this proxy")
+        if length > resp.PIECE_CHARACTERS and self._output.is_full:
+            return Chosen(link=0, result=relayed.BACKED_UP)
         return read
 
     def _checked(self, command: Command) -> Command:
