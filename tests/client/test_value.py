@@ -218,7 +218,7 @@ def test_a_watch_knows_its_chain_before_it_is_read(cluster: SocketCluster, value
         cluster.chain = "second"
         cluster.someone_does("SET", "x")
 
-        with pytest.raises(OtherServerError, match="has chain second"):
+        with pytest.raises(OtherServerError, match=r"another cluster \(second\)"):
             next(changes)
 
 
