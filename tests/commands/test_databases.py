@@ -16,7 +16,7 @@ from multipaxos.machines.keyspace import page_store, work
 from multipaxos.machines.keyspace.databases import entries_of, stored_name, tagged
 from multipaxos.machines.keyspace.flat import StateBuilder, changed_pages, entry_count, flat
 from multipaxos.machines.keyspace.quota import MIB, size_of, tally_of
-from multipaxos.machines.pipelines import pack
+from multipaxos.machines.pipelines import expect, expect_value, pack, pack_conditional
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.conversions import is_too_late
 from multipaxos.runtime.node import change_log
@@ -93,6 +93,14 @@ def test_a_key_is_watched_in_the_database_of_its_watch(
     ask(client_in(cluster, database), write)
 
     assert ask(client, "MULTI; INCR k; EXEC")[-1] == ([1] if runs else None)
+
+
+def test_the_conditions_of_our_client_are_about_its_database(cluster: Cluster) -> None:
+    """It sends them together with their commands."""
+    request = pack_conditional([expect_value("k", "1"), expect(("GET", "k"), "1")], [("INCR", "k")])
+    client_in(cluster, 1).ask("SET", "k", 1)
+
+    assert [client_in(cluster, number).ask(*request) for number in (2, 1)] == [None, [2]]
 
 
 def test_a_waiter_takes_only_from_its_database(cluster: Cluster) -> None:
@@ -260,6 +268,7 @@ def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
     refusals = replies[1], replies[2], replies[5], client.eval("redis.call('select', 1)")
     assert all("'multipaxos upgrade finish'" in refusal for refusal in refusals)
     assert (replies[-1][:10], state_of(cluster)) == ("-EXECABORT", Map(k="1"))
+    assert (client.ask("FLUSHALL"), state_of(cluster)) == ("OK", None)
 
 
 @pytest.mark.parametrize("version", [6, 7])

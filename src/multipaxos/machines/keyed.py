@@ -30,6 +30,7 @@ from multipaxos.machines.keyspace.databases import (
     entries_of,
     key_counts,
     others_in,
+    runs_of,
     split_name,
     stored_name,
     untagged,
@@ -284,12 +285,13 @@ class KeyedMachine(StateMachine):
     def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
         """Run *commands* in *keys*, and return their results."""
         commands = tuple(commands)
-        if not any(map(str.startswith, map(_last, commands), repeat(TAG))):
+        has_tags = any(map(str.startswith, map(_last, commands), repeat(TAG)))
+        if not (has_tags and self.coding.has_databases):
             return self._results_in_selected(keys, commands)
         results = []
-        for database, some in groupby(map(self._untagged, commands), _last):
+        for database, some in runs_of(commands):
             keys.select(database)
-            results += self._results_in_selected(keys, [command for command, _ in some])
+            results += self._results_in_selected(keys, some)
         keys.select(0)
         return results
 
@@ -373,18 +375,17 @@ class KeyedMachine(StateMachine):
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
         keys: dict[str, None] = {}
-        find = self.commands.get
+        find, tags = self.commands.get, TAGS[1:] if self.coding.has_databases else ()
         for command in commands:
             declared = find(command[0])
-            if declared is not None and (
-                len(command) == declared.plain_words
-                or (declared.has_one_key and declared.is_as_declared(command))
-            ):
+            if declared is not None and len(command) == declared.plain_words:
+                keys[command[1]] = None
+            elif declared is not None and declared.has_one_key and command[-1] in tags:
+                keys[command[-1] + command[1]] = None
+            elif declared is not None and declared.has_one_key and declared.is_as_declared(command):
                 keys[command[1]] = None
             elif declared is not None and declared.clears:
                 return None
-            elif declared is not None and declared.has_one_key and self._untagged(command)[1]:
-                keys[command[-1] + command[1]] = None
             else:
                 keys.update(dict.fromkeys(self.keys(command)))
         return tuple(keys)

@@ -9,8 +9,10 @@ key's *stored name* begins with it. Commands see only bare keys.
 ((('GET', 'key'), 1), (1, 'key'))
 """
 
-from collections.abc import Mapping
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby, repeat
+from operator import itemgetter
+from typing import Any, NamedTuple
 
 from immutables import Map
 
@@ -27,7 +29,7 @@ FLUSHALL = "FLUSHALL"
 """The only command that changes databases without naming them."""
 
 _NUMBERS = {TAGS[number]: number for number in DATABASES[1:]}
-_LENGTH = len(TAGS[1])
+TAG_LENGTH = len(TAGS[1])
 _EMPTY: Entries = Map()
 
 
@@ -45,8 +47,16 @@ def tagged(command: Command, database: int) -> Command:
 
 def untagged(command: Command) -> tuple[Command, int]:
     """Return *command* without its tag, and its database."""
-    database = _NUMBERS.get(command[-1], 0) if len(command[-1]) == _LENGTH else 0
+    database = _NUMBERS.get(command[-1], 0) if len(command[-1]) == TAG_LENGTH else 0
     return (command[:-1], database) if database else (command, 0)
+
+
+def runs_of(commands: Sequence[Command]) -> Iterator[tuple[int, list[Command]]]:
+    """Yield each database with the untagged *commands* that go to it in a row."""
+    numbers: Iterator[Any] = map(_NUMBERS.get, map(itemgetter(-1), commands), repeat(0))
+    for database, pairs in groupby(zip(commands, numbers, strict=True), itemgetter(1)):
+        bare = itemgetter(slice(-1 if database else None))
+        yield database, [*map(bare, map(itemgetter(0), pairs))]
 
 
 def stored_name(database: int, key: str) -> str:
@@ -56,8 +66,8 @@ def stored_name(database: int, key: str) -> str:
 
 def split_name(name: str) -> tuple[int, str]:
     """Invert :func:`stored_name`."""
-    database = _NUMBERS.get(name[:_LENGTH], 0)
-    return (database, name[_LENGTH:]) if database else (0, name)
+    database = _NUMBERS.get(name[:TAG_LENGTH], 0)
+    return (database, name[TAG_LENGTH:]) if database else (0, name)
 
 
 def others_in(state: State) -> Entries:

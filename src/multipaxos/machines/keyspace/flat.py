@@ -16,6 +16,7 @@ from typing_extensions import override
 from multipaxos.machines.keyspace import pages
 from multipaxos.machines.keyspace.databases import (
     TAG,
+    TAG_LENGTH,
     TAGS,
     databases_in,
     entries_of,
@@ -62,6 +63,7 @@ def _parts_of(state: Entries) -> dict[int, Entries]:
 class _Flat(Mapping[str, State]):
     def __init__(self, state: Entries) -> None:
         self._parts = _parts_of(state)
+        self._by_tag = {TAGS[number]: part for number, part in self._parts.items()}
 
     @override
     def __len__(self) -> int:
@@ -78,8 +80,9 @@ class _Flat(Mapping[str, State]):
 
     @override
     def get(self, name: str, default: State = None, /) -> State:
-        database, key = split_name(name)
-        return self._parts[database].get(key, default) if database in self._parts else default
+        if entries := self._by_tag.get(name[:TAG_LENGTH]):
+            return entries.get(name[TAG_LENGTH:], default)
+        return self._parts[0].get(name, default)
 
     @override
     def items(self) -> Any:

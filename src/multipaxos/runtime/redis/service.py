@@ -45,6 +45,9 @@ class _Requests(Protocol):
 class _Replica(Protocol):
     machine: StateMachine
 
+    @property
+    def founding(self) -> object: ...
+
 
 class _Contact(Protocol):
     why_cut_off: str | None
