@@ -4,7 +4,7 @@ import inspect
 import re
 from collections import Counter, deque
 from collections.abc import Callable
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import replace
 from functools import cache, partial
 from itertools import cycle
@@ -16,6 +16,7 @@ from tests.strategies.support import others, running_with_master
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, PaxosInstance, ProposalID
+from multipaxos.chain.deadlines import Deadlines
 from multipaxos.chain.effects import Answer, Applied, Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Chosen, Refused, RequestID, Update
@@ -64,6 +65,8 @@ def copied(thing: object) -> dict[str, Any]:
             vars(copies[name]).update(copied(value))
         elif name == "_early_voters":
             copies[name] = {link: dict(voters) for link, voters in value.items()}
+        elif isinstance(value, Deadlines):
+            copies[name] = deepcopy(value)
         elif isinstance(value, MUTABLE):
             copies[name] = copy(value)
         elif name not in OWN:
