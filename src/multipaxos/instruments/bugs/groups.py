@@ -39,7 +39,7 @@ class TakesItsOwnLastID:
 
     Rule: to find the last id is a read like any other.
 
-    Met: where blocked readers wait at replicas.
+    Met: where blocked readers wait at replicas, to take load off the master.
     """
 
     @staticmethod
