@@ -355,7 +355,9 @@ def test_a_script_reads_no_stale_time(
 
     later = late.eval(f"{also} return redis.call('{name}', 'k')")
 
-    assert later <= earlier + (1000 if name.startswith("P") else 1)
+    if isinstance(later, list):
+        (later,), (earlier,) = later, earlier
+    assert later <= earlier + (1000 if name.startswith(("P", "MP")) else 1)
 
 
 # ------------------------------------------------------------------------------ what is declared
