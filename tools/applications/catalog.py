@@ -96,24 +96,27 @@ def _socket_io(adapter: str, package: str) -> Program:
     return _node(f"Socket.IO's {adapter} adapter", packages, f"socket_io.cjs {adapter}")
 
 
-_CELERY = "celery[redis]==5.7.0 kombu==5.7.0 redis==8.2.1"
+_CELERY = "celery[redis]==5.7.0 kombu==5.7.0"
 PROGRAMS = {
     "django": _python(
         "Django: cache, sessions, Channels and Celery, in three databases",
         f"django==5.2.20 channels==4.3.2 channels-redis==4.3.0 daphne==4.2.3 {_CELERY} "
-        "websockets==17.4",
+        "redis==7.4.1 websockets==17.4",
         "django_site",
         "daphne --port $PORT django_site:application",
         "celery -A django_site worker --hostname $INSTANCE",
     ),
     "celery": _python(
-        "Celery", _CELERY, "celery_jobs", "celery -A celery_jobs worker --hostname $INSTANCE"
+        "Celery",
+        f"{_CELERY} redis==8.2.1",
+        "celery_jobs",
+        "celery -A celery_jobs worker --hostname $INSTANCE",
     ),
     "rq": _python("RQ", "rq==3.1.0 redis==8.2.1", "rq_jobs", "rq worker --url $REDIS_URL"),
     "arq": _python("arq", "arq==0.28.0 redis==5.3.1", "arq_jobs", "arq arq_jobs.WorkerSettings"),
     "taskiq": _python(
         "taskiq",
-        "taskiq==0.13.0 taskiq-redis==1.2.2 redis==7.4.1",
+        "taskiq==0.13.0 taskiq-redis==1.2.4 redis==8.2.1",
         "taskiq_jobs",
         "taskiq worker taskiq_jobs:broker",
     ),

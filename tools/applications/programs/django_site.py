@@ -23,6 +23,7 @@ from django.core.asgi import get_asgi_application
 from django.core.cache import cache
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
+from websockets import InvalidHandshake
 from websockets.sync.client import ClientConnection, connect
 
 settings.configure(
@@ -98,6 +99,6 @@ def send() -> None:
 
 def _listen(port: str) -> ClientConnection:
     while True:
-        with suppress(ConnectionRefusedError):
+        with suppress(OSError, InvalidHandshake):  # The instance is starting.
             return connect(f"ws://127.0.0.1:{port}", proxy=None, max_queue=None)
         time.sleep(0.1)
