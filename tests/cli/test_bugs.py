@@ -11,6 +11,7 @@ from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.acceptors import PromisesWithoutRecord
 from multipaxos.instruments.cli.bugs import code_of
+from multipaxos.instruments.cli.page import TEXT_WIDTH_MIN
 
 ALL = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
 
@@ -40,7 +41,7 @@ def test_a_narrow_screen_breaks_lines_and_loses_nothing(monkeypatch: pytest.Monk
 
     lines = run().output.splitlines()
 
-    assert max(map(len, lines)) <= 54
+    assert max(map(len, lines)) <= lines[0].index("what it does") + TEXT_WIDTH_MIN
     assert len(lines) > len(BUGS) + 1
 
 
@@ -110,3 +111,10 @@ def test_a_command_that_cannot_find_a_bug_says_so(command: str, tmp_path: Path) 
             assert why_not in result.output
             assert bug.commands[0].split()[1] in result.output
     assert not list(tmp_path.iterdir())
+
+
+def test_a_bug_of_the_client_port_is_planted_in_a_run_with_a_seed() -> None:
+    """Otherwise the run would pass, as if the bug did no harm."""
+    words = ["simulate", "--bug", "pop-from-own-state", "--seed", "1", "--seconds", "0.01"]
+
+    assert "waiting" in CliRunner().invoke(main, words).output

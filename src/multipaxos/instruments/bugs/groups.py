@@ -32,7 +32,7 @@ class ReadsForItsGroup:
 @of_groups("stale-last-id", breaks=(LINEARIZABLE,))
 class TakesItsOwnLastID:
     """
-    Takes ``$`` from its own state.
+    Takes the last id from its own state.
 
     Mistake: a server that lags has an old last id. Its reader asked for new entries only, and gets
     some that were added before it asked.

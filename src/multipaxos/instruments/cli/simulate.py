@@ -276,6 +276,9 @@ def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
     # A command with a seed must repeat the run, so it lists every deviation from the defaults.
     searches = bug is not None and options["seed"] is None and options["runs"] is None
     usual: dict[str, Any] = dict(bug.plan) if bug is not None and searches else {}
+    if bug is not None and bug.plant is not None and options["runs"] is None:
+        # No other run has a client port to plant it in.
+        usual |= {name: bug.plan[name] for name in ("focus", "state")}
     with refusing(PlanError):
         return RunPlan(seed=seed, **{**usual, **given})
 

@@ -9,9 +9,9 @@ A server has some fifty attributes, and an event changes few of them. Each immut
 examined once, however many states hold it.
 """
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from dataclasses import fields
+from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import cache
 from typing import Any, TypeVar
@@ -41,7 +41,7 @@ IRRELEVANT = SHARED | {
 
 ATOMS = (str, int, float, bytes, bool, type(None), Enum)
 
-COPIED = "servers may keep text, numbers, lists, tuples, sets, dictionaries and frozen dataclasses"
+COPIED = "servers may keep text, numbers, lists, tuples, sets, dictionaries and dataclasses"
 
 
 class UncopiableError(MultipaxosError, TypeError):
@@ -161,7 +161,7 @@ class Numbering(dict[T, int]):
         return self.setdefault(key, len(self))
 
 
-def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
+def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:  # noqa: PLR0911 - one for each kind
     if issubclass(kind, BaseReplicatedValue | PaxosInstance):
         return _of_attributes
     if issubclass(kind, Mapping):
@@ -172,6 +172,8 @@ def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
         return lambda value, contents: frozenset(map(contents.of, value))
     if is_frozen(kind):
         return lambda value, contents: contents.of_frozen(value)
+    if is_dataclass(kind):
+        return lambda value, contents: contents.of_fields(value)
     if issubclass(kind, ATOMS) or kind.__hash__ not in (None, object.__hash__):
         # A hashable value, such as a string or a date, is its own key.
         return _itself
@@ -220,11 +222,13 @@ def copy_of(value: T) -> T:
     return copy
 
 
-def _how_to_copy(kind: type) -> Callable[[Any], Any]:
+def _how_to_copy(kind: type) -> Callable[[Any], Any]:  # noqa: PLR0911 - one for each kind
     if kind is Outbox:
         return lambda _: Outbox()  # Between two events it is empty.
     if kind in (dict, Counter):
         return lambda value: kind({k: copy_of(v) for k, v in value.items()}) if value else kind()
+    if kind is defaultdict:
+        return lambda value: defaultdict(value.default_factory, copy_of(dict(value)))
     if kind is set:
         return set
     if kind in (list, tuple, deque):
@@ -233,10 +237,19 @@ def _how_to_copy(kind: type) -> Callable[[Any], Any]:
         return _itself
     if issubclass(kind, BaseReplicatedValue | PaxosInstance):
         return _copy_of_attributes
+    if is_dataclass(kind):
+        return _copy_of_fields
     raise UncopiableError(f"the explorer cannot copy objects of type {kind.__name__}: {COPIED}")
 
 
 _COPIES = ByType(_how_to_copy)
+
+
+def _copy_of_fields(value: Any) -> Any:
+    twin = object.__new__(type(value))
+    for field in fields(value):
+        setattr(twin, field.name, copy_of(getattr(value, field.name)))
+    return twin
 
 
 def _copy_of_attributes(value: Any) -> Any:
