@@ -24,7 +24,7 @@ for module in pkgutil.walk_packages(multipaxos.__path__, "multipaxos.", onerror=
         importlib.import_module(module.name)
 """
 ONLY_FOR_SERVERS = (
-    *("__main__", ".runtime.", ".embedding", ".bench", ".cli.server", ".cli.restore"),
+    *("__main__", ".runtime.", ".proxy.", ".embedding", ".bench", ".cli.server", ".cli.restore"),
     *(".cli.cluster", ".cli.demo", ".cli.lock", ".cli.watchdog", ".testing", ".patroni.multipaxos"),
 )
 """Parts of the names of modules that nobody has to import on Windows."""
