@@ -20,7 +20,7 @@ from typing_extensions import override
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
-from multipaxos.migration import parts, passes, writing
+from multipaxos.migration import parts, passes, streams, writing
 from multipaxos.migration.comparison import compare
 from multipaxos.migration.passes import Migration
 from multipaxos.migration.store import OutageError, Store
@@ -182,6 +182,55 @@ def test_streams_keep_their_groups_in_every_database(redis: Any, ours: Any, othe
         assert other.dbsize() == 0
 
 
+def test_entries_of_a_stream_are_written_together(redis: Any, ours: Any) -> None:
+    """A server decides the commands of a connection that watches a key one by one."""
+    for number in range(200):
+        redis.xadd("jobs", {"job": number})
+
+    done = migrate(redis, ours)
+
+    assert done.exit_code == 0
+    assert ours.execute_command("MULTIPAXOS", "HELLO") < 100
+
+
+def deliver(client: Any, *ids: str) -> None:
+    """Make a stream of entries with these *ids*, which are all pending."""
+    for one in ids:
+        client.xadd("jobs", {"a": 1}, one)
+    client.xgroup_create("jobs", "workers", "0")
+    client.xreadgroup("workers", "ann", {"jobs": ">"})
+
+
+@pytest.mark.parametrize("finished", ["1", "3", "4", "1234"])
+def test_jobs_acknowledged_since_an_earlier_copy_make_a_stream_differ(
+    finished: str, redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise they would stay pending at the target, and run again."""
+    monkeypatch.setattr(streams, "ELEMENTS_MAX", 2)
+    deliver(redis, *"1234")
+    migrate(redis, other)
+    redis.xack("jobs", "workers", *finished)
+
+    kept, replaced = migrate(redis, other), migrate(redis, other, "--replace")
+
+    assert (kept.exit_code, replaced.exit_code) == (1, 0)
+    assert contents(other) == contents(redis)
+
+
+def test_a_stream_may_end_with_the_highest_id(
+    redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No range can begin after it. A deleted entry is no longer pending in the copy."""
+    monkeypatch.setattr(streams, "ELEMENTS_MAX", 2)
+    deliver(redis, "1", f"{2**64 - 1}-{2**64 - 1}")
+    redis.xdel("jobs", "1")
+
+    done = migrate(redis, other)
+
+    assert done.exit_code == 0, done.output
+    assert other.xpending("jobs", "workers")["pending"] == 1
+
+
 def test_many_long_names_and_short_collections_fit_their_requests(redis: Any, ours: Any) -> None:
     """A cluster takes only so many bytes and words at once."""
     with redis.pipeline(transaction=False) as pipeline:
@@ -250,6 +299,10 @@ def test_keys_that_the_target_cannot_hold_are_named_and_the_rest_copied(
     redis.mset({"fine": "1", "quotes": '"' * (VALUE_BYTES_DEFAULT // 2), "k" * 5000: "1"})
     redis.rpush("list", *range(LONG), "x" * VALUE_BYTES_DEFAULT)
     redis.set("lasting", "1", ex=10**13)
+    large = "x" * (VALUE_BYTES_DEFAULT - 2)
+    redis.hset("pair", large, large)
+    redis.xadd("heavy", {"a": large, "b": large})
+    redis.xadd("wide", dict.fromkeys(range(9000), 1))
 
     checked = migrate(redis, ours, "--check")
     assert ours.keys() == []
@@ -261,6 +314,8 @@ def test_keys_that_the_target_cannot_hold_are_named_and_the_rest_copied(
         assert 'key "list": an element counts 2,097,154 bytes' in result.output
         assert 'kkk": its name has more than 4,096 characters' in result.output
         assert 'key "lasting": it expires in more than 73,000 years' in result.output
+        for key in ("pair", "heavy", "wide"):
+            assert f'key "{key}": an entry is too large for one request' in result.output
     assert ours.keys() == [b"fine"]
 
 
@@ -342,7 +397,7 @@ def test_an_interruption_anywhere_leaves_only_whole_keys(
     assert sends > 20
 
 
-@pytest.mark.parametrize("name", ["string", "ending", "list"])
+@pytest.mark.parametrize("name", ["string", "ending", "list", "long"])
 def test_a_key_that_appears_during_the_copy_is_not_overwritten(
     name: str, redis: Any, other: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -350,17 +405,19 @@ def test_a_key_that_appears_during_the_copy_is_not_overwritten(
     redis.mset({"string": "1", "neighbour": "1"})
     redis.set("ending", "1", ex=DAY)
     redis.rpush("list", "1")
+    redis.rpush("long", *range(LONG))
 
-    def compare_and_interfere(*arguments: Any) -> Any:
-        found = compare(*arguments)
-        other.setnx(name, "theirs")
+    def compare_and_interfere(batch: Any, *sides: Store) -> Any:
+        found = compare(batch, *sides)
+        if any(entry.key == name.encode() for entry in batch):
+            other.setnx(name, "theirs")
         return found
 
     monkeypatch.setattr(writing, "compare", compare_and_interfere)
 
     done = migrate(redis, other)
 
-    assert (done.exit_code, "The target has 3 of 4 keys" in done.output) == (1, True)
+    assert (done.exit_code, "The target has 4 of 5 keys" in done.output) == (1, True)
     assert contents(other) == contents(redis) | {name.encode(): (b"theirs", 0)}
 
 

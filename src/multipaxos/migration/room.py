@@ -13,7 +13,9 @@ from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.migration import streams
 from multipaxos.migration.parts import Part, SortedSet
 from multipaxos.migration.reading import STRING, Entry
-from multipaxos.migration.store import Store, is_error
+from multipaxos.migration.store import Command, Store, is_error, pack
+from multipaxos.migration.writing import new_stage
+from multipaxos.runtime.redis.commands.request_reader import ARGUMENTS_MAX, limits_for
 from multipaxos.system.clock import boot_seconds
 
 REDIS_VALUE_BYTES = 512 * 2**20
@@ -70,13 +72,22 @@ class Room:
         limit = self.value_bytes_max
         if self.is_cluster and entry.type != STRING:
             limit = min(limit, ELEMENT_BYTES_MAX)
-        if ESCAPE_BYTES_MAX * (part.size + 1) <= limit:
+        if ESCAPE_BYTES_MAX * (part.size + 1) <= limit and len(part.texts) < ARGUMENTS_MAX // 2:
             return None
         size = max(map(_size_in_cluster if self.is_cluster else len, part.texts))
-        if size <= limit:
-            return None
-        what = "its value" if entry.type == STRING else "an element"
-        return f"{what} counts {size:,} bytes, and the target's limit is {limit:,}"
+        if size > limit:
+            what = "its value" if entry.type == STRING else "an element"
+            return f"{what} counts {size:,} bytes, and the target's limit is {limit:,}"
+        if self.is_cluster and not all(map(self._takes, part.writes(new_stage()))):
+            return "an entry is too large for one request, with all its fields and values"
+        return None
+
+    def _takes(self, command: Command) -> bool:
+        """Tell whether a cluster takes a *command* of this size."""
+        if command[0] == b"XADD" and sum(map(len, command[3:])) > ELEMENT_BYTES_MAX:
+            return False
+        bytes_max = limits_for(self.value_bytes_max).request_bytes_max
+        return len(command) <= ARGUMENTS_MAX and len(pack(command)) <= bytes_max
 
 
 def bytes_of_key(key: bytes) -> int:

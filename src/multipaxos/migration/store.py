@@ -27,7 +27,7 @@ That bounds the replies that a server holds for us, and neither side blocks whil
 PASSING = ("CLUSTERDOWN", "UNKNOWN", "REFUSED busy", "LOADING", "BUSY ", "MASTERDOWN", "READONLY")
 """How the errors begin that another attempt, or another server, may not meet."""
 
-_pack: Any = hiredis.pack_command
+pack: Any = hiredis.pack_command
 
 
 class MigrationError(MultipaxosError):
@@ -115,7 +115,7 @@ class Store:
         window: list[bytes] = []
         size = 0
         for command in commands:
-            window.append(_pack(command))
+            window.append(pack(command))
             size += len(window[-1])
             if len(window) == WINDOW_COMMANDS or size > WINDOW_BYTES:
                 yield from self._exchange(window)

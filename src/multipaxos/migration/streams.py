@@ -10,6 +10,8 @@ from multipaxos.migration.parts import ELEMENTS_MAX, FIRST_ELEMENTS, Part, next_
 from multipaxos.migration.store import Command, Store
 
 STREAM, COUNTER = b"stream", b"XLEN"
+ID_MAX = b"%d-%d" % (2**64 - 1, 2**64 - 1)
+"""No range can begin after this id."""
 
 
 def parts_of(store: Store, key: bytes) -> Iterator[Part]:
@@ -19,6 +21,8 @@ def parts_of(store: Store, key: bytes) -> Iterator[Part]:
         part = Entries([text for _, fields in entries for text in fields], entries)
         yield part
         after, count = b"(" + entries[-1][0], next_count(len(entries), part.size)
+        if entries[-1][0] == ID_MAX:
+            break
     yield End([], _fields(store.ask(b"XINFO", b"STREAM", key)), is_empty=after == b"-")
     for group in map(_fields, store.ask(b"XINFO", b"GROUPS", key)):
         name = group[b"name"]
@@ -29,13 +33,16 @@ def parts_of(store: Store, key: bytes) -> Iterator[Part]:
 
 
 def _pending_of(store: Store, key: bytes, group: bytes) -> Iterator[Part]:
-    after = b"-"
-    while pending := store.ask(b"XPENDING", key, group, after, b"+", b"%d" % ELEMENTS_MAX):
-        after = b"(" + pending[-1][0]
+    """Yield ranges that cover all ids, so that a comparison meets what only the target holds."""
+    start, end = b"-", b""
+    while end != ID_MAX:
+        rows = store.ask(b"XPENDING", key, group, start, b"+", b"%d" % ELEMENTS_MAX)
+        end = rows[-1][0] if len(rows) == ELEMENTS_MAX else ID_MAX
         # No command can make a deleted entry pending, and nobody could read it.
-        found = store.replies((b"XRANGE", key, row[0], row[0]) for row in pending)
-        if rows := [row for row, entry in zip(pending, found, strict=True) if entry]:
-            yield Pending([row[0] for row in rows], group, rows)
+        found = store.replies((b"XRANGE", key, row[0], row[0]) for row in rows)
+        kept = [row for row, entry in zip(rows, found, strict=True) if entry]
+        yield Pending([row[0] for row in kept], group, (start, end), rows, kept)
+        start = b"(" + end
 
 
 def _fields(reply: list[Any]) -> dict[bytes, Any]:
@@ -140,10 +147,16 @@ class Consumers(Part):
 
 @dataclass(slots=True)
 class Pending(Part):
-    """Unacknowledged entries of a *group*. Its *rows* have id, owner, idle time and count."""
+    """
+    All unacknowledged entries of a *group* within the *bounds* of a range.
+
+    Its *rows* have id, owner, idle time and count. Those whose entries still exist are *kept*.
+    """
 
     group: bytes
+    bounds: tuple[bytes, bytes]
     rows: list[Any]
+    kept: list[Any]
 
     overhead_bytes = 64
 
@@ -154,16 +167,18 @@ class Pending(Part):
                 *(b"XCLAIM", key, self.group, owner, b"0", number, b"FORCE", b"JUSTID"),
                 *(b"IDLE", b"%d" % idle, b"RETRYCOUNT", b"%d" % deliveries),
             )
-            for number, owner, idle, deliveries in self.rows
+            for number, owner, idle, deliveries in self.kept
         ]
 
     @override
     def question(self, key: bytes) -> Command:
-        return b"XPENDING", key, self.group, self.texts[0], self.texts[-1], b"%d" % ELEMENTS_MAX
+        return b"XPENDING", key, self.group, *self.bounds, b"%d" % (len(self.rows) + 1)
 
     @override
     def is_shown_by(self, reply: Any) -> bool:
-        return type(reply) is list and _without_times(self.rows) <= _without_times(reply)
+        return type(reply) is list and (
+            _without_times(self.kept) <= _without_times(reply) <= _without_times(self.rows)
+        )
 
 
 def _without_times(rows: list[Any]) -> set[tuple[bytes, bytes, int]]:

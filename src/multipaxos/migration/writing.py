@@ -3,7 +3,7 @@ Writes keys to the target. Each appears whole, with its expiry, or not at all.
 
 So whatever an interruption leaves behind is either right or missing, and the next run need not
 remember anything. A write of somebody else is never overwritten unseen: a collection is watched
-while it is compared and written, and a string is set only if it is missing, which is quicker.
+while it is checked and written, and a string is set only if it is missing, which is quicker.
 A cluster takes the condition that a collection is missing, too.
 """
 
@@ -27,7 +27,10 @@ WORDS_TOGETHER = 4096
 
 def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
     """Write the keys of *batch* that *target* lacks. If it *replaces*, also those that differ."""
-    if target.takes_many and batch[0].whole is not None:
+    if batch[0].whole is None:
+        _write_long(batch[0], source, target, replaces=replaces)
+        return
+    if target.takes_many:
         found = compare(batch, source, target)
         _add_to_cluster(_those(batch, found, Found.NOTHING), target)
         batch = _those(batch, found, Found.ANOTHER) if replaces else []
@@ -44,13 +47,26 @@ def _write_watched(batch: Sequence[Entry], source: Store, target: Store, *, repl
         target.ask(b"WATCH", *collections)
     found = compare(batch, source, target)
     entries = _those(batch, found, Found.NOTHING, *([Found.ANOTHER] if replaces else []))
-    is_long = bool(entries) and entries[0].whole is None
-    commands = _staged(entries[0], source, target) if is_long else _whole(entries, target)
+    commands = _whole(entries, target)
+    if replaces and Found.ANOTHER in found:
+        commands.insert(0, (b"DEL", *(entry.key for entry in entries)))
+    _commit(commands, target)
+
+
+def _write_long(entry: Entry, source: Store, target: Store, *, replaces: bool) -> None:
+    (found,) = compare([entry], source, target)
+    if found is Found.NOTHING or (replaces and found is Found.ANOTHER):
+        # Watch only afterwards: a cluster takes a watching client's commands one by one.
+        commands = _staged(entry, source, target)
+        target.ask(b"WATCH", entry.key)
+        _commit(commands if replaces or not target.ask(b"EXISTS", entry.key) else [], target)
+
+
+def _commit(commands: Sequence[Command], target: Store) -> None:
+    """End the watch, with a transaction if there are *commands*."""
     if not commands:
         target.ask(b"UNWATCH")
         return
-    if replaces and Found.ANOTHER in found:
-        commands.insert(0, (b"DEL", *(entry.key for entry in entries)))
     _check(commands, target.ask_each([(b"MULTI",), *commands, (b"EXEC",)])[-1], target)
 
 
@@ -81,6 +97,11 @@ def _check(commands: Sequence[Command], results: Any, target: Store) -> None:
         target.checked(result, command[0])
 
 
+def new_stage() -> bytes:
+    """Return a name for one attempt: a request of an earlier one may still take effect."""
+    return STAGES + secrets.token_hex(8).encode()
+
+
 def clear_stages(target: Store) -> None:
     """Delete the half-built values that interrupted attempts have left in *target*'s database."""
     cursor = None
@@ -93,8 +114,7 @@ def clear_stages(target: Store) -> None:
 def _staged(entry: Entry, source: Store, target: Store) -> list[Command]:
     """Put a long value together; return the command that names it, unless the source changed."""
     assert entry.counter is not None, "keys of unknown types are not written"
-    # A request of an earlier attempt may still take effect, so each attempt has its own stage.
-    stage = STAGES + secrets.token_hex(8).encode()
+    stage = new_stage()
     for part in entry.parts(source):
         target.ask_each(part.writes(stage))
     is_whole = target.ask(entry.counter, stage) == source.ask(entry.counter, entry.key)
