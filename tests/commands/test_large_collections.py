@@ -350,7 +350,7 @@ def test_new_commands_wait_for_the_switch(version: int) -> None:
     ]
 
     for reply in replies:
-        assert "is not available until the chain has switched to version 6" in reply
+        assert "is not available until the cluster has switched to version 6" in reply
     cluster.cut_off = set()
     cluster.run_until(
         lambda: all(one.replica.machine.version > 5 for one in cluster.servers.values())

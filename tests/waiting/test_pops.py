@@ -529,7 +529,7 @@ def test_waits_and_messages_are_refused_until_the_chain_has_switched() -> None:
     """A wait too, because nobody could push."""
     replies = Store(version=5).send([(b"BLPOP", b"q", b"0"), (b"PUBLISH", b"a", b"x")])
 
-    assert all("until the chain has switched" in one for one in replies)
+    assert all("until the cluster has switched" in one for one in replies)
 
 
 def test_info_counts_the_keys_that_expire(cluster: Cluster) -> None:

@@ -143,4 +143,4 @@ def test_streams_wait_for_the_end_of_an_upgrade() -> None:
 
     replies = Store(version=SIXTH_VERSION).send([(*one.encode().split(),) for one in lines])
 
-    assert all("until the chain has switched to version 7" in reply for reply in replies), replies
+    assert all("until the cluster has switched to version 7" in reply for reply in replies), replies

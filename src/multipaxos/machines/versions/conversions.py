@@ -42,7 +42,7 @@ SWITCHED = Failure("REFUSED the chain has just switched to a new version: send t
 
 _NOT_YET = {
     Failure(f"ERR unknown command '{name}'"): Failure(
-        f"ERR {name} is not available until the chain has switched to version {version} of "
+        f"ERR {name} is not available until the cluster has switched to version {version} of "
         "its state machine: upgrade all servers, then run 'multipaxos upgrade finish'"
     )
     for version in range(SIXTH_VERSION, NEWEST_VERSION + 1)
