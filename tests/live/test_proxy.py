@@ -1,11 +1,12 @@
 """The real proxy, with redis-py as its client, in front of servers with TLS and a password."""
 
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -90,6 +91,30 @@ def test_it_says_why_it_does_not_trust_a_server(cluster: LiveCluster, tmp_path: 
     with proxy(cluster, "--listen", str(cluster.directory / "t"), *other) as process:
         while "certificate" not in logged(process, "not ready"):
             pass
+
+
+def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveCluster) -> None:
+    """If its next command met a closed socket, the system would discard the rest of the reply."""
+    listen, metrics = (one.client for one in loopback_servers("PQ").values())
+    options, element = ("--listen", str(listen), "--metrics", str(metrics)), b"x" * 30_000
+    with proxy(cluster, *options) as process, socket.socket() as slow:
+        logged(process, "start")
+        with redis.Redis(*listen.endpoint, password="secret", **PLAIN) as client:
+            client.rpush("q", element)
+        slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        with socket.create_connection(listen.endpoint) as idle, slow.makefile("rb") as replies:
+            slow.connect(listen.endpoint)
+            slow.sendall(b"AUTH secret\r\nLPOP q\r\n")
+            assert replies.readline() + replies.readline() == b"+OK\r\n$30000\r\n"
+
+            process.terminate()
+            assert not idle.recv(1)
+            with suppress(OSError):  # The answer comes after the turn that closes connections.
+                urlopen(f"http://{metrics}/healthz").close()
+            slow.sendall(b"PING\r\n")
+
+            assert replies.read(len(element)) == element
+        assert (logged(process, "stop"), process.wait()) == ("has stopped", 0)
 
 
 def test_a_count_is_exact_while_masters_freeze_and_die(cluster: LiveCluster) -> None:

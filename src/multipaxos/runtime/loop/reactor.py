@@ -1,6 +1,7 @@
 """The parts of Twisted's reactor that this package uses, so that tests can supply a small fake."""
 
 import socket
+import sys
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -125,6 +126,23 @@ def is_drained(transport: TcpTransport) -> bool:
     return hasattr(type(transport), "writeSomeData") and bool(
         twisted.connected and not (twisted.dataBuffer or twisted._tempDataBuffer)  # noqa: SLF001 - it has no public name
     )
+
+
+def is_in_transit(transport: TcpTransport) -> bool:
+    """
+    Tell whether the other end of a plain TCP connection has yet to acknowledge some bytes.
+
+    Only Linux can tell. TLS waits for the other end by itself before it closes.
+    """
+    if sys.platform != "linux" or not hasattr(type(transport), "writeSomeData"):
+        return False
+    from fcntl import ioctl  # noqa: PLC0415 - Windows lacks it
+    from termios import TIOCOUTQ  # noqa: PLC0415
+
+    handle = getattr(transport, "socket", None)  # A closed transport has none.
+    if handle is None or handle.family == socket.AF_UNIX:
+        return False
+    return not is_drained(transport) or any(ioctl(handle, TIOCOUTQ, bytes(4)))
 
 
 def discard_unsent(transport: TcpTransport) -> None:

@@ -18,6 +18,7 @@ from multipaxos.runtime.loop.reactor import (
     Timeout,
     discard_unsent,
     is_drained,
+    is_in_transit,
 )
 from multipaxos.runtime.loop.slices import SLICE_SECONDS
 from multipaxos.runtime.redis.commands import resp
@@ -47,6 +48,8 @@ A client that closes its stream after waiting this long has given up; its reques
 Only the timing distinguishes it from a client that half-closes right after sending, and then reads
 the replies.
 """
+LINGER_SECONDS = 0.02
+"""So often, a stopping server checks whether a client has received its last replies."""
 
 SIMPLE_IN_A_ROW = 16
 """After this many simple requests in a row, a connection is handed to the I/O worker ..."""
@@ -87,7 +90,7 @@ class ClientConnection(Protocol):
         self._dispatcher: Dispatcher
         self._input_is_stopped = self._input_has_ended = False
         self._is_serving = False
-        self._is_closing = False
+        self._is_closing = self._lingers = False
         self._served_bytes = 0
         self._silence = Timeout()
         self._silent_since = port.clock.seconds()
@@ -232,7 +235,7 @@ class ClientConnection(Protocol):
         # Requests that arrive meanwhile are served too: closing with unread input resets the
         # connection, which discards replies in transit.
         if not (self._is_closing or self._input_has_ended):
-            self._input_has_ended = True
+            self._input_has_ended = self._lingers = True
             if self._recall is not None and self._recall.active():
                 self._recall.reset(0)
             waiter = self._dispatcher.waiter
@@ -250,7 +253,15 @@ class ClientConnection(Protocol):
         self._dispatcher.end_feeds()
         self._dispatcher.stop_waiting()
         self.tcp.unregisterProducer()
-        self.tcp.loseConnection()
+        self._close_socket()
+
+    def _close_socket(self) -> None:
+        # A request that met a closed socket would make the system discard the replies in transit.
+        if self._lingers and is_in_transit(self.tcp):
+            self.intake.clear()
+            self._silence.set(self.port.clock, LINGER_SECONDS, self._close_socket)
+        else:
+            self.tcp.loseConnection()
 
     def abort(self) -> None:
         """Close now."""
