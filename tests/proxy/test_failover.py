@@ -299,6 +299,17 @@ def test_without_a_majority_errors_say_what_may_have_happened(
     assert listener.read()[-1] == ["message", "news", "back"]
 
 
+@pytest.mark.parametrize("command", ["INCR n", "BLPOP q 0", "SUBSCRIBE c", "INFO"])
+def test_each_kind_of_timeout_is_counted(front: Front, command: str) -> None:
+    """A worker may send nothing but blocking pops."""
+    for uid in "ABC":
+        front.kill(uid)
+
+    front.ask(command)
+
+    assert front.proxy.counts()["timeouts"] == 1
+
+
 def test_it_learns_the_other_members(cluster: Cluster) -> None:
     """One server is enough to begin with."""
     front = Front(cluster.servers, cluster.reactor, cluster.run_until, cluster.followers[0])

@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import Parsed, host_and_port, option, real_number
+from multipaxos.cli.parameters import Parsed, option, real_number
 from multipaxos.cli.targets import Targets, cluster_options
 from multipaxos.client.servers import Servers
 from multipaxos.configuration.address import Address, parse_address
@@ -16,8 +16,12 @@ TIMEOUT_SECONDS_MAX = 120
 """Well below the time for which the servers keep a reply."""
 
 
+def _own_address(text: str, what: str) -> Address:
+    return parse_address(text, what, may_be_all=True)
+
+
 def _address_or_path(text: str, what: str) -> Address | Path:
-    return Path(text) if "/" in text else parse_address(text, what)
+    return Path(text) if "/" in text and "://" not in text else _own_address(text, what)
 
 
 @click.command()
@@ -31,7 +35,7 @@ def _address_or_path(text: str, what: str) -> Address | Path:
 @option(
     "--metrics",
     metavar="HOST:PORT",
-    type=host_and_port,
+    type=Parsed(_own_address),
     help="Serve metrics and health checks over HTTP.",
 )
 @option(
@@ -75,6 +79,8 @@ def proxy(
     from multipaxos.proxy.process import ProxyOptions, ProxyProcess
     from multipaxos.runtime.ports import NotStartedError
 
+    if targets.database:
+        raise BadInputError("The proxy takes no database in --via: each client selects its own.")
     config = targets.config
     user, password = config.client_user or DEFAULT_USER, config.client_password
     options = ProxyOptions(

@@ -69,7 +69,7 @@ class _Log:
 
     def _log(self, level: int, event: str, text: str, fields: object) -> None:
         extra = {"event": event, "text": text, "fields": fields}
-        LOGGER.log(level, "the proxy %s", printable(text, length_max=2000), extra=extra)
+        LOGGER.log(level, "proxy: %s", printable(text, length_max=2000), extra=extra)
 
 
 class ProxyProcess:

@@ -269,7 +269,7 @@ class Upstream:
             call.stuck_at = now
             call.deadline = min(call.deadline, now + self._around.timeout_seconds)
             if now >= call.deadline or (reason == NOT_UPGRADED and not self._chain):
-                self.timeouts += bool(call.size)
+                self.timeouts += 1
                 unknown = Unknown(reason=f"it may or may not take effect: {reason}")
                 self._end(call, unknown if call.is_write and call.open else Refused(reason=reason))
         self.flush()
