@@ -78,6 +78,16 @@ def test_wrong_passwords_keep_nobody_out(site: Site, monkeypatch: pytest.MonkeyP
     assert kinds(replies) == ["-WRONGPASS", "-WRONGPASS", "OK", "-REFUSED"]
 
 
+@pytest.mark.parametrize("own, warnings", [((), 0), (("ann", b"pw"), 0), (("ann", b"no"), 1)])
+def test_it_warns_once_if_its_own_password_is_wrong(site: Site, own: Any, warnings: int) -> None:
+    """Its readiness then says nothing about a majority."""
+    front = Front({"A": site.server}, site.reactor, site.run_until, own=own)
+
+    site.run(7)
+
+    assert sum("wrong password for its own user ann" in line for line in front.log) == warnings
+
+
 def test_a_server_trusts_a_proxy_no_more_than_a_client(site: Site) -> None:
     """Any user may speak as one."""
     ann, bob = site.log_in("ann"), site.log_in("bob")
@@ -193,21 +203,52 @@ def test_it_is_always_a_master(cluster: Cluster, front: Front) -> None:
 
 
 @pytest.mark.parametrize("switches", [False, True])
-@pytest.mark.parametrize("changes", [[], ["SET w 1"], ["SET w 1", "SET read 1", "DEL w"]])
+@pytest.mark.parametrize(
+    "changes",
+    [
+        [],
+        ["SET w 1"],
+        ["SET w 1", "SET read 1", "DEL w"],
+        ["SET w 1", "DEL w"],
+        ["RPUSH w 1", "LPOP w"],
+    ],
+)
 def test_watch_sees_changes_and_no_failover(
     cluster: Cluster, front: Front, changes: list[str], switches: bool
 ) -> None:
-    """Even a change that was undone, if the client has built on the state before it."""
+    """Even a change that was undone."""
     client = front.connect()
-    client.ask_all(("SELECT", "3"), ("WATCH", "w"), ("GET", "read"), ("MULTI",), ("INCR", "n"))
+    client.ask_all(("SELECT", "3"), ("SET", "w", "earlier"), ("DEL", "w"))
+    client.ask_all(("WATCH", "w"), ("GET", "read"), ("MULTI",), ("INCR", "n"))
 
-    for change in changes:
+    for change in ("SET other 1", *changes):
         cluster.connect("A").ask_all(("SELECT", "3"), tuple(change.split()))
     cluster.run()
     if switches:
         front.kill(front.used)
 
     assert client.ask("EXEC") == (None if changes else [1])
+
+
+@pytest.mark.parametrize("has_watchers", [False, True])
+def test_exec_fails_if_the_new_server_has_forgotten_what_changed(
+    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch, has_watchers: bool
+) -> None:
+    """The watched key may be among those changes. What watchers get omits collections."""
+    if has_watchers:
+        for server in cluster.servers.values():
+            server.change_log.listen(front, lambda _: None)
+    else:
+        monkeypatch.setattr("multipaxos.runtime.node.change_log.CHANGES_MAX", 1)
+    client = front.connect()
+    client.ask_all(("WATCH", "w"), ("MULTI",), ("INCR", "n"))
+    for change in ("RPUSH w 1", "DEL w", "SET other 1"):
+        cluster.ask(change)
+    cluster.run()
+
+    front.kill(front.used)
+
+    assert client.ask("EXEC") is None
 
 
 def test_a_subscription_lasts_from_its_confirmation_to_its_end(

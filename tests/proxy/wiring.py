@@ -11,7 +11,7 @@ from tests.users.server import Client
 from typing_extensions import override
 
 from multipaxos.client.servers import Servers
-from multipaxos.proxy.line import Receiver, Surroundings
+from multipaxos.proxy.line import Credentials, Receiver, Surroundings
 from multipaxos.proxy.proxy import Proxy
 from multipaxos.runtime.redis.commands.relayed import Message
 
@@ -72,6 +72,7 @@ class Front:
         clock: Any,
         run_until: Callable[[Any], None],
         given: str = "ABC",
+        own: Credentials = (),
     ) -> None:
         """Start a proxy that is *given* some of the servers."""
         self.servers, self.clock, self.run_until = servers, clock, run_until
@@ -88,7 +89,7 @@ class Front:
             log=self.log,
             timeout_seconds=TIMEOUT_SECONDS,
         )
-        self.proxy = Proxy(around)
+        self.proxy = Proxy(around, own=own)
 
     @property
     def used(self) -> str:

@@ -102,9 +102,8 @@ class _Dispatcher(Dispatcher):
         elif not isinstance(action, Ask):
             super().perform(action)
         elif action.name == "EXEC" and caller.watched:
-            changed = partial(Changed, watched_at=dict(caller.watched_at))
-            upstream = self._port.upstream
-            self.end_waiting = partial(upstream.cancel, upstream.add(Call(changed, self._checked)))
+            upstream, call = self._port.upstream, Call(self._ask_for_changes, self._checked)
+            self.end_waiting = partial(upstream.cancel, upstream.add(call))
         elif action.name == "EXEC":
             self._execute([*in_order(caller.queued)], 0)
         elif is_forwarded(action):
@@ -116,6 +115,10 @@ class _Dispatcher(Dispatcher):
         """End the wait with *reply*."""
         self.end_waiting = None
         self._proposals.on_reply(reply, None)
+
+    def _ask_for_changes(self, number: int) -> Changed:
+        has_switched = self._switches != self._port.switches
+        return Changed(number, dict(self._intake.caller.watched_at), has_switched)
 
     def _checked(self, outcome: Outcome) -> None:
         """Go on with EXEC, as :mod:`multipaxos.runtime.redis.port.watched_keys` describes."""

@@ -36,7 +36,8 @@ class Proxy(Factory):
     Accepts clients.
 
     State: the *accounts*, and for how many looks each was unused; the counts of those that are
-    closed; and what was logged of its readiness since that last changed.
+    closed; whether its own login was refused; and what was logged of its readiness since that
+    last changed.
     """
 
     noisy = False
@@ -54,7 +55,7 @@ class Proxy(Factory):
         budget = Budget[Any](bytes_max, methodcaller("evict"))
         self.shared = Shared(around=around, connections_max=connections_max, budget=budget)
         self.accounts: dict[Credentials, Account] = {}
-        self.is_stopping = False
+        self.is_stopping = self._was_refused = False
         self._around, self._own, self._make_worker = around, own, make_worker
         self._numbers = count(1)
         self._unused: Counter[Credentials] = Counter()
@@ -122,6 +123,11 @@ class Proxy(Factory):
         self._timer.set(self._around.clock, LOOK_SECONDS, self._look)
         self._close_unused(looks=UNUSED_LOOKS)
         why_not, log = self.why_not_ready(), self._around.log
+        is_refused = self.accounts[self._own].login is STRANGER
+        if self._own and is_refused and not self._was_refused:
+            text = f"has a wrong password for its own user {self._own[0]}"
+            log.alert("password", f"{text}, so it watches the servers only while it has clients")
+        self._was_refused = is_refused
         if why_not not in self._logged and not self.is_stopping:
             if why_not is None or None in self._logged:
                 self._logged.clear()

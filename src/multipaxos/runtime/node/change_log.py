@@ -90,6 +90,7 @@ class ChangeLog:
         self._applied_commands = self._applied_characters = 0
         self._changes: deque[PlacedChange] = deque()
         self._first = 0
+        self._examined_link = instance - 1
         self._characters = 0
         self._wake: dict[str | None, dict[object, Wake]] = {}
         self._listeners: dict[object, Callable[[Changes], None]] = {}
@@ -170,6 +171,12 @@ class ChangeLog:
         # Copy first: the consumer may cause more changes.
         yield from reversed([*islice(reversed(self._changes), max(0, count))])
 
+    def applied_after(self, link: int) -> list[Applied] | None:
+        """Return the links after *link*; None if any of them is forgotten or already examined."""
+        if link < max(self._examined_link, self._complete_after.link):
+            return None
+        return [applied for applied, _, _ in self._applied if applied.link > link]
+
     def wake(self, who: object, action: Wake | None, key: str | None = None) -> None:
         """
         Call *action* for *who* after each link that changes *key*, or any key if that is None.
@@ -222,6 +229,7 @@ class ChangeLog:
         return newest
 
     def _remember(self, changes: Changes) -> None:
+        self._examined_link = changes.link
         if changes.changes is None:
             self._leave_gap(changes.link)
         else:

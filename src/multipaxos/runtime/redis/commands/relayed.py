@@ -115,10 +115,15 @@ class Sources(Message):
 
 
 class Changed(Message):
-    """Asks whether the server has seen any key change after the link that it was *watched at*."""
+    """
+    Asks whether any key may have changed after the link that it was *watched at*.
+
+    If the proxy *has switched* since, the WATCH may have gone to another server.
+    """
 
     number: int
     watched_at: dict[str, int]
+    has_switched: bool = False
 
 
 class Answer(Message):

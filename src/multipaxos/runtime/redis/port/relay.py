@@ -35,6 +35,7 @@ from multipaxos.runtime.redis.port.proposals import Proposals
 from multipaxos.runtime.redis.port.relay_messages import RelayedMessages
 from multipaxos.runtime.redis.port.relay_waits import RelayedWaits
 from multipaxos.runtime.redis.port.replies import info_of, info_text, replication, reply_at_once
+from multipaxos.runtime.redis.port.watched_keys import may_have_changed_in
 from multipaxos.runtime.redis.scripting.notes import text_of_note
 from multipaxos.runtime.redis.scripting.scripts import TOPIC
 
@@ -113,9 +114,11 @@ class Relay:
                 self._answer(number, Chosen(link=0, result=value_of(self._reply_to(message))))
             case relayed.Sources(number, digests):
                 self._answer(number, Chosen(link=0, result=self._sources(digests)))
-            case relayed.Changed(number, watched_at):
+            case relayed.Changed(number, watched_at, has_switched):
                 require(self._intake.caller.login.rights.refusal_of_names(watched_at, reads=True))
-                has_changed = self._port.watched_keys.may_have_changed(watched_at)
+                has_changed = self._port.watched_keys.may_have_changed(watched_at) or (
+                    has_switched and may_have_changed_in(self._port.node.change_log, watched_at)
+                )
                 self._answer(number, Chosen(link=0, result=has_changed))
             case relayed.Named():
                 self._name(message)

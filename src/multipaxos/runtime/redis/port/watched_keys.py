@@ -51,7 +51,22 @@ class WatchedKeys:
             return
         # FLUSHDB names no keys, but whatever undoes it does.
         for name in filter(self._changed_in.__contains__, names or ()):
-            database, key = split_name(name)
-            old, new = (entries_of(one, database).get(key) for one in (news.before, news.after))
-            if text_at(news.time, old) != text_at(news.time, new):
+            if _has_changed(news, name):
                 self._changed_in[name] = news.link
+
+
+def may_have_changed_in(change_log: ChangeLog, watched_at: Mapping[str, int]) -> bool:
+    """Search *change_log* for keys that were watched at another server. A gap may hide any."""
+    links = change_log.applied_after(min(watched_at.values()))
+    return links is None or any(
+        applied.link > watched_at[name] and _has_changed(applied, name)
+        for applied in links
+        for name in applied.keys or applied.machine.keys_of_all(applied.commands) or watched_at
+        if name in watched_at
+    )
+
+
+def _has_changed(applied: Applied, name: str) -> bool:
+    database, key = split_name(name)
+    old, new = (entries_of(one, database).get(key) for one in (applied.before, applied.after))
+    return text_at(applied.time, old) != text_at(applied.time, new)
