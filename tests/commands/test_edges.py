@@ -23,6 +23,23 @@ def run(store: Store, script: str) -> Any:
     return store.send([(b"EVAL", script.encode(), b"0")])[0]
 
 
+@pytest.mark.parametrize(
+    "line, results",
+    [
+        ("ZMPOP 2 none other MIN", (None,)),
+        ("ZUNION 2 z s WEIGHTS 1 5 WITHSCORES", (("a", "1", "c", "5", "b", "7"),)),
+        ("ZINTER 2 z s WEIGHTS 1 5 WITHSCORES", (("b", "7"),)),
+        ("RENAMENX z s;ZCARD z;SCARD s", (0, 2, 2)),
+        ("RENAMENX z new;ZCARD z;ZCARD new", (1, 0, 2)),
+    ],
+)
+def test_commands_on_two_keys_heed_what_each_holds(line: str, results: tuple[Any, ...]) -> None:
+    """The members of a plain set have the score 1."""
+    commands = [tuple(one.split()) for one in f"ZADD z 1 a 2 b;SADD s b c;{line}".split(";")]
+
+    assert Dictionary().apply_all(Map(), commands)[1][2:] == results
+
+
 def test_a_script_lists_only_what_it_has_set_after_a_flush() -> None:
     """It need not ask for the keys that it has deleted."""
     store = Store()

@@ -4,6 +4,7 @@ import json
 from functools import cache
 from pathlib import Path
 from random import Random
+from sys import maxsize
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from tests.commands.ways import Store
 from multipaxos.machines.collections import streams, tree
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, TOO_LARGE
 from multipaxos.machines.commands.streams import BLOCKING_COUNT
+from multipaxos.machines.commands.waits import SEEN_MILLISECONDS, wait_of
 from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.json_values import freeze
@@ -181,6 +183,39 @@ def test_a_slow_script_runs_again_if_its_claim_would_take_more() -> None:
     assert not keys.would_see_the_same(filled(4), 80 * MILLISECOND)
 
 
+# ------------------------------------------------------------------------------------------ waiting
+
+
+@pytest.mark.parametrize("group, woken", [("g", 2), ("gone", maxsize)])
+def test_a_group_wakes_one_consumer_for_each_new_entry(group: str, woken: int) -> None:
+    """All must hear that their group is gone."""
+    wait = wait_of(command_in(f"XREADGROUP GROUP {group} ann BLOCK 0 STREAMS s >"))
+    keys = MACHINE.keyspace_of(filled(4))
+
+    assert wait is not None
+    assert [want.served(keys, key) for key, want in wait.wants()] == [woken]
+
+
+@pytest.mark.parametrize(
+    "line, milliseconds, runs",
+    [
+        ("XREADGROUP GROUP g ann BLOCK 0 STREAMS s >", SEEN_MILLISECONDS - 1, False),
+        ("XREADGROUP GROUP g ann BLOCK 0 STREAMS s >", SEEN_MILLISECONDS, True),
+        ("XREADGROUP GROUP g bob BLOCK 0 STREAMS s >", 0, True),
+        ("BLPOP s 0", 0, True),
+    ],
+)
+def test_a_waiter_that_finds_nothing_runs_only_to_be_seen_or_to_fail(
+    line: str, milliseconds: int, *, runs: bool
+) -> None:
+    """Each run takes a link."""
+    state, _ = run(filled(4), "XGROUP SETID s g $")
+    wait = wait_of(command_in(line))
+
+    assert wait is not None
+    assert wait.must_try(MACHINE.at(milliseconds * MILLISECOND).keyspace_of(state), "s") == runs
+
+
 # --------------------------------------------------------------------------------------- rare cases
 
 
@@ -229,6 +264,15 @@ def test_a_read_is_a_map_to_a_script_in_resp3() -> None:
     replies = Store().send([read, (b"XADD", b"s", b"1", b"\xff", b"\0"), (b"EVAL", script, b"0")])
 
     assert replies == [None, b"1-0", [b"\xff", b"\0"]]
+
+
+def test_a_full_report_has_maps_within_maps_in_resp3() -> None:
+    """The last option decides the shape of the reply."""
+    report = b"redis.call('xinfo', 'stream', 's', 'full')"
+    script = b"redis.setresp(3) return %b.map.groups[1].map.name" % report
+    create = b"XGROUP", b"CREATE", b"s", b"g", b"0", b"MKSTREAM"
+
+    assert Store().send([create, (b"EVAL", script, b"0")])[-1] == b"g"
 
 
 def test_the_first_stored_stream_opens() -> None:
