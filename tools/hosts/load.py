@@ -29,7 +29,7 @@ def write() -> None:
                 while file.read_text() == password:
                     began, outcome = time.time(), "done"
                     try:
-                        store.execute("INCR", str(began))
+                        store.increment(str(began))
                     except ClientError as error:
                         outcome = repr(error)
                     record.write(json.dumps([began, time.time(), outcome]) + "\n")
