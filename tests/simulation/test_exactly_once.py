@@ -38,7 +38,7 @@ def test_a_counter_matches_the_acknowledged_increments(master: bool, sessions: i
     Servers are killed, cut off and paused, and clocks drift; clients retry through other servers.
     """
     retried = unknown = 0
-    for seed in range(6):
+    for seed in range(7):
         plan = RunPlan(
             seed=seed,
             state=COUNTERS,
