@@ -271,6 +271,19 @@ def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
     assert (client.ask("FLUSHALL"), state_of(cluster)) == ("OK", None)
 
 
+def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
+    """Its link does not say which keys it changed, so servers find the expiry times again."""
+    cluster = Cluster(has_master=False, holds_version=True)
+    cluster.set_rules(machine_version=6)
+    client = client_in(cluster, 0)
+    ask(client, "SET old 1 EX 900")
+
+    ask(client, "MULTI; FLUSHALL; SET old 2; SET new 1 PX 100; EXEC")
+    cluster.run(0.5)
+
+    assert state_of(cluster) == Map(old="2")
+
+
 @pytest.mark.parametrize("version", [6, 7])
 def test_a_server_without_memory_selects_only_once_it_knows_the_version(version: int) -> None:
     """Until then it could not send a command's database along."""
