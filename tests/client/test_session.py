@@ -160,6 +160,20 @@ def test_a_hung_server_uses_only_its_share_of_the_timeout(scene: Scene) -> None:
     assert scene.clock.time == 100 + TIMEOUT_SECONDS / 3
 
 
+@pytest.mark.parametrize("endpoints", [(A,), THREE])
+def test_without_retries_the_last_server_gets_all_the_time(endpoints: tuple[Endpoint, ...]) -> None:
+    """A login may be slow, and no later round would wait longer for it."""
+    scene = Scene(*endpoints)
+    for server in scene.cluster.servers.values():
+        server.is_hung = True
+    deadline = scene.clock.time + 10
+
+    with pytest.raises(NotReachableError):
+        finish(scene.session.meet_first(deadline=deadline))
+
+    assert scene.clock.time == deadline
+
+
 def test_server_that_hangs_at_the_greeting_got_no_request(scene: Scene) -> None:
     """Until a server has said who it is, nothing is proposed to it."""
     for server in scene.cluster.servers.values():

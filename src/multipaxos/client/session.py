@@ -204,10 +204,10 @@ class ClientSession:
         """Greet the connected server, or the first that can be reached; try each one once."""
         attempts = self._attempts(deadline)
         reasons = []
-        for _ in self.servers.endpoints:
+        for servers_left in reversed(range(len(self.servers.endpoints))):
             server, share = attempts.next(self.server)
             try:
-                await self.attend(server, deadline=share)
+                await self.attend(server, deadline=share if servers_left else deadline)
             except NotReachableError as error:
                 reasons.append(f"{shown(server)}: {error}")
                 attempts.tried.add(server)
