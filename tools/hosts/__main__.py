@@ -102,7 +102,7 @@ def down(you: Operator, hosts: tuple[str, ...]) -> None:
     for name in hosts or you.hosts:
         you.hosts[name].destroy()
     if not hosts:
-        you.machine.switch_off()
+        you.machine.destroy()  # If the deletion is interrupted, no half of a system is booted.
         shutil.rmtree(you.machine.root.parent, ignore_errors=True)
 
 
