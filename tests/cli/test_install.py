@@ -11,17 +11,17 @@ from typing import Any
 import pytest
 from tests.cli.test_setup import THREE, files, in_a_folder, run  # noqa: F401 - a fixture
 
-from multipaxos.cli import install
+from multipaxos.cli import certificates, install
 from multipaxos.cli.statuses import Found
 from multipaxos.client import NotReachableError
 
 # ---------------------------------------------------------------------------------------- the order
 
 
-def statuses(members: str, serving: str) -> Found:
+def statuses(members: str, serving: str, **more: object) -> Found:
     """Return what the *members* say, of which only some are *serving*."""
     chain = {"link": 1, "rules": {}, "members": [{"uid": uid, "votes": True} for uid in members]}
-    status: dict[str, Any] = {**chain, "phase": "serving"}
+    status: dict[str, Any] = {**chain, "phase": "serving", **more}
     return {uid: status if uid in serving else NotReachableError("silent") for uid in members}
 
 
@@ -39,6 +39,10 @@ def statuses(members: str, serving: str) -> Found:
         ("", statuses("ABCD", "ABCD"), {}, "", "lacks the member D"),
         ("A", statuses("ABCDE", "ABCD"), {}, "aA", ""),
         ("A", statuses("ABCDE", "ABC"), {}, "a", "without it and D, E, nothing"),
+        ("", statuses("ABC", "ABC", cluster_keys=["other"]), {}, "", "has none of the keys"),
+        ("C", statuses("ABC", "AB", cluster_keys=["other"]), {}, "", "has none of the keys"),
+        ("--force", statuses("ABC", "ABC", cluster_keys=["other"]), {}, "abcABC", ""),
+        ("C", statuses("ABC", "C", cluster_keys=["other"], phase="cut off"), {}, "cC", ""),
     ],
 )
 def test_servers_restart_last_and_only_if_they_can_be_spared(
@@ -61,6 +65,32 @@ def test_servers_restart_last_and_only_if_they_can_be_spared(
     assert "".join(visits) == order
     assert said in result.output
     assert result.exit_code == bool(said)
+
+
+@pytest.mark.parametrize(
+    "source, said",
+    [("main/A", "not valid for '10.0.0.2'"), ("other/B", "issuer"), ("old/B", "expired")],
+)
+def test_a_certificate_that_clients_would_refuse_reaches_no_host(
+    source: str, said: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All servers would load theirs at once, and no client could connect."""
+    run(f"setup main {THREE}")
+    run(f"setup other {THREE}")
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "SERVER_DAYS", -0.5)
+        run(f"setup {shutil.copytree('main', 'old')} --renew")
+    for path in Path(source).glob("server.*"):
+        shutil.copy(path, "main/B")
+    monkeypatch.setattr(install.Hosts, "statuses", lambda _: statuses("ABC", "ABC"))
+    monkeypatch.setattr(install.Hosts, "update", lambda *_: pytest.fail("a host was changed"))
+
+    result = run("install main --force")
+
+    assert result.exit_code == 2
+    assert said in result.stderr
+    assert said in run("setup main").stderr
+    assert not run("setup main --renew").stderr
 
 
 def test_the_play_finds_its_commands_in_the_manual() -> None:
@@ -174,6 +204,32 @@ def test_a_file_that_the_host_s_release_refuses_is_not_installed(host: Path, nam
 
     assert (code, files()) == (2, before)
     assert "colour" in said
+
+
+@pytest.mark.parametrize("signal", ["HUP", "PIPE"])
+def test_a_lost_connection_does_not_leave_the_server_stopped(host: Path, signal: str) -> None:
+    """The script goes on until it has started the server again."""
+    systemctl = host / "bin/systemctl"
+    systemctl.write_text(systemctl.read_text().replace("stop*)", f"stop*) kill -{signal} $PPID;"))
+    run("setup main D=10.0.0.4")
+
+    script(host)
+
+    assert (host / "state").read_text() == "running\n"
+
+
+def test_a_new_state_directory_needs_the_state(host: Path) -> None:
+    """A server that is alone would begin again with no data."""
+    config, old = Path("main/cluster.toml"), host / "old"
+    config.write_text(config.read_text().replace("/var/lib/multipaxos", str(old)))
+    script(host)
+    old.mkdir()
+    (old / "A.state").touch()
+    config.write_text(config.read_text().replace(str(old), str(host / "new")))
+
+    assert f"its state is in {old}" in script(host)[1]
+    old.rename(host / "new")
+    assert "starts the server" in script(host)[1]
 
 
 def test_a_halted_server_is_not_started_as_it_is(host: Path) -> None:

@@ -1,8 +1,11 @@
 """A cluster's own certificate authority (CA), and the certificates that it gives to servers."""
 
+import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
+from pathlib import Path
 from typing import NamedTuple
 
 from cryptography import x509
@@ -77,6 +80,22 @@ def hosts_of(certificate: x509.Certificate) -> list[str]:
     values = (extension.value for extension in certificate.extensions)
     lists = (each for each in values if isinstance(each, x509.SubjectAlternativeName))
     return [str(name.value) for names in lists for name in names]
+
+
+def why_untrusted(certificate: Path, key: Path, *, ca: Path, host: str) -> str | None:
+    """Say why a client that trusts *ca* would refuse *certificate* at *host*, if it would."""
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    try:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(certificate, key)
+        server = context.wrap_bio(there, back, server_side=True)
+        client = ssl.create_default_context(cafile=ca).wrap_bio(back, there, server_hostname=host)
+        for end in (client, server, client):
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+    except ssl.SSLError as error:
+        return str(getattr(error, "verify_message", error)).removesuffix(".")
+    return None
 
 
 def _draft(

@@ -20,6 +20,7 @@ from multipaxos.cli.setup_folder import SetUp, read_file
 from multipaxos.cli.statuses import Found, answered, ask_everybody, newest_of, voters_of
 from multipaxos.cli.targets import TIMEOUT_SECONDS, Targets
 from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.cluster_key import names_of, read_keys
 
 EXIT_NEEDS_RESTART = 3
 EXIT_OF_SSH = 255
@@ -39,7 +40,7 @@ UNPACK_AND_RUN = (
 @click.option(
     "--force",
     is_flag=True,
-    help="Restart a server although the others cannot do without it, and replace a host's CA.",
+    help="Restart a server that the others need; replace a CA, key or state directory.",
 )
 @login_options
 def install(folder: Path, uids: tuple[str, ...], ssh_user: str, force: bool) -> None:
@@ -55,19 +56,24 @@ def install(folder: Path, uids: tuple[str, ...], ssh_user: str, force: bool) -> 
     for uid in uids:
         server_of(set_up.config, uid)
     set_up.save()
+    if problem := set_up.certificate_problem(uids):
+        raise BadInputError(problem)
     if set_up.is_for_kubernetes:
         refuse_options(("uids", "ssh_user", "force"), "For Kubernetes, name only the folder.")
         if _run(["kubectl", "apply", "--kustomize", str(folder)]):
             raise FailedError("kubectl could not apply the set-up; its message is above.")
         return
     hosts = Hosts(set_up, ssh_user, force)
-    uids = uids or _members(set_up, hosts.statuses())
+    found = hosts.statuses()
+    if not force:
+        _refuse_unknown_keys(set_up, found)
+    uids = uids or _members(set_up, found)
     codes = {uid: hosts.update(uid, "--keep-running") for uid in dict.fromkeys(uids)}
     time.sleep(RELOAD_SECONDS)
     for uid in [uid for uid, code in codes.items() if code == EXIT_NEEDS_RESTART]:
         if any(code not in (0, EXIT_NEEDS_RESTART, EXIT_OF_SSH) for code in codes.values()):
             break  # The same change might stop this server too.
-        if not force and (why := hosts.why_needed(uid)):
+        if not force and (why := _why_needed(uid, hosts.statuses())):
             click.echo(f"{uid}: has the users and keys, but was not restarted: {why}.", err=True)
             continue
         codes[uid] = hosts.update(uid)
@@ -87,11 +93,6 @@ class Hosts:
         """Ask their servers."""
         config = client_config(self.set_up.folder / plan.CONFIG)
         return ask_everybody(Targets.of(config, TIMEOUT_SECONDS))[1]
-
-    def why_needed(self, uid: str) -> str | None:
-        """Say why the server *uid* must not stop now; None if it may."""
-        # A server that has just started may be too slow at its first login, so ask twice.
-        return _why_needed(uid, self.statuses()) and _why_needed(uid, self.statuses())
 
     def update(self, uid: str, *options: str) -> int:
         """Send *uid* its folder, and run its script with *options*; return the exit code."""
@@ -114,6 +115,7 @@ class Hosts:
 
 
 def _why_needed(uid: str, found: Found) -> str | None:
+    """Say why the server *uid* must not stop now; None if it may."""
     statuses = answered(found)
     if not statuses:
         return f"no server can be asked ({found[uid]}); --force restarts it anyway"
@@ -126,6 +128,20 @@ def _why_needed(uid: str, found: Found) -> str | None:
     if is_idle or not missing or quorums.can_decide([*serving.intersection(others)]):
         return None
     return f"without it and {names(missing)}, nothing could be decided; --force restarts it anyway"
+
+
+def _refuse_unknown_keys(set_up: SetUp, found: Found) -> None:
+    """Refuse a key file that would cut a host off from the serving servers."""
+    path = set_up.config.cluster_key_file
+    if path is None or path.parent != set_up.folder:
+        return
+    serving = [status for status in answered(found).values() if status["phase"] == "serving"]
+    used = {name for status in serving for name in status.get("cluster_keys", ())}
+    if used and used.isdisjoint(names_of(read_keys(path))):
+        raise FailedError(
+            f"{path} has none of the keys that the servers use, so this may be an old copy of the "
+            "set-up. Change a key with 'multipaxos keygen --next'; --force installs it anyway."
+        )
 
 
 def _members(set_up: SetUp, found: Found) -> tuple[str, ...]:

@@ -88,6 +88,8 @@ def setup(
         if renew or {*given} - {*had}:
             set_up.certify(uid, [*needed, *had, *given])
     click.echo(_instructions(set_up, known, set_up.save()))
+    if problem := set_up.certificate_problem():
+        click.echo(f"Warning: {problem}", err=True)
     servers = set_up.config.servers.values()
     if len({server.peer.host for server in servers}) < len(servers):
         click.echo("Warning: some of the servers share a host, and fail together.", err=True)

@@ -15,7 +15,7 @@ from typing import Self
 
 from multipaxos.cli import setup_kubernetes as kubernetes
 from multipaxos.cli import setup_plan as plan
-from multipaxos.cli.certificates import Pair, hosts_of, issue
+from multipaxos.cli.certificates import Pair, hosts_of, issue, why_untrusted
 from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.cli.parameters import read_user_text
 from multipaxos.cli.setup_config import DERIVED, Servers, for_servers, listing
@@ -136,6 +136,23 @@ class SetUp:
         """Return the hosts in the saved certificate of the folder *uid*, if it has one."""
         certificate, key = (self.folder / uid / name for name in plan.CERTIFICATE)
         return hosts_of(read_pair(certificate, key)[0][0]) if certificate.exists() else []
+
+    def certificate_problem(self, uids: Sequence[str] = ()) -> str | None:
+        """Name a saved certificate that clients would refuse, among those of *uids*, or of all."""
+        config = self.config
+        ca = (config.tls or TlsFiles()).ca_file
+        if ca is None or ca.parent != self.folder:
+            return None
+        for uid in uids or config.servers:
+            folder = self.folder / (kubernetes.PODS if self.is_for_kubernetes else uid)
+            certificate, key = (folder / name for name in plan.CERTIFICATE)
+            host = config.server(uid).client.host.removesuffix(".")
+            if why := why_untrusted(certificate, key, ca=ca, host=host):
+                return (
+                    f"Clients would refuse {certificate}: {why}. Replace it, or run "
+                    f"'multipaxos setup {quoted(self.folder)} --renew'."
+                )
+        return None
 
     def save(self) -> list[str]:
         """Write all that is new or out of date, or nothing. Return the names of those files."""

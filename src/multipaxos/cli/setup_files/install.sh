@@ -3,7 +3,7 @@
 # Run it as root, on one host at a time. If it is interrupted, run it again.
 #
 #   --keep-running  exit with code 3 rather than restart a server that serves
-#   --force         install although the host has another CA
+#   --force         install although the host has another CA, or its state elsewhere
 set -eu
 umask 022
 cd "$(dirname "$0")"
@@ -23,7 +23,7 @@ changed=
 
 # ------------------------------------------------------------------------------------------ helpers
 
-say() { echo "$server: $*"; }
+say() { echo "$server: $*" || :; }
 fail() { say "$*" >&2; log warning "gives up: $*"; exit 2; }
 did() { say "$*"; log info "$*"; changed=yes; }
 is_given() { case $options in *" $1 "*) ;; *) return 1 ;; esac; }
@@ -127,12 +127,25 @@ except ConfigError as error:
     sys.exit(str(error))' || fail "${wheel:-the installed release} refuses the users or the configuration, so nothing was changed."
 }
 
+state_dir_in() { sed -n "s/^[^#]*state_dir[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$1"; }
+has_state() { ls "$1/$server".* >/dev/null 2>&1; }
+
+refuse_leaving_state() {
+    [ -e $etc/cluster.toml ] && ! is_given --force || return 0
+    old=$(state_dir_in $etc/cluster.toml)
+    if has_state "$old" && ! has_state "$(state_dir_in cluster.toml)"; then
+        fail "its state is in $old, not in the new state_dir. Stop the server and move its files," \
+            "or use --force to start it without state."
+    fi
+}
+
 needs_restart() {
     for name in $read_at_start; do ! differs "$name" $etc || return 0; done
     differs $unit $units || needs_program
 }
 
 replace_server() {
+    trap '' HUP PIPE  # A lost connection must not leave the server stopped.
     case $(shown ActiveState) in activ*)
         did "stops the server, to update it"
         systemctl stop $service
@@ -163,6 +176,7 @@ start_server() {
     systemctl daemon-reload
     systemctl enable --quiet --now --no-block $service
     did "starts the server"
+    trap 'exit 1' HUP PIPE
     seconds=0
     while sleep 1; do
         state=$(shown SubState) status=$(shown StatusText)
@@ -186,6 +200,7 @@ refuse_wrong_host
 exec 9<$units
 flock --nonblock 9 || fail "another installation is running on this host."
 [ ! -x $venv/bin/multipaxos ] || refuse_unreadable_files
+refuse_leaving_state
 before=$(shown SubState)
 if [ -z "$wheel" ] && [ ! -x $venv/bin/multipaxos ]; then
     for wheel in multipaxos-*.whl; do
