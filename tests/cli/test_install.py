@@ -219,7 +219,7 @@ def test_a_lost_connection_does_not_leave_the_server_stopped(host: Path, signal:
 
 
 def test_a_new_state_directory_needs_the_state(host: Path) -> None:
-    """A server that is alone would begin again with no data."""
+    """A server that is alone would begin again with no data, and a copy may lack votes."""
     config, old = Path("main/cluster.toml"), host / "old"
     config.write_text(config.read_text().replace("/var/lib/multipaxos", str(old)))
     script(host)
@@ -228,7 +228,9 @@ def test_a_new_state_directory_needs_the_state(host: Path) -> None:
     config.write_text(config.read_text().replace(str(old), str(host / "new")))
 
     assert f"its state is in {old}" in script(host)[1]
-    old.rename(host / "new")
+    shutil.copytree(old, host / "new")
+    assert f"its state is in {old}" in script(host)[1]
+    (old / "A.state").unlink()
     assert "starts the server" in script(host)[1]
 
 

@@ -40,7 +40,7 @@ UNPACK_AND_RUN = (
 @click.option(
     "--force",
     is_flag=True,
-    help="Restart a server that the others need; replace a CA, key or state directory.",
+    help="Restart a server that the others need, and replace a host's CA or all its keys.",
 )
 @login_options
 def install(folder: Path, uids: tuple[str, ...], ssh_user: str, force: bool) -> None:

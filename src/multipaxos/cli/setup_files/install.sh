@@ -3,7 +3,7 @@
 # Run it as root, on one host at a time. If it is interrupted, run it again.
 #
 #   --keep-running  exit with code 3 rather than restart a server that serves
-#   --force         install although the host has another CA, or its state elsewhere
+#   --force         install although the host has another CA
 set -eu
 umask 022
 cd "$(dirname "$0")"
@@ -128,14 +128,13 @@ except ConfigError as error:
 }
 
 state_dir_in() { sed -n "s/^[^#]*state_dir[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$1"; }
-has_state() { ls "$1/$server".* >/dev/null 2>&1; }
 
+# A copy in the new directory is not enough: it may lack the latest votes.
 refuse_leaving_state() {
-    [ -e $etc/cluster.toml ] && ! is_given --force || return 0
+    [ -e $etc/cluster.toml ] || return 0
     old=$(state_dir_in $etc/cluster.toml)
-    if has_state "$old" && ! has_state "$(state_dir_in cluster.toml)"; then
-        fail "its state is in $old, not in the new state_dir. Stop the server and move its files," \
-            "or use --force to start it without state."
+    if [ ! "$old" -ef "$(state_dir_in cluster.toml)" ] && ls "$old/$server".* >/dev/null 2>&1; then
+        fail "its state is in $old, not in the new state_dir. Stop the server and move its files first."
     fi
 }
 
