@@ -79,7 +79,8 @@ def test_sort_pays_for_what_it_looks_up(options: str) -> None:
         ("GET ann/* GET bob/*", False),
         ("BY ann*", False),
         ("BY *->ann/", False),
-        ("STORE news/1", False),
+        ("STORE ann/2 STORE news/1", False),
+        ("STORE news/1 STORE ann/2", True),
         ("LIMIT x y", True),
     ],
 )

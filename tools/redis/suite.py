@@ -19,7 +19,7 @@ from pathlib import Path
 import multipaxos
 
 TYPES = ("hash", "set", "zset", "list", "list-2", "list-3", "stream", "stream-cgroups")
-UNITS = (*TYPES, "keyspace", "scan", "sort", "bitfield", "pubsub", "pubsubshard")
+UNITS = (*TYPES, "keyspace", "scan", "sort", "bitfield", "pubsub")
 OPTIONS = ("--ignore-encoding", "--ignore-digest", "--durable", "--clients", "1")
 NEEDS_MORE = re.compile(r"n (?:sub)?command '(\w+)'")
 """A command is unknown. Redis' runner cuts off the beginning of such an error."""

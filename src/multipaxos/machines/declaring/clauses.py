@@ -44,12 +44,9 @@ class Clauses(Grammar):
 
     @override
     def split(self, command: Command) -> Given:
-        """Return a list of words for each name. All keys have the name ``key``."""
-        given = {"key": [*command[1:2]]}
-        for _, arguments in self._clauses_in(command):
-            for name, argument in arguments:
-                given.setdefault("key" if name.endswith("key") else name, []).append(argument)
-        return given
+        """Return the last word for each name, but all keys together as ``key``."""
+        given = {name: word for _, pairs in self._clauses_in(command) for name, word in pairs}
+        return {**given, "key": [command[1], *(given[one] for one in given if one.endswith("key"))]}
 
     def _clauses_in(self, command: Command) -> Iterator[tuple[str, list[tuple[str, str]]]]:
         if len(command) == 1:
