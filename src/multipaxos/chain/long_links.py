@@ -37,10 +37,13 @@ class LongLinks(ScriptEvaluation):
     - *_peers_done_at*: the time by which the peers should have applied the last long link.
     """
 
-    _foreseen: tuple[PaxosInstance | None, Link | None, Any] = _UNFORESEEN
-    _applying: tuple[PaxosInstance, Link, float] | None = None
-    _kept_messages: tuple[Envelope, ...] = ()
-    _peers_done_at = -inf
+    def __init__(self, **arguments: Any) -> None:
+        """Begin with no work."""
+        self._foreseen: tuple[PaxosInstance | None, Link | None, Any] = _UNFORESEEN
+        self._applying: tuple[PaxosInstance, Link, float] | None = None
+        self._kept_messages: tuple[Envelope, ...] = ()
+        self._peers_done_at = -inf
+        super().__init__(**arguments)
 
     @property
     def is_applying(self) -> bool:
