@@ -104,11 +104,13 @@ PROGRAMS = {
     "bin/id": "echo 0",
     "bin/sleep": "",
     "bin/sync": "",
+    "bin/journalctl": "",
     "bin/logger": "grep ' info ' >>$HOME/journal",
     "bin/systemctl": """case $* in
         *SubState*) cat $HOME/state ;;
         *ActiveState*) sed s/running/active/ $HOME/state ;;
         *ExecMainStatus*) echo 5 ;;
+        *InvocationID*) echo 4f1c ;;
         stop*) echo dead >$HOME/state ;;
         enable*) echo running >$HOME/state ;;
     esac""",
@@ -139,7 +141,7 @@ def script(root: Path, *options: str, folder: str = "main/A") -> tuple[int, str]
     """Bring the host at *root* its *folder* and run the script; return exit code and output."""
     run("setup main")
     path = Path(shutil.copytree(folder, root / "copy"), "install.sh")
-    text = path.read_text().replace(" -g multipaxos", "")
+    text = path.read_text().replace(" -g multipaxos", "").replace("_max=1800", "_max=3")
     for top in ("/etc/", "/opt/", "/usr/local/"):
         text = text.replace(top, f"{root}{top}")
     path.write_text(text)
@@ -240,3 +242,30 @@ def test_a_halted_server_is_not_started_as_it_is(host: Path) -> None:
 
     assert script(host)[0] == 2
     assert (host / "state").read_text() == "failed\n"
+
+
+def test_a_new_configuration_does_not_start_a_halted_server(host: Path) -> None:
+    """It is installed, since it may be the remedy. But only the operator can know that."""
+    (host / "state").write_text("failed\n")
+    run("setup main D=10.0.0.4")
+
+    code, said = script(host)
+
+    assert (code, "updated cluster.toml" in said) == (2, True)
+    assert (host / "state").read_text() == "failed\n"
+
+
+@pytest.mark.parametrize("state, why", [("failed", "does not start"), ("start", "is not ready")])
+def test_an_installation_that_fails_can_be_taken_back(host: Path, state: str, why: str) -> None:
+    """It does not wait for ever, and the next one starts the server again."""
+    systemctl = host / "bin/systemctl"
+    usual = systemctl.read_text()
+    systemctl.write_text(usual.replace("echo running", f"echo {state}"))
+    run("setup main D=10.0.0.4")
+    assert why in script(host)[1]
+
+    systemctl.write_text(usual.replace("s/running/active/", "s/start/activating/"))
+    run("setup main --remove D")
+
+    assert script(host)[0] == 0
+    assert (host / "state").read_text() == "running\n"

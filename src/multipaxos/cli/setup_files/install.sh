@@ -19,6 +19,8 @@ units=/etc/systemd/system
 unit=multipaxos@.service
 service=multipaxos@$server.service
 venv=/opt/multipaxos/.venv
+failed_start=$etc/.failed-start
+start_seconds_max=1800
 changed=
 
 # ------------------------------------------------------------------------------------------ helpers
@@ -170,6 +172,11 @@ delete_old_secrets() {
     done
 }
 
+# Such a server may have a wrong state. One that failed when this script started it has not served since.
+has_halted() {
+    [ "$before $(shown ExecMainStatus)" = "failed 5" ] && ! shown InvocationID | cmp -s - $failed_start
+}
+
 # Start the server. If it served before, wait until it does again; otherwise it may need the others first.
 start_server() {
     systemctl daemon-reload
@@ -182,6 +189,7 @@ start_server() {
         case $state in
             running) say "$status"; return ;;
             failed | auto-restart)
+                shown InvocationID >$failed_start
                 journalctl --unit $service --lines 8 --output cat >&2
                 fail "the server does not start; its log is above." ;;
         esac
@@ -189,6 +197,7 @@ start_server() {
             [ "$before" = running ] || [ $seconds -lt 5 ] || { say "$status"; return; }
         esac
         seconds=$((seconds + 1))
+        [ $seconds -lt $start_seconds_max ] || fail "the server is not ready after $seconds s, and keeps trying. $status"
         [ $((seconds % 15)) != 0 ] || say "is still starting. $status"
     done
 }
@@ -215,9 +224,8 @@ if needs_restart; then
     if [ "$before" = running ] && is_given --keep-running; then exit 3; fi
     ! needs_program || prepare_program
     replace_server
-elif [ "$before $(shown ExecMainStatus)" = "failed 5" ]; then
-    fail "the server has halted. Fix the cause in its log, and run: systemctl start $service"
 fi
+! has_halted || fail "the server has halted. Fix the cause in its log, and run: systemctl start $service"
 [ -e /usr/local/bin/multipaxos ] || ln -sf $venv/bin/multipaxos /usr/local/bin/multipaxos
 delete_old_secrets
 case $(shown SubState) in running | start) ;; *) start_server ;; esac
