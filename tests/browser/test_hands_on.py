@@ -359,9 +359,14 @@ def test_a_simulation_shows_itself_in_a_notebook(page: Page, tmp_path: Path) -> 
     path = tmp_path / "notebook.html"
     path.write_text(f"<!doctype html><h1>cell</h1>{shown}", encoding="utf-8")
 
+    def drawn() -> object:
+        # A frame that is entered before it has loaded may stay empty to the driver.
+        page.driver.switch_to.default_content()
+        page.driver.switch_to.frame(page.one("iframe"))
+        return page.all("#spacetime [data-event]")
+
     page.driver.get(path.as_uri())
-    page.driver.switch_to.frame(page.one("iframe"))
-    page.wait_for_run()
+    page.wait(drawn, "the run in the frame")
     page.settle()
 
     assert page.all("#ring [data-server=A]")

@@ -47,7 +47,7 @@ def twin_of(replica: BaseReplicatedValue) -> BaseReplicatedValue:
     """Return a server in the same state, without the fast path."""
     server: type = type(replica)
     twin = object.__new__(class_without_express(server))
-    vars(twin).update(copied(replica))
+    vars(twin).update(copied(replica), _foreseen=(None, None, None))  # It applies links itself.
     twin.paxos.__class__ = twin.roles  # The audit knows only which link the original is at.
     if vars(replica).get("_number") and vars(replica)["_is_uncounted"]:
         # The fast path counts a follower's own vote only when it steps aside.
