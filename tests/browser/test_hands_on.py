@@ -357,16 +357,11 @@ def test_a_simulation_shows_itself_in_a_notebook(page: Page, tmp_path: Path) -> 
     """In a frame that can reach neither the notebook around it nor the network."""
     shown = Simulation(seed=3, faults="calm", seconds=2.0).run()._repr_html_()
     path = tmp_path / "notebook.html"
-    path.write_text(f"<!doctype html><h1>cell</h1>{shown}", encoding="utf-8")
-
-    def drawn() -> object:
-        # A frame that is entered before it has loaded may stay empty to the driver.
-        page.driver.switch_to.default_content()
-        page.driver.switch_to.frame(page.one("iframe"))
-        return page.all("#spacetime [data-event]")
+    path.write_text(f"<!doctype html><meta charset=utf-8><h1>cell</h1>{shown}", encoding="utf-8")
 
     page.driver.get(path.as_uri())
-    page.wait(drawn, "the run in the frame")
+    page.driver.switch_to.frame(page.one("iframe"))
+    page.wait_for_run()
     page.settle()
 
     assert page.all("#ring [data-server=A]")
