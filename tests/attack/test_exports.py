@@ -293,6 +293,21 @@ def test_a_copy_gets_its_first_name_back() -> None:
     assert Path("here/server.py").read_bytes() == b"2"
     assert Path("here/part-1.js").exists()
     assert hand_in.remarks == [
-        "There are two of part-1.js; that of a.zip counts.",
+        "There are two of part-1.js; the last in a.zip counts.",
         "server (2).py was taken for server.py, and server (1).py was not.",
+    ]
+
+
+def test_an_archive_that_is_not_opened_is_for_the_teacher_to_check(tmp_path: Path) -> None:
+    """It may hold the final version, and so may a numbered copy."""
+    (folder := tmp_path / "ann").mkdir()
+    for name in ("server.py", "server (1).py", "final.tar.gz"):
+        (folder / name).write_text("print(1)\n")
+    handed_in = one_hand_in(folder)
+
+    handed_in.unpack(tmp_path / "unpacked")
+
+    assert handed_in.doubts == [
+        "final.tar.gz was left out: only zip files are unpacked.",
+        "server.py was taken, and server (1).py was not.",
     ]

@@ -103,7 +103,7 @@ class HandIn:
         for outer in self._without_rivals():
             for path, file in self.opened(*outer):
                 if path in files:
-                    self.doubt(f"There are two of {path}; that of {outer[1].path} counts.")
+                    self.doubt(f"There are two of {path}; the last in {outer[1].path} counts.")
                 files[path] = file
         written = [path for path in self._fitting(files) if self._write(files[path], folder, path)]
         # The plain name comes first, and then the highest number.
@@ -115,7 +115,8 @@ class HandIn:
                 names[name] = path
                 self._write(files[path], folder, name)
             elif path not in names and (name in written or name.stem.lower() == "server"):
-                self.doubt(f"{names[name]} was taken for {name}, and {path} was not.")
+                role = "" if names[name] == name else f" for {name}"
+                self.doubt(f"{names[name]} was taken{role}, and {path} was not.")
         return sorted(names)
 
     def _without_rivals(self) -> list[tuple[PurePosixPath, File]]:
@@ -170,7 +171,7 @@ class HandIn:
         elif is_dependency(path):
             yield path, file
         elif path.suffix.lower() in OTHER_ARCHIVES:
-            self.remarks.append(f"{path} was left out: only zip files are unpacked.")
+            self.doubt(f"{path} was left out: only zip files are unpacked.")
         elif _is_starter(path, file):
             self.remarks.append(f"{path} was left out: it is the untouched starter.")
         elif path.suffix.lower() != ".zip":
