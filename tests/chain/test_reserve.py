@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from multipaxos.machines import find_machine
-from multipaxos.machines.execution import apply_within
+from multipaxos.machines.execution import apply_within, in_database
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, is_over_quota, tally_of
 from multipaxos.machines.pipelines import pack, pack_conditional
 from multipaxos.machines.state_machine import SIXTH_VERSION, Command, Result
@@ -83,6 +83,8 @@ def with_tasks(size: int, version: int = MACHINE.version) -> Store:
         ("LPOP queue; SADD taken X", ALL),
         ("RPOPLPUSH queue active; SET lock X PX 9", ALL),
         ("ZREM due c; LPUSH queue X", ALL),
+        ("LPUSH queue a; HSET job a X b X; XTRIM jobs MAXLEN 0", NONE),
+        ("XDEL jobs 1; XADD dead 1 a X", ALL),
     ],
 )
 def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None:
@@ -95,6 +97,59 @@ def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None
     assert not with_tasks(highest + 1).takes(line)
     if not any(one[0].startswith("X") for one in commands_in(line)):  # It has no streams.
         assert with_tasks(highest, SIXTH_VERSION).takes(line) == (reserve == NONE)
+
+
+CELERY = '{"headers": {"retries": %d, "root_id": "a", "parent_id": %s}}'
+SIDEKIQ = '{"args":[{"retry_count":1,"created_at":1}],"jid":"a","created_at":%s,"enqueued_at":%s}'
+DRAMATIQ = '{"kwargs":{"retries":1},"options":{%s},"message_timestamp":1800000000000}'
+ENQUEUE = "ZADD dramatiq:__heartbeats__ %d w; HSET dramatiq:q.msgs 1 M; RPUSH dramatiq:q 1"
+
+
+@pytest.mark.parametrize(
+    "line, message, eighths",
+    [
+        ("SETEX cached 9 X", "", 0),
+        ("LPUSH celery M", CELERY % (0, "null"), 0),
+        ("LPUSH celery M", CELERY % (0, '"a"'), 4),
+        ("LPUSH celery M", CELERY % (1, '"a"'), 8),
+        ("SETEX celery-task-meta-a 9 X", "", 7),
+        ("ZADD unacked_index 1 a; HSET unacked a M", CELERY % (0, "null"), 8),
+        ("SADD _kombu.binding.celery X", "", 8),
+        ("LPUSH queue:q M", SIDEKIQ % (1800000000.5, 1800000000.51), 0),
+        ("LPUSH queue:q M", SIDEKIQ % (1800000000500, 1800000000510), 0),
+        ("LPUSH queue:q M", SIDEKIQ % (1800000000.5, 1800000001.5), 8),
+        ("RPUSH queue:q M", SIDEKIQ % (1800000000.5, 1800000000.51), 8),
+        ("ZADD schedule 9 M", '{"jid":"a","created_at":1800000000.5}', 0),
+        ("ZADD retry 9 M", '{"jid":"a","retry_count":0}', 8),
+        (ENQUEUE % 1800000000010, DRAMATIQ % "", 0),
+        (ENQUEUE % 1800000001000, DRAMATIQ % "", 8),
+        (ENQUEUE % 1800000000010, DRAMATIQ % '"retries":1', 8),
+        ("HSET rq:job:new data X; RPUSH rq:queue:q new", "", 0),
+        ("HSET rq:job:old ended X; ZADD rq:finished:q 9 old", "", 8),
+        ("INCR bull:q:id; HSET bull:q:2 data X; LPUSH bull:q:wait 2", "", 0),
+        ("INCR bull:q:id; ZADD bull:q:repeat 9 a; HSET bull:q:repeat:a:9 data X", "", 8),
+        ("LREM own:q:active 1 1; ZADD own:q:delayed 9 1; XADD own:q:events 1 a X", "", 8),
+    ],
+)
+@pytest.mark.parametrize("quota_mib, reserve_mib, database", [(1, 64, 0), (2048, 2048, 3)])
+def test_a_job_queue_has_room_for_the_tasks_that_it_has_and_none_for_new_ones(
+    line: str, message: str, eighths: int, quota_mib: int, reserve_mib: int, database: int
+) -> None:
+    """M stands for the *message*. The general reserve is used up."""
+    commands = [
+        tuple(message if word == "M" else word for word in one) for one in commands_in(line)
+    ]
+    request = in_database(MACHINE, pack_conditional([], commands), database)
+
+    def fits(size: int) -> bool:
+        store = Store()
+        store.apply(in_database(MACHINE, ("HSET", "rq:job:old", "data", "x"), database))
+        store.tally.bytes = size
+        return not is_over_quota(store.apply(request, quota_mib))
+
+    ceiling = MIB * (quota_mib + reserve_mib * eighths // 8)
+    assert fits(ceiling - 2000)
+    assert not fits(max(ceiling, quota_mib * (MIB + RESERVE)))
 
 
 def test_a_group_drains_a_stream_that_has_filled_the_store() -> None:

@@ -121,6 +121,23 @@ def test_a_server_that_is_short_of_memory_keeps_a_reserve_for_workers() -> None:
     assert [each == SHORT_OF_MEMORY for each in told] == [True, False, True]
 
 
+def test_jobs_may_take_half_of_the_memory_unless_the_process_uses_too_much() -> None:
+    """Then they get a last eighth of the state's share, which does not move on with the state."""
+    requests, reactor = serving()
+    used = 0
+    requests.headroom = Headroom(40_000, lambda _: used)
+
+    def added() -> int:
+        results = (outcomes_of(requests, reactor, f"APPEND rq:a {'x' * 1000}") for _ in range(30))
+        return sum(told != [SHORT_OF_MEMORY] for told in results)
+
+    outcomes_of(requests, reactor, f"SET k {'x' * 12_000}")
+    used = 30_000
+    assert added() == 1
+    used = 0
+    assert added() == 6
+
+
 def test_costly_requests_take_turns_and_cheap_ones_pass_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -58,6 +58,11 @@ class Deployment:
         """Kill that process, and start it again."""
         self._start(name, *self._started[name])
 
+    def kill(self, name: str) -> None:
+        """Kill that process for good."""
+        self._processes.kill(name)
+        del self._started[name]
+
     def stop_sending(self) -> None:
         """Have the sender go on to check its results."""
         (self._processes.directory / "enough").touch()

@@ -31,7 +31,7 @@ from multipaxos.machines.keyspace.databases import (
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.pages import STRING
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quota, tally_of
-from multipaxos.machines.keyspace.reserve import reserve_for
+from multipaxos.machines.keyspace.reserve import Limit, reserve_for
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.keyspace.work import BYTES_PER_WORK, KEY_WORK, TooCostlyError
 from multipaxos.machines.pipelines import (
@@ -391,7 +391,8 @@ def apply_within(
                 command[0] != PIPELINE and after.bytes - before.bytes - keys.exempt <= max(0, room)
             )
         if not fits and keys is not None and command[0] != PIPELINE and has_reserve(machine):
-            reserve = reserve_for(before.state, keys, machine.keys(command), time, quota_mib * MIB)
+            commands, limit = commands_of(command), Limit.of_quota(quota_mib)
+            reserve = reserve_for(before.state, keys, commands, machine.keys(command), limit)
             fits = after.bytes - before.bytes - keys.exempt <= room + reserve
         if fits:
             return after, result, (command,)

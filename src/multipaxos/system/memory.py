@@ -9,6 +9,8 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
+from multipaxos.machines.keyspace.reserve import RESERVE_PARTS, Limit
+
 with suppress(ImportError):  # Windows runs no servers, but its commands read backups.
     import resource
 
@@ -80,13 +82,16 @@ class Headroom:
     the process is measured too. While it uses too much, the state may not grow beyond the size that
     it had when that began. Deleting keys then makes room, even if Python keeps the freed memory.
 
-    State: the present *state_bytes_max*, and the sizes that are *roomy*: they are below that, and
-    close to the state's size when the process was last measured.
+    Job queues may take as much again as the share, and the same measurement stops them.
+
+    State: the present *state_bytes_max*, the same for jobs, and the sizes that are *roomy*: they
+    are below that, and close to the state's size when the process was last measured.
     """
 
     def __init__(self, limit_bytes: int, used_bytes: Callable[[int], int] | None = None) -> None:
         """Divide *limit_bytes*; *used_bytes* tells how much of such a limit the process uses."""
         self.state_bytes_max = self._share = int(STATE_SHARE * limit_bytes)
+        self._jobs_bytes_max = 2 * self._share
         self._limit_bytes = limit_bytes
         self._used_bytes = used_bytes or _used_of
         self.roomy = range(min(MEASURE_BYTES, self._share))
@@ -95,13 +100,20 @@ class Headroom:
         """Return by how many bytes a state of *state_bytes* may grow; 0 or less if it may not."""
         if state_bytes not in self.roomy:
             if self._used_bytes(self._limit_bytes) < USED_SHARE * self._limit_bytes:
-                self.state_bytes_max = self._share
-            elif self.state_bytes_max == self._share:
+                self.state_bytes_max, self._jobs_bytes_max = self._share, 2 * self._share
+            elif self._jobs_bytes_max == 2 * self._share:
                 # A state that is smaller than this is not what fills the memory.
                 self.state_bytes_max = min(self._share, max(state_bytes, self._share // WIDEST))
+                ahead = max(state_bytes, self.state_bytes_max) + self._share // RESERVE_PARTS
+                self._jobs_bytes_max = min(ahead, self._jobs_bytes_max)
             until = min(state_bytes + MEASURE_BYTES, self.state_bytes_max)
             self.roomy = range(state_bytes - MEASURE_BYTES + 1, until)
         return self.state_bytes_max - state_bytes
+
+    def limit(self, state_bytes: int) -> Limit:
+        """Return the present limit for a state of *state_bytes*."""
+        full = state_bytes + self.room(state_bytes)
+        return Limit(full, self._jobs_bytes_max - full)
 
 
 def resident_bytes() -> int:

@@ -12,7 +12,10 @@ async function send() {
   const results = new Map();
   events.on("completed", ({ jobId, returnvalue }) => results.set(jobId, returnvalue));
   const jobs = [];
-  for await (const number of notes.numbers()) jobs.push(await queue.add("run", { number }));
+  for await (const number of notes.numbers()) {
+    const detour = [{ attempts: 2, backoff: 1000 }, { delay: 1000 }][number % 10];
+    jobs.push(await queue.add("run", { number }, notes.hasDetours ? detour : undefined));
+  }
   for (const job of jobs) {
     while (!results.has(job.id)) await once(events, "completed");
     assert.equal(results.get(job.id), job.data.number);

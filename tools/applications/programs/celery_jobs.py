@@ -4,10 +4,14 @@ import notes
 from celery import Celery
 
 app = Celery(broker=notes.URL, backend=notes.URL)
-run = app.task(notes.run)
+retries = {"autoretry_for": [RuntimeError], "default_retry_delay": 1} if notes.HAS_DETOURS else {}
+run = app.task(notes.run, **retries)
 
 
 def send() -> None:
     """Send the jobs, and check their results."""
-    jobs = [run.delay(number) for number in notes.numbers()]
+    jobs = [
+        run.apply_async([number], countdown=1) if notes.is_delayed(number) else run.delay(number)
+        for number in notes.numbers()
+    ]
     notes.check([job.get() for job in jobs])

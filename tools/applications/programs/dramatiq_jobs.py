@@ -16,5 +16,5 @@ def run(number: int) -> None:
 def send() -> None:
     """Send the jobs, and wait until the workers have acknowledged them."""
     for number in notes.numbers():
-        run.send(number)
+        run.send_with_options(args=(number,), delay=1000 if notes.is_delayed(number) else None)
     run.broker.join(run.queue_name)

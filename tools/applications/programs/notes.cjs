@@ -6,7 +6,13 @@ function note(name, number) {
   fs.appendFileSync(name, `${number} ${process.env.INSTANCE} ${Date.now() / 1000}\n`);
 }
 
+exports.hasDetours = fs.existsSync("detours");
+
 exports.run = (number) => {
+  if (exports.hasDetours && number % 10 === 0 && !fs.existsSync(`failed-${number}`)) {
+    fs.writeFileSync(`failed-${number}`, "");
+    throw new Error("the first try fails");
+  }
   note("runs.txt", number);
   return number;
 };

@@ -7,12 +7,22 @@ from pathlib import Path
 
 URL = os.environ["REDIS_URL"]
 FIRST = int(os.environ.get("FIRST", "0"))
+HAS_DETOURS = Path("detours").exists()
+"""If so, each tenth job fails once, and another tenth is sent with a delay."""
 
 
 def run(number: int) -> int:
     """Do the job with this *number*, which is also its result."""
+    if HAS_DETOURS and number % 10 == 0 and not (failed := Path(f"failed-{number}")).exists():
+        failed.touch()
+        raise RuntimeError("the first try fails")
     _note("runs.txt", number)
     return number
+
+
+def is_delayed(number: int) -> bool:
+    """Tell whether to send this job with a delay."""
+    return HAS_DETOURS and number % 10 == 1
 
 
 def numbers() -> Iterator[int]:

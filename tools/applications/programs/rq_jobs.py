@@ -2,13 +2,14 @@
 
 import notes
 from redis import Redis
-from rq import Queue
+from rq import Queue, Retry
 
 
 def send() -> None:
     """Send the jobs, and check their results."""
     queue = Queue(connection=Redis.from_url(notes.URL))
-    jobs = [queue.enqueue(notes.run, number) for number in notes.numbers()]
+    retry = Retry(max=1) if notes.HAS_DETOURS else None
+    jobs = [queue.enqueue(notes.run, number, retry=retry) for number in notes.numbers()]
     for job in jobs:
         while job.latest_result(timeout=1) is None:
             pass

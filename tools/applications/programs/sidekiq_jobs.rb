@@ -2,6 +2,8 @@
 require "sidekiq"
 require "sidekiq/api"
 
+HAS_DETOURS = File.exist?("detours")
+
 def note(name, number)
   File.write(name, "#{number} #{ENV["INSTANCE"]} #{Time.now.to_f}\n", mode: "a")
 end
@@ -10,6 +12,10 @@ class Run
   include Sidekiq::Worker
 
   def perform(number)
+    if HAS_DETOURS && number % 10 == 0 && !File.exist?("failed-#{number}")
+      File.write("failed-#{number}", "")
+      raise "the first try fails"
+    end
     note("runs.txt", number)
   end
 end
@@ -18,7 +24,7 @@ if $PROGRAM_NAME == __FILE__
   sent = 0
   until sent == ENV["JOBS"].to_i || File.exist?("enough")
     number = ENV["FIRST"].to_i + sent
-    Run.perform_async(number)
+    HAS_DETOURS && number % 10 == 1 ? Run.perform_in(1, number) : Run.perform_async(number)
     note("sent.txt", number)
     sent += 1
     sleep ENV["PAUSE_SECONDS"].to_f

@@ -13,6 +13,7 @@ from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.execution import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.machines.keyed import HEAVY, TAKING
 from multipaxos.machines.keyspace.databases import TAG
+from multipaxos.machines.keyspace.reserve import Limit
 from multipaxos.machines.keyspace.work import abandoning
 from multipaxos.machines.pipelines import NAMES, commands_of, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
@@ -266,7 +267,9 @@ class Requests:
             return False
         return is_light(command) or bool(self._try_out([command], FREE_WORK).finished)
 
-    def _try_out(self, commands: Sequence[Command], work_max: int, limit: int = 0) -> Trial:
+    def _try_out(
+        self, commands: Sequence[Command], work_max: int, limit: Limit | None = None
+    ) -> Trial:
         """Run *commands* for a moment; those that take longer are not finished."""
         if len(commands[0]) > TRIAL_WORDS and self._replica.machine.is_built_in:
             return Trial(finished=0)
@@ -321,7 +324,7 @@ class Requests:
 
     def _that_fit(self, requests: list[_Request], size: int) -> list[_Request]:
         """Return *requests*, but refuse writes once a state of *size* has no room to grow."""
-        fitting, room, limit = [], self.headroom.room(size), self.headroom.state_bytes_max
+        fitting, room, limit = [], self.headroom.room(size), self.headroom.limit(size)
         for request in requests:
             request_id, command, _ = request
             # No unit of work builds more than two bytes.

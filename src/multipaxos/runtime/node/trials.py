@@ -17,9 +17,9 @@ from multipaxos.machines.keyed import COMMANDS, HEAVY, KeyedMachine
 from multipaxos.machines.keyspace.databases import entries_of, untagged
 from multipaxos.machines.keyspace.entries import text_at
 from multipaxos.machines.keyspace.pages import HEAD, Head
-from multipaxos.machines.keyspace.reserve import reserve_for
+from multipaxos.machines.keyspace.reserve import Limit, reserve_for
 from multipaxos.machines.keyspace.work import LOOK_WORK, AbandonedError, TooCostlyError
-from multipaxos.machines.pipelines import EXPECT, NAMES, parts_of
+from multipaxos.machines.pipelines import EXPECT, NAMES, commands_of, parts_of
 from multipaxos.machines.state_machine import Command, State
 from multipaxos.machines.versions.earlier import FIFTH
 
@@ -77,13 +77,17 @@ class Trial(NamedTuple):
 
 
 def trial_of(
-    replica: BaseReplicatedValue, commands: Sequence[Command], work_max: int, *, limit: int = 0
+    replica: BaseReplicatedValue,
+    commands: Sequence[Command],
+    work_max: int,
+    *,
+    limit: Limit | None = None,
 ) -> Callable[[], Trial]:
     """
     Return a trial of *commands* on the present state, which any thread may run.
 
     It ends when they have spent *work_max*, or are abandoned. Of a user's machine, nothing is
-    learned. *limit* is the size of a state that is full, if the reserve is wanted.
+    learned. Give the state's *limit* if the reserve is wanted.
     """
     whole, before = replica.machine, replica.snapshot.tally()
     machine = inner(whole.at(replica.time_to_read_at()))
@@ -101,7 +105,8 @@ def trial_of(
         growth, reserve = keys.growth - keys.exempt, 0
         if limit and finished == len(commands) and growth > 0:
             named = whole.keys_of_all(commands) or ()
-            reserve = reserve_for(before.state, keys, named, machine.time, limit)
+            each = [*chain.from_iterable(map(commands_of, commands))]
+            reserve = reserve_for(before.state, keys, each, named, limit)
         return Trial(finished, keys.spent, growth, reserve)
 
     return try_out

@@ -129,9 +129,9 @@ class ScriptRunner:
     ) -> tuple[Batch, Settlement]:
         """Return a batch of *scripts*, and what will find their effects."""
         machine, tally = self._server.replica.machine, before.tally()
-        bytes_max = tally.bytes + self._server.requests.headroom.room(tally.bytes)
+        limit = self._server.requests.headroom.limit(tally.bytes)
         quota_mib = quota_mib_of(before.charter)
-        settlement = Settlement(machine, quota_mib=quota_mib, bytes_max=bytes_max, held=held)
+        settlement = Settlement(machine, quota_mib=quota_mib, limit=limit, held=held)
         tasks = [task_in(script.command) for script in scripts]
         runs = [Run(task, self._cache.sources_of(task)) for task in tasks]
         keyed = cast("KeyedMachine", inner(machine).at(time))

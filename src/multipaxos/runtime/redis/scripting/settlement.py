@@ -7,7 +7,7 @@ from multipaxos.chain.evaluation import Evaluated
 from multipaxos.chain.links import Update
 from multipaxos.machines.execution import Application, apply_within, work_allowed
 from multipaxos.machines.keyspace.quota import MIB, Tally
-from multipaxos.machines.keyspace.reserve import reserve_for
+from multipaxos.machines.keyspace.reserve import Limit, reserve_for
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts.sizes import fits_message
 from multipaxos.machines.workspace import WRITES_MAX, Workspace, effects_of
@@ -29,12 +29,12 @@ class Settlement:
     """
 
     def __init__(
-        self, machine: StateMachine, *, quota_mib: int, bytes_max: int, held: Collection[str]
+        self, machine: StateMachine, *, quota_mib: int, limit: Limit, held: Collection[str]
     ) -> None:
-        """Keep the state within the chain's *quota_mib*, if any, and this server's *bytes_max*."""
+        """Keep the state within the chain's *quota_mib*, if any, and this server's *limit*."""
         self.effects: dict[Run, tuple[Command, Application | None]] = {}
         self._machine, self._held = machine, held
-        self._quota_mib, self._bytes_max = quota_mib, bytes_max
+        self._quota_mib, self._limit = quota_mib, limit
         self._room = LINK_CHARACTERS
 
     def settle(self, run: Run) -> Tally | None:
@@ -58,14 +58,14 @@ class Settlement:
         return application[0] if application and self._room > 0 else None
 
     def _is_at_limit(self, keys: Workspace) -> bool:
-        return keys.before.bytes + keys.peak > min(self._quota_mib * MIB or inf, self._bytes_max)
+        return keys.before.bytes + keys.peak > min(self._quota_mib * MIB or inf, self._limit.bytes)
 
     def _fits_memory(self, keys: Workspace) -> bool:
-        room = self._bytes_max - keys.before.bytes
+        room = self._limit.bytes - keys.before.bytes
         if keys.growth <= max(0, room):
             return True
         named = self._machine.keys_of_all(keys.writes) or ()
-        reserve = reserve_for(keys.before.state, keys, named, keys.time, self._bytes_max)
+        reserve = reserve_for(keys.before.state, keys, keys.writes, named, self._limit)
         return keys.growth <= room + reserve
 
 

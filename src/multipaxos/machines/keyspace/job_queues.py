@@ -1,0 +1,97 @@
+"""
+How the common job queues show that a request works on a task that they already have.
+
+A retry is the same command as a new task, and a heartbeat the same as a cached value. Only the
+names of keys and the fields of messages tell them apart. What is not recognized here still has the
+general :mod:`.reserve`, and what is recognized by mistake still has a limit.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum
+
+from multipaxos.machines.state_machine import Command
+
+
+class Stage(IntEnum):
+    """What a request does for a task. The value is its part of the jobs' reserve, in eighths."""
+
+    NEW = 0
+    SENT_BY_TASK = 4
+    RESULT = 7
+    UNDER_WAY = 8
+
+
+DELAYED_SECONDS = 0.2
+"""A message that is this old when it is pushed comes from a schedule."""
+
+_OWN_KEY = re.compile(
+    r"^(rq|arq|saq|bull|dramatiq):|:stalled(-check)?$"
+    r"|_kombu\.binding|unacked(_index|_mutex)?$|\.celery\.pidbox$"
+    r"|^stat:processed$|^processes$"  # Sidekiq's heartbeat.
+)
+_RESULT_KEY = re.compile("celery-task(set)?-meta-")
+_JOB_KEY = re.compile(r"^rq:job:[^:]+$|^(arq|saq):job:|^bull:[^:]+:repeat:[^:]+$")
+_NUMBER = re.compile(r" ?([0-9]{1,16}(\.[0-9]+)?)")
+_SECONDS_MAX = 10**11
+"""A later Unix time is in milliseconds."""
+
+
+def stage_of(commands: Sequence[Command], keys: Sequence[str], created: Iterable[str]) -> Stage:
+    """Return the lowest stage among *commands*, which name *keys* and have *created* some."""
+    stages = {*_stages_of_messages(commands)}
+    # BullMQ counts each job that it adds. It is the worker that adds the next of a repeated job.
+    endings = {key.rpartition(":")[-1] for key in keys if ":" in key}
+    if any(map(_JOB_KEY.search, created)) or ("id" in endings and "repeat" not in endings):
+        stages.add(Stage.NEW)
+    if any(map(_RESULT_KEY.search, keys)):
+        stages.add(Stage.RESULT)
+    # BullMQ's prefix is often changed.
+    if any(map(_OWN_KEY.search, keys)) or {"active", "events"} <= endings:
+        stages.add(Stage.UNDER_WAY)
+    return min(stages, default=Stage.NEW)
+
+
+def _stages_of_messages(commands: Iterable[Command]) -> Iterator[Stage]:
+    dramatiq_time = 0.0
+    for command in commands:
+        match command:
+            case ("ZADD", key, score, *_) if key.endswith(":__heartbeats__"):
+                dramatiq_time = _number_at_start(score)
+            case ("HSET", key, _, message, *_) if key.endswith(".msgs"):
+                is_old = _is_delayed(_field("message_timestamp", message), dramatiq_time)
+                has_failed = _field("retries", message.rpartition('"options":')[-1])
+                yield Stage.UNDER_WAY if is_old or has_failed else Stage.NEW
+            case ("LPUSH" | "RPUSH" | "ZADD" as name, _, *words):
+                for word in words:
+                    if '"jid":' in word:
+                        yield _of_sidekiq(word, is_put_back=name == "RPUSH")
+                    elif '"root_id":' in word:
+                        yield _of_celery(word)
+
+
+def _of_sidekiq(message: str, *, is_put_back: bool) -> Stage:
+    is_old = _is_delayed(_field("created_at", message), _field("enqueued_at", message))
+    has_failed = '"retry_count":' in message.rpartition('"jid":')[-1]
+    return Stage.UNDER_WAY if is_put_back or is_old or has_failed else Stage.NEW
+
+
+def _of_celery(message: str) -> Stage:
+    if _field("retries", message) or '"redelivered": true' in message:
+        return Stage.UNDER_WAY
+    return Stage.SENT_BY_TASK if '"parent_id": "' in message else Stage.NEW
+
+
+def _is_delayed(*times: float) -> bool:
+    created, pushed = (time / 1000 if time > _SECONDS_MAX else time for time in times)
+    return pushed - created >= DELAYED_SECONDS
+
+
+def _field(name: str, message: str) -> float:
+    """Return the last number with this *name* in a JSON *message*, or 0. Arguments come first."""
+    return _number_at_start(message.rpartition(f'"{name}":')[-1])
+
+
+def _number_at_start(text: str) -> float:
+    found = _NUMBER.match(text)
+    return float(found[1]) if found else 0
