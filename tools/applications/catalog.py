@@ -112,7 +112,10 @@ PROGRAMS = {
         "celery_jobs",
         "celery -A celery_jobs worker --hostname $INSTANCE",
     ),
-    "rq": _python("RQ", "rq==3.1.0 redis==8.2.1", "rq_jobs", "rq worker --url $REDIS_URL"),
+    # notes has no settings. The worker imports it once, so that no forked work horse has to.
+    "rq": _python(
+        "RQ", "rq==3.1.0 redis==8.2.1", "rq_jobs", "rq worker --url $REDIS_URL --config notes"
+    ),
     "arq": _python("arq", "arq==0.28.0 redis==5.3.1", "arq_jobs", "arq arq_jobs.WorkerSettings"),
     "taskiq": _python(
         "taskiq",
