@@ -24,6 +24,7 @@ REFUSED = f"-{TOO_LONG_TO_KEEP.text}"
 @pytest.fixture(autouse=True)
 def _small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proxy_sessions, "BYTES_MAX", BUDGET)
+    monkeypatch.setattr(proxy_sessions, "REPLY_CHARACTERS_MAX", BUDGET)
     monkeypatch.setattr(relay, "TOGETHER_CHARACTERS_MAX", BUDGET)
 
 
@@ -38,6 +39,32 @@ def test_a_write_whose_reply_cannot_be_kept_has_no_effect(cluster: Cluster, fron
     pipeline = [("INCR", "n"), ("LPOP", "q", "3"), *[("LPOP", "q")] * 3, ("LLEN", "q")]
 
     assert front.connect().ask_all(*pipeline) == [1, REFUSED, *[ELEMENT] * 3, 1]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [["LPOP q 3"], ["MULTI", *["LPOP q"] * 3, "EXEC"], ["EVAL return(redis.call('LPOP','q',3)) 0"]],
+)
+def test_a_reply_too_long_for_a_snapshot_arrives_from_another_server(
+    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch, commands: list[str]
+) -> None:
+    """Such replies take turns, and leave the budget to the others."""
+    monkeypatch.setattr(proxy_sessions, "REPLY_CHARACTERS_MAX", 4 * BUDGET)
+    cluster.ask("RPUSH q" + f" {ELEMENT}" * 7)
+    front.ask("SCRIPT LOAD return(redis.call('LPOP','q',3))")
+    front.mute.add(front.used)
+    clients = []
+    for _ in range(2):
+        clients.append(front.connect(*commands))
+        cluster.run()
+    assert (cluster.ask("LLEN q"), kept(cluster).room()) == (4, BUDGET)
+    assert ELEMENT not in str(snapshot_to_wire(cluster.servers["A"].replica.snapshot).proxies)
+
+    front.kill(front.used)
+    cluster.run(1)
+
+    assert [client.read()[-1] for client in clients] == [[ELEMENT] * 3] * 2
+    assert cluster.ask("LLEN q") == 1
 
 
 def test_no_script_builds_on_one_that_is_refused(cluster: Cluster, front: Front) -> None:

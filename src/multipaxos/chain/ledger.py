@@ -149,7 +149,7 @@ def _apply_updates(  # noqa: C901 - every write passes here, and a call would sl
         if outcome is None and request_id.client[:1] == OF_PROXY and not is_read:
             tried = next(foreseen, None) or apply_within(quota_mib, machine, tally, command, time)
             proxies, refusal = (proxies or NO_SESSIONS).after(
-                *request_id, tried[1], link=number, time=time
+                *request_id, tried[1], link=number, time=time, is_pipeline=command[0] == PIPELINE
             )
             tally, result, changing = (tally, refusal, ()) if refusal else tried
             applied += changing

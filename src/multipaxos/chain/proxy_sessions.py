@@ -3,6 +3,9 @@ The sessions of proxies. They keep whole results, and no other client can evict 
 
 A session's next request releases its result, as in RIFL (Lee et al., SOSP 2015). A request whose
 result could not be kept has no effect. That refusal is its result, so no copy has an effect either.
+
+One result at a time may be too long for a snapshot. Each server that has applied its link keeps it
+in memory. The others know only its size, which is all that later links depend on.
 """
 
 from collections.abc import Mapping
@@ -10,7 +13,13 @@ from dataclasses import dataclass, replace
 
 from multipaxos.chain.record import record
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts.sizes import TOO_LARGE, bytes_of_content, fits_message
+from multipaxos.machines.texts.sizes import (
+    REPLY_CHARACTERS_MAX,
+    TOO_LARGE,
+    bytes_of_content,
+    characters_of,
+    fits_message,
+)
 
 OF_PROXY = "/"
 """Begins the name of a proxy's session. No other client can spell it."""
@@ -26,8 +35,7 @@ BYTES_MAX = 32 * 2**20
 
 NO_ROOM = Failure("REFUSED busy: the servers keep too many long replies; nothing was written")
 TOO_LONG_TO_KEEP = Failure(
-    f"REFUSED through a proxy, the reply to a write has at most {BYTES_MAX // 2**20} MiB; "
-    "nothing was written"
+    f"REFUSED the reply would have more than {REPLY_CHARACTERS_MAX} characters; nothing was written"
 )
 
 
@@ -41,12 +49,22 @@ class ProxySession:
     time: int
     size: int
 
+    @property
+    def stored_result(self) -> Result:
+        """What a snapshot has of the result, on a disk or in a message."""
+        return self.result if self.size <= BYTES_MAX else TOO_LARGE
+
 
 def size_of(result: Result) -> int:
-    """Return what *result* counts against BYTES_MAX."""
+    """Return what *result* counts against BYTES_MAX; beyond that, only its characters."""
+    if isinstance(result, int):
+        return 0
     if result == TOO_LARGE:
-        return BYTES_MAX + 1
-    return 0 if fits_message(result, FREE_BYTES) else bytes_of_content(result)
+        return REPLY_CHARACTERS_MAX + 1
+    if fits_message(result, FREE_BYTES):
+        return 0
+    characters = characters_of(result)
+    return characters if characters > BYTES_MAX else min(bytes_of_content(result), BYTES_MAX + 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,10 +76,22 @@ class ProxySessions:
 
     def room(self) -> int:
         """Return how much of BYTES_MAX is free."""
-        return BYTES_MAX - sum(session.size for session in self.sessions.values())
+        return BYTES_MAX - sum(one.size for one in self.sessions.values() if one.size <= BYTES_MAX)
+
+    def _has_room(self, size: int) -> bool:
+        if size <= BYTES_MAX:
+            return size <= self.room()
+        return all(one.size <= BYTES_MAX for one in self.sessions.values())
 
     def after(
-        self, client: str, sequence: int, result: Result, *, link: int, time: int
+        self,
+        client: str,
+        sequence: int,
+        result: Result,
+        *,
+        link: int,
+        time: int,
+        is_pipeline: bool = False,
     ) -> tuple["ProxySessions", Failure | None]:
         """Record a request. Also return the refusal that replaces its *result*, if any."""
         sessions, forgotten_before = dict(self.sessions), self.forgotten_before
@@ -72,12 +102,15 @@ class ProxySessions:
             if sessions.pop(name, None):
                 forgotten_before = oldest.link + 1
         after, size, refusal = ProxySessions(sessions, forgotten_before), size_of(result), None
-        if size and after.room() < size <= BYTES_MAX:
+        # A proxy sends the commands of a pipeline again one by one, so that snapshots have them.
+        if size > (BYTES_MAX if is_pipeline else REPLY_CHARACTERS_MAX):
+            size, refusal = 0, TOO_LONG_TO_KEEP
+        elif size and not after._has_room(size):
             for name, old in sessions.items():
                 if old.size and time - old.time >= HELD_SECONDS * 10**6:
                     sessions[name] = replace(old, result=TOO_LARGE, size=0)
-        if size and size > after.room():
-            size, refusal = 0, TOO_LONG_TO_KEEP if size > BYTES_MAX else NO_ROOM
+            if not after._has_room(size):
+                size, refusal = 0, NO_ROOM
         sessions[client] = ProxySession(
             sequence=sequence, link=link, result=refusal or result, time=time, size=size
         )

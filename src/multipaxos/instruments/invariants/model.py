@@ -14,6 +14,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
 from multipaxos.machines.execution import apply_within
 from multipaxos.machines.keyspace.quota import tally_of
+from multipaxos.machines.pipelines import PIPELINE
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely
 
 
@@ -212,8 +213,9 @@ class ChainModel:
         self._check_new(number, update.request_id)
         tally = self._tally if self._tally.state is value else tally_of(value)
         after, result, _ = apply_within(self._quota_mib, self.machine, tally, update.command, time)
+        is_pipeline = update.command[0] == PIPELINE
         self._proxies, refusal = self._proxies.after(
-            client, sequence, result, link=number, time=time
+            client, sequence, result, link=number, time=time, is_pipeline=is_pipeline
         )
         self.done[update.request_id] = Done(sequence, number, refusal or result, is_kept=True)
         self._tally = tally if refusal else after

@@ -205,7 +205,7 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
     plain = snapshot.replaced(value=thaw(snapshot.value), sessions=sessions)
     if (proxies := snapshot.proxies) is not None:
         rows = tuple(
-            (client, one.sequence, one.link, result_to_plain(one.result), one.time, one.size)
+            (client, one.sequence, one.link, result_to_plain(one.stored_result), one.time, one.size)
             for client, one in proxies.sessions.items()
         )
         plain = plain.replaced(proxies=(rows, proxies.forgotten_before))
