@@ -1,6 +1,7 @@
 """The real proxy, with redis-py as its client, in front of servers with TLS and a password."""
 
 import json
+import signal
 import socket
 import subprocess
 import sys
@@ -49,9 +50,10 @@ def proxy(cluster: LiveCluster, *options: str) -> Iterator[Any]:
     """Yield the process of a proxy."""
     command = [sys.executable, "-m", "multipaxos", "proxy", "--config", str(cluster.config_path)]
     command += ["--log-format", "json", "--timeout", "60", *options]
-    with subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    ) as process:
+    hang_up = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # The tests may run under nohup.
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    signal.signal(signal.SIGHUP, hang_up)
+    with process:
         try:
             yield process
         finally:
@@ -107,7 +109,7 @@ def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveC
             slow.sendall(b"AUTH secret\r\nLPOP q\r\n")
             assert replies.readline() + replies.readline() == b"+OK\r\n$30000\r\n"
 
-            process.terminate()
+            process.send_signal(signal.SIGHUP)
             assert not idle.recv(1)
             with suppress(OSError):  # The answer comes after the turn that closes connections.
                 urlopen(f"http://{metrics}/healthz").close()

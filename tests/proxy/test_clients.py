@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 from tests.proxy.wiring import TIMEOUT_SECONDS, Front, relayed_by
-from tests.users.server import Site, running, user
+from tests.users.server import Client, Site, running, user
 from tests.waiting.cluster import Cluster
 
 from multipaxos.machines.keyspace.databases import stored_name
 from multipaxos.machines.pipelines import expect, pack_conditional
+from multipaxos.runtime.node.guessing import DELAY_SECONDS, FREE_MISTAKES
 from multipaxos.runtime.redis.commands import relayed
 from multipaxos.runtime.redis.commands.actions import NameKind
 from multipaxos.runtime.redis.commands.interpreter import TABLE
@@ -33,6 +34,15 @@ def site(tmp_path: Path) -> Iterator[Site]:
 def front_of(site: Site) -> Front:
     """Return a proxy for *site*."""
     return Front({"A": site.server}, site.reactor, site.run_until)
+
+
+def log_in_from(front: Front, host: str, login: str) -> Client:
+    """Return a client at *host* that has offered the user and password in *login*."""
+    client = front.connect()
+    intake = client.connection.intake
+    intake.become(intake.caller._replace(peer=f"{host}:1"))
+    client.send(("AUTH", *login.split()))
+    return client
 
 
 def kinds(replies: list[Any]) -> list[str]:
@@ -68,14 +78,59 @@ def test_a_user_who_loses_something_is_disconnected(site: Site, ann: Any) -> Non
     assert [client.transport.is_open() for client in clients] == [False, True]
 
 
-def test_wrong_passwords_keep_nobody_out(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Logins that nobody uses make room."""
-    monkeypatch.setattr("multipaxos.proxy.proxy.ACCOUNTS_MAX", 2)
+def test_only_valid_logins_count_against_the_limit(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One too many is refused."""
+    monkeypatch.setattr("multipaxos.proxy.proxy.ACCOUNTS_MAX", 1)
     front = front_of(site)
 
     replies = [front.ask(f"AUTH {login}") for login in ("ann 1", "ann 2", "ann pw", "bob pw")]
 
     assert kinds(replies) == ["-WRONGPASS", "-WRONGPASS", "OK", "-REFUSED"]
+
+
+@pytest.mark.parametrize(
+    "guess, login, host",
+    [("ann {}", "bob", "192.0.2.1"), ("ann {}", "ann", "192.0.2.2"), ("u{} x", "ann", "192.0.2.2")],
+)
+def test_wrong_passwords_keep_nobody_out(
+    site: Site, monkeypatch: pytest.MonkeyPatch, guess: str, login: str, host: str
+) -> None:
+    """Another user or host need not wait for them all."""
+    monkeypatch.setattr("multipaxos.proxy.passwords.TRIED_TOGETHER", 2)
+    site.log_in(login)
+    site.log_in("ann")
+    front = front_of(site)
+    for number in range(80):
+        log_in_from(front, "192.0.2.1", guess.format(number))
+    site.run(1)
+
+    client = log_in_from(front, host, f"{login} pw")
+    site.run(1.1)
+
+    assert client.read() == ["OK"]
+    assert len(front.proxy.accounts) < 10
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+def test_a_guess_of_a_known_password_waits_its_turn(site: Site, leaves: bool) -> None:
+    """Silence tells a guesser nothing. As at a server, a host that has used it need not wait."""
+    site.log_in("ann")
+    front = front_of(site)
+    log_in_from(front, "192.0.2.2", "ann pw")
+    site.run(1)
+    guesses = [log_in_from(front, "192.0.2.1", f"ann {n}") for n in range(FREE_MISTAKES + 1)]
+    site.run(0.1)
+    if leaves:
+        guesses[-1].connection.connectionLost()
+
+    guesser, owner = (log_in_from(front, f"192.0.2.{n}", "ann pw") for n in (1, 2))
+    site.run(1.5 * DELAY_SECONDS)
+
+    assert (guesser.read(), owner.read()) == ([], ["OK"])
+    site.run(DELAY_SECONDS)
+    assert guesser.read() == ["OK"]
 
 
 @pytest.mark.parametrize("own, warnings", [((), 0), (("ann", b"pw"), 0), (("ann", b"no"), 1)])

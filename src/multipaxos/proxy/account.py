@@ -11,6 +11,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
 from multipaxos.client.servers import shown
 from multipaxos.machines import MACHINES
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
@@ -49,7 +50,7 @@ class _Service:
 
     uid = cluster = "proxy"
     instance, value_bytes_max = 0, VALUE_BYTES_DEFAULT
-    machine: StateMachine = Dictionary()
+    machine: StateMachine = Pipelined(Dictionary())
     why_cut_off: str | None = None
     audit_file, halted = None, False
 
@@ -129,6 +130,11 @@ class Account(PortContext):
         self.switches = 0
         self._named: dict[int, Named] = {}
         self._untold: dict[int, Named] = {}
+
+    @property
+    def is_admitted(self) -> bool:
+        """Whether the servers have accepted its credentials."""
+        return self.login not in (None, STRANGER)
 
     @override
     def follow_links(self) -> None:

@@ -14,12 +14,12 @@ from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.machines.state_machine import Command
 from multipaxos.proxy.account import Account
 from multipaxos.proxy.feed import Change
-from multipaxos.proxy.line import Credentials
+from multipaxos.proxy.passwords import Passwords
 from multipaxos.proxy.questions import ASK_A_SERVER, forward, is_forwarded, is_refused
 from multipaxos.proxy.requests import Divisible, must_divide
 from multipaxos.proxy.upstream import Call
 from multipaxos.runtime.loop.reactor import Timeout
-from multipaxos.runtime.node.logins import STRANGER
+from multipaxos.runtime.node.logins import STRANGER, Attempt, Login
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -42,6 +42,7 @@ from multipaxos.runtime.redis.scripting.jobs import Job
 
 SUBSCRIBED = resp.error("ERR at a proxy, a subscriber cannot change its login: unsubscribe first")
 TOO_MANY_LOGINS = resp.error("REFUSED busy: this proxy has too many different logins")
+NO_VERDICT = resp.error("CLUSTERDOWN not done: no server has checked this password in time")
 
 
 class _Proposals(Proposals):
@@ -179,13 +180,11 @@ class ProxyConnection(ClientConnection):
     make_dispatcher = _Dispatcher
     _dispatcher: _Dispatcher
 
-    def __init__(
-        self, first: Account, account_for: Callable[[Credentials], Account | None]
-    ) -> None:
-        """Begin at the account *first*; *account_for* returns another, if there is room."""
+    def __init__(self, first: Account, passwords: Passwords) -> None:
+        """Begin at the account *first*; *passwords* lead to the others."""
         self._number = first.opened
         super().__init__(first)
-        self.first_account, self._account_for = first, account_for
+        self.first_account, self._passwords = first, passwords
 
     @override
     def __hash__(self) -> int:
@@ -217,10 +216,32 @@ class ProxyConnection(ClientConnection):
         self.port.name(self.intake.caller, "")
 
     def log_in(self, asked: LogIn) -> None:
-        """Have the servers check a password, unless they have admitted it already."""
-        account = self._account_for((asked.user, asked.password))
+        """Have a password checked, when it is its turn."""
+
+        def cancel() -> None:
+            timeout.cancel()
+            self._passwords.withdraw(attempt)
+
+        def give_up() -> None:
+            cancel()
+            self._dispatcher.reply(NO_VERDICT)
+
+        def checked(login: Login | None) -> None:
+            timeout.cancel()
+            if login is STRANGER:
+                self._dispatcher.reply(WRONG_PASSWORD)
+            else:
+                self._enter(asked)
+
+        attempt = Attempt(asked.user, asked.password, self.intake.caller.peer, checked)
+        self._dispatcher.end_waiting, timeout = cancel, Timeout()
+        timeout.set(self.port.clock, self.port.around.timeout_seconds, give_up)
+        self._passwords.check(attempt)
+
+    def _enter(self, asked: LogIn) -> None:
+        account = self._passwords.account_for((asked.user, asked.password))
         if account is None or (self.intake.caller.subscriptions and account is not self.port):
-            self.output.send(TOO_MANY_LOGINS if account is None else SUBSCRIBED)
+            self._dispatcher.reply(TOO_MANY_LOGINS if account is None else SUBSCRIBED)
             return
 
         def judged(error: resp.Reply) -> None:

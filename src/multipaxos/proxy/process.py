@@ -109,9 +109,10 @@ class ProxyProcess:
         self._listening = self._listen(options.listen, self._proxy)
 
     def run(self) -> None:
-        """Serve clients. SIGINT and SIGTERM stop it cleanly, and a second signal at once."""
+        """Serve clients. SIGINT, SIGTERM and SIGHUP stop it cleanly, a second signal at once."""
         self._begin_log()
-        for number in (signal.SIGINT, signal.SIGTERM):
+        hang_up = [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)  # nohup
+        for number in (signal.SIGINT, signal.SIGTERM, *hang_up):
             signal.signal(number, lambda *_: self._reactor.callFromThread(self._finish))
         if self._options.ends_with_input:
             heed_input(self._reactor, lambda _: None, LOGGER.warning, self._finish)

@@ -13,6 +13,7 @@ from typing_extensions import override
 from multipaxos.proxy.account import Account, Shared
 from multipaxos.proxy.connection import ProxyConnection
 from multipaxos.proxy.line import Credentials, Surroundings
+from multipaxos.proxy.passwords import Passwords
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.logins import STRANGER
 from multipaxos.runtime.redis.port.budget import Budget
@@ -21,7 +22,7 @@ from multipaxos.runtime.redis.port.port import OneTooMany
 from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
 ACCOUNTS_MAX = 64
-"""The limit on different logins. Each has a connection to every server."""
+"""The limit on valid logins. Each has a connection to every server."""
 CLIENT_BYTES_MAX = 256 * 2**20
 """What all clients may hold together, unless the memory is small. The largest is then evicted."""
 LOOK_SECONDS = 1.0
@@ -57,6 +58,7 @@ class Proxy(Factory):
         self.accounts: dict[Credentials, Account] = {}
         self.is_stopping = self._was_refused = False
         self._around, self._own, self._make_worker = around, own, make_worker
+        self._passwords = Passwords(around.clock, self.accounts, self._account_for)
         self._numbers = count(1)
         self._unused: Counter[Credentials] = Counter()
         self._closed: Counter[str] = Counter()
@@ -71,13 +73,13 @@ class Proxy(Factory):
         """Return a new connection; above the limit, one that only reports an error."""
         if len(self.shared.connections) >= self.shared.connections_max:
             return OneTooMany()
-        return ProxyConnection(self.accounts[()], self._account_for)
+        return ProxyConnection(self.accounts[()], self._passwords)
 
     def why_not_ready(self) -> str | None:
         """Say why commands would have to wait; None if they need not."""
         if self.is_stopping:
             return "it is stopping"
-        admitted = [one for one in self.accounts.values() if one.login not in (None, STRANGER)]
+        admitted = [one for one in self.accounts.values() if one.is_admitted]
         upstream = (admitted or [self.accounts[self._own]])[0].upstream
         # Without any login, all that it can know is that a server asks for one.
         is_asked = not admitted and any(line.is_refused for line in upstream.lines.values())
@@ -110,14 +112,17 @@ class Proxy(Factory):
             account.close()
 
     def _account_for(self, credentials: Credentials) -> Account | None:
-        if credentials not in self.accounts and len(self.accounts) >= ACCOUNTS_MAX:
+        if credentials not in self.accounts and self._is_full():
             self._close_unused(looks=0)
-        if credentials not in self.accounts and len(self.accounts) < ACCOUNTS_MAX:
+        if credentials not in self.accounts and not self._is_full():
             name = f"{self._around.name}.{next(self._numbers)}"
             account = self.accounts[credentials] = Account(name, credentials, self.shared)
             account.io_worker = self._make_worker(account)
         self._unused.pop(credentials, None)
         return self.accounts.get(credentials)
+
+    def _is_full(self) -> bool:
+        return sum(account.is_admitted for account in self.accounts.values()) >= ACCOUNTS_MAX
 
     def _look(self) -> None:
         self._timer.set(self._around.clock, LOOK_SECONDS, self._look)
@@ -144,7 +149,7 @@ class Proxy(Factory):
             if is_used or credentials in ((), self._own):
                 continue
             self._unused[credentials] += 1
-            if self._unused[credentials] >= looks or account.login in (None, STRANGER):
+            if self._unused[credentials] >= looks or not account.is_admitted:
                 del self.accounts[credentials], self._unused[credentials]
                 self._closed += _counts_of(account)
                 account.close()

@@ -45,7 +45,11 @@ class Guessing:
             count = 0
         if not is_right:
             _keep(self._mistakes, host, (count + 1, self._seconds()))
-        return count >= FREE_MISTAKES and not (is_right and (host, user) in self._known)
+        return count >= FREE_MISTAKES and not (is_right and self.knows(host, user))
+
+    def knows(self, host: str, user: str) -> bool:
+        """Tell whether *user* has logged in from *host*."""
+        return (host, user) in self._known
 
     def logged_in(self, host: str, user: str) -> None:
         """Note that a client at *host* was told that its password for *user* is right."""

@@ -1,0 +1,99 @@
+"""
+Has the servers judge passwords in turn, and slows down those who guess, as a server does.
+
+The servers cannot do that alone. They see only the proxy's address, and they never hear of a
+password that it knows already.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TypeAlias
+
+from multipaxos.proxy.account import Account
+from multipaxos.proxy.line import Credentials
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.node.guessing import DELAY_SECONDS, Guessing, host_of
+from multipaxos.runtime.node.logins import STRANGER, Attempt, Login
+
+TRIED_TOGETHER = 32
+"""So many passwords are with the servers at a time. Each has a connection to every server."""
+
+_Who: TypeAlias = tuple[str, str]
+"""A host and a user."""
+
+
+class Passwords:
+    """
+    Tries one password at a time for each host and user, even if its client leaves.
+
+    State: the attempts that are *waiting*, by host and user; and whose password is being *tried*.
+    """
+
+    def __init__(
+        self,
+        clock: Scheduler,
+        accounts: dict[Credentials, Account],
+        account_for: Callable[[Credentials], Account | None],
+    ) -> None:
+        """*account_for* adds to the *accounts*, if there is room."""
+        self._clock, self._accounts, self.account_for = clock, accounts, account_for
+        self._guessing = Guessing(clock.seconds)
+        self._waiting: dict[_Who, dict[Attempt, None]] = {}
+        self._tried: set[_Who] = set()
+
+    def check(self, attempt: Attempt) -> None:
+        """Give *attempt* a login, STRANGER if it is wrong, or None if no server can be asked."""
+        who, account = _who_made(attempt), self._accounts.get((attempt.user, attempt.password))
+        if account is not None and account.is_admitted and self._guessing.knows(*who):
+            attempt.on_verdict(account.login)
+        else:
+            self._waiting.setdefault(who, {})[attempt] = None
+            self._try_next()
+
+    def withdraw(self, attempt: Attempt) -> None:
+        """Forget *attempt*."""
+        attempts = self._waiting.get(who := _who_made(attempt), {})
+        attempts.pop(attempt, None)
+        if not attempts:
+            self._waiting.pop(who, None)
+
+    def _try_next(self) -> None:
+        """Take those who have waited longest; first at the hosts that have no turn now."""
+        while len(self._tried) < TRIED_TOGETHER and (
+            ready := [who for who in self._waiting if who not in self._tried]
+        ):
+            busy = {host for host, _ in self._tried}
+            who = next((who for who in ready if who[0] not in busy), ready[0])
+            self._waiting[who] = attempts = self._waiting.pop(who)
+            self._try(who, next(iter(attempts)).password)
+
+    def _try(self, who: _Who, password: bytes) -> None:
+        account, began = self.account_for((who[1], password)), self._clock.seconds()
+
+        def judged() -> None:
+            login = None
+            if account is not None:
+                account.asking.pop(judged, None)
+                login = account.login
+            waits = self._guessing.must_wait(*who, is_right=login not in (None, STRANGER))
+            left = began + DELAY_SECONDS - self._clock.seconds() if waits else 0
+            self._clock.callLater(max(0, left), partial(self._tell, who, password, login))
+
+        self._tried.add(who)
+        if account is not None and account.login is None:
+            account.asking[judged] = None
+        else:
+            judged()
+
+    def _tell(self, who: _Who, password: bytes, login: Login | None) -> None:
+        self._tried.remove(who)
+        for attempt in [one for one in self._waiting.get(who, ()) if one.password == password]:
+            if login not in (None, STRANGER):
+                self._guessing.logged_in(*who)
+            self.withdraw(attempt)
+            attempt.on_verdict(login)
+        self._try_next()
+
+
+def _who_made(attempt: Attempt) -> _Who:
+    return host_of(attempt.address), attempt.user
