@@ -1,7 +1,8 @@
 """
 What the proxy costs: ``python benchmarks/proxy_cost.py``.
 
-The clients are redis-benchmark. They take turns at the master and at a proxy in front of it.
+The clients are redis-benchmark. They take turns at the master, at a proxy, and at a forwarder that
+only passes bytes on to the master. That one shows what any further process costs.
 """
 
 import os
@@ -24,29 +25,42 @@ from benchmarks.rivals import report
 from benchmarks.rivals.ours import Ours
 from benchmarks.rivals.system import System
 
+from multipaxos.configuration.address import Address
 from multipaxos.instruments.bench.machine import this_machine
+from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
 from multipaxos.instruments.cli.processes import PROGRAM, interrupt_once, loopback_servers
 
+FORWARDER = Path(__file__).with_name("rivals") / "forwarder.py"
 HEADINGS = (
     "load",
-    "1 client, ms: direct; added",
-    "50 clients, per second: direct; share",
+    "1 client, ms: direct; added (by a forwarder)",
+    "50 clients, per second: direct; share (a forwarder's)",
     "processor time with 50, µs: direct; with the proxy",
 )
 
 
-def start_proxy(servers: System, directory: Path, stack: ExitStack) -> Any:
-    """Start a proxy, and return what :func:`compare` needs of a system."""
-    address = loopback_servers("P")["P"].client
-    command = [*PROGRAM, "proxy", f"--config={directory / 'cluster.toml'}", f"--listen={address}"]
-    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))  # noqa: S603 - ourselves
+def start_both(servers: System, directory: Path, stack: ExitStack) -> list[Any]:
+    """Start a proxy and a forwarder, and return what :func:`compare` needs of each."""
+    at_proxy, at_forwarder = (one.client for one in loopback_servers("PF").values())
+    plan = LoadPlan(addresses=(), load=Load(), content=Content(), warm_up_seconds=0, seconds=0)
+    ((_, masters_port),) = servers.plan(plan, everywhere=False).addresses
+    proxy = [*PROGRAM, "proxy", f"--config={directory / 'cluster.toml'}", f"--listen={at_proxy}"]
+    forwarder = [sys.executable, "-P", str(FORWARDER), str(at_forwarder.port), str(masters_port)]
+    return [
+        _start("proxy", proxy, at_proxy, servers, stack),
+        _start("forwarder", forwarder, at_forwarder, servers, stack),
+    ]
+
+
+def _start(name: str, words: list[str], address: Address, servers: System, stack: ExitStack) -> Any:
+    process = stack.enter_context(subprocess.Popen(words, stdout=subprocess.PIPE, text=True))  # noqa: S603 - ourselves
     stack.callback(process.terminate)
     if not any("is ready" in line for line in process.stdout or ()):
-        raise click.ClickException("The proxy did not start.")
+        raise click.ClickException(f"The {name} did not start.")
     return SimpleNamespace(
-        name="proxy",
+        name=name,
         plan=lambda plan, **_: replace(plan, addresses=(address.endpoint,)),
-        target=SimpleNamespace(pids={**servers.target.pids, "proxy": process.pid}),
+        target=SimpleNamespace(pids={**servers.target.pids, name: process.pid}),
     )
 
 
@@ -56,13 +70,15 @@ def measure(directory: Path, **rounds: Any) -> str:
     click.echo("\n".join(lines))
     with Ours(directory) as servers, ExitStack() as stack:
         servers.start()
-        systems = [servers, start_proxy(servers, directory, stack)]
+        systems = [servers, *start_both(servers, directory, stack)]
         for title, command in {**LOADS, "`GET`": ("GET", f"key:{RANDOM}")}.items():
-            near, far = (1000 / one.rate for one in compare(systems, command, 1, **rounds).values())
-            direct, proxied = compare(systems, command, 50, **rounds).values()
+            alone = compare(systems, command, 1, **rounds).values()
+            near, far, floor = (1000 / one.rate for one in alone)
+            direct, proxied, forwarded = compare(systems, command, 50, **rounds).values()
             lines.append(
-                f"| {title} | {near:.2f}; {far - near:.2f} "
+                f"| {title} | {near:.2f}; {far - near:.2f} ({floor - near:.2f}) "
                 f"| {direct.rate:,.0f}; {proxied.rate / direct.rate:.2f} "
+                f"({forwarded.rate / direct.rate:.2f}) "
                 f"| {direct.microseconds:,.0f}; {proxied.microseconds:,.0f} |"
             )
             click.echo(lines[-1])

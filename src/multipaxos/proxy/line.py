@@ -14,7 +14,14 @@ from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Servers
 from multipaxos.client.session import SLOWEST_BYTES_A_SECOND
 from multipaxos.client.wire import pack
 from multipaxos.runtime.loop.reactor import Scheduler
-from multipaxos.runtime.redis.commands.relayed import NOT_UPGRADED, Answer, Message, Ping, Status
+from multipaxos.runtime.redis.commands.relayed import (
+    HEAD,
+    NOT_UPGRADED,
+    Answer,
+    Message,
+    Ping,
+    Status,
+)
 from multipaxos.runtime.redis.service import Log
 
 PING_SECONDS = 0.2
@@ -160,7 +167,7 @@ class Line:
         assert self.wire is not None, "it is open"
         packed = msgpack.encode(messages)
         self._sent_bytes += len(packed)
-        self.wire.send(pack(b"MULTIPAXOS", b"PROXY", packed))
+        self.wire.send(b"%b%d\r\n%b\r\n" % (HEAD, len(packed), packed))
 
     def close(self, why: str) -> None:
         """Close the wire, so that the server forgets all calls and notices."""

@@ -13,6 +13,7 @@ from multipaxos.chain.proxy_sessions import NO_ROOM, size_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.keyed import WALKING
+from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.proxy.line import Surroundings
@@ -86,7 +87,9 @@ class Sessions:
         def ended(outcome: Outcome) -> None:
             for one in sent:
                 self._release(RequestID(one.client, one.sequence), call, outcome)
-            if (
+            if type(outcome) is Chosen and type(outcome.result) is not Failure:
+                on_outcome(outcome)
+            elif (
                 _needs_new_id(call, outcome)
                 and clock.seconds() - began < self._around.timeout_seconds
             ):
@@ -168,6 +171,7 @@ class Requests:
     def add_source(self, tell: Callable[[dict[K, Command], Outcome], None]) -> Coalescer[K]:
         """Return a new place where commands wait for :meth:`hand_over`; *tell* gets outcomes."""
         self._sources.append(source := Coalescer(_MACHINE, tell))
+        source.reads_max = PIPELINE_COMMANDS_MAX  # A server has long reads divided.
         return source
 
     def submit(
@@ -177,15 +181,18 @@ class Requests:
         on_outcome: OnOutcome,
         *,
         may_join: bool = False,
+        at_once: bool = False,
         **_: object,
     ) -> None:
-        """Have *command* done, with others if it *may_join*."""
+        """Have *command* done, with others if it *may_join*; send it *at_once*, or soon."""
         self._waiting[request_id] = on_outcome
         if may_join and command[0] not in WALKING:
             self._coalescer.waits[request_id] = command
         else:
             self._calls[request_id] = self.sessions.submit(command, partial(self._tell, request_id))
-        if not self._is_planned:
+        if at_once:
+            self.hand_over()
+        elif not self._is_planned:
             self._is_planned = True
             self._clock.callLater(0, self.hand_over)
 
@@ -195,7 +202,7 @@ class Requests:
         for source in self._sources:
             if source.waits:
                 self._join(source, source.pop(len(source.waits)))
-        self._upstream.flush()
+        self._upstream.send()
 
     def forget(self, request_id: RequestID, _: OnOutcome | None = None) -> None:
         """Tell nobody the outcome of a request."""

@@ -107,21 +107,22 @@ class Upstream:
         return "; ".join(f"{shown(at)}: {line.why_not}" for at, line in self.lines.items())
 
     def add(self, call: Call) -> Call:
-        """Have *call* sent by the next :meth:`flush`."""
+        """Have *call* sent: a request by the next :meth:`send`, and any other soon."""
         call.number = next(self._numbers)
-        if call.size:
-            self._queued[call] = None
-        else:
+        if not call.size:
             self.calls[call.number] = call
             self._send_later([call])
             self.flush_soon()
+        elif self._queued or not self._admit(call):
+            self._queued[call] = None
         return call
 
     def cancel(self, call: Call) -> bool:
         """Forget *call*, which a server may still have. Tell whether it lacked its outcome."""
         if not (self.calls.pop(call.number, None) or call in self._queued):
             return False
-        for table in (self._unsent, self._unsent_waits, self._retried, self._sizes, self._queued):
+        self._sizes.pop(call, None)
+        for table in filter(None, (self._unsent, self._unsent_waits, self._retried, self._queued)):
             table.pop(call, None)
         call.on_outcome = lambda _: None  # This also breaks a cycle that may hold a long command.
         return True
@@ -137,25 +138,21 @@ class Upstream:
         self._is_planned = False
         if self.current is None or self.why_not:
             return
-        room = BYTES_UNDER_WAY - sum(self._sizes.values())
-        while self._queued and room > 0 and len(self._sizes) < SUBMITTED_MAX:
-            call, _ = self._queued.popitem(last=False)
-            self.calls[call.number], self._unsent[call], self._sizes[call] = call, None, call.size
-            room -= call.size
+        while self._queued and self._admit(next(iter(self._queued))):
+            self._queued.popitem(last=False)
         while self._unsent_waits and self.current.waits < WAITS_TOGETHER:
             self._unsent[self._unsent_waits.popitem(last=False)[0]] = None
             self.current.waits += 1
-        calls, self._unsent, messages = self._unsent, {}, [*self._notices()]
-        for call in calls:
-            call.open += 1
-            messages.append(call.make(call.number))
-            if call.size > LONG_BYTES or len(messages) >= SUBMITTED_MAX:
-                self.current.send(messages)
-                messages = []
-        if messages:
-            self.current.send(messages)
+        self._send_unsent(self.current, [*self._notices()])
         if self._unsent_waits:
             self.current.ping()
+
+    def send(self) -> None:
+        """Flush. Whatever else than a request is to be sent has called :meth:`flush_soon`."""
+        if self._is_planned or self._queued or self.why_not or self.current is None:
+            self.flush()
+        else:
+            self._send_unsent(self.current, [])
 
     def shun(self) -> None:
         """Move on to another server, if one can be used."""
@@ -169,6 +166,24 @@ class Upstream:
         self.current = None
         while self.lines:
             self.lines.popitem()[1].close("")
+
+    def _admit(self, call: Call) -> bool:
+        """Count *call* among the requests under way, if there is room."""
+        sizes = self._sizes
+        if has_room := len(sizes) < SUBMITTED_MAX and sum(sizes.values()) < BYTES_UNDER_WAY:
+            self.calls[call.number], self._unsent[call], sizes[call] = call, None, call.size
+        return has_room
+
+    def _send_unsent(self, line: Line, messages: list[Message]) -> None:
+        calls, self._unsent = self._unsent, {}
+        for call in calls:
+            call.open += 1
+            messages.append(call.make(call.number))
+            if call.size > LONG_BYTES or len(messages) >= SUBMITTED_MAX:
+                line.send(messages)
+                messages = []
+        if messages:
+            line.send(messages)
 
     def _send_later(self, calls: Iterable[Call]) -> None:
         for call in calls:
@@ -278,5 +293,5 @@ class Upstream:
         on_outcome = call.on_outcome
         self.cancel(call)
         on_outcome(outcome)
-        if self._queued:
+        if self._queued or self._unsent:
             self.flush_soon()

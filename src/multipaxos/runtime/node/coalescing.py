@@ -32,6 +32,8 @@ class Coalescer(Generic[K]):
     its commands and the keys of those who gave up; and the ids that are free for the next ones.
     """
 
+    reads_max = READS_MAX
+
     def __init__(
         self, machine: StateMachine, tell: Callable[[dict[K, Command], Outcome], None]
     ) -> None:
@@ -96,7 +98,7 @@ class Coalescer(Generic[K]):
         reads = {key: command for key, command in commands.items() if is_read(command)}
         writes = {key: commands[key] for key in commands if key not in reads} if reads else commands
         yield from ((group, False) for group in _split(writes, PIPELINE_COMMANDS_MAX))
-        yield from ((group, True) for group in _split(reads, READS_MAX))
+        yield from ((group, True) for group in _split(reads, self.reads_max))
 
 
 def _packed(commands: Sequence[Command], *, reads: bool) -> Command:

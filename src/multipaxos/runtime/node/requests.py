@@ -147,13 +147,14 @@ class Requests:
         *,
         since: int | None = None,
         may_join: bool = False,
+        at_once: bool = False,
     ) -> None:
         """
         Have *command* done, and call *on_outcome* with its outcome.
 
         If *may_join* is true, the request may be coalesced and share an id with others, so it
         cannot be retried. If the protocol's queue is full, such a request waits, and others are
-        refused.
+        refused. A caller that has no more to submit may have it handed over *at_once*.
         """
         self._waiting.setdefault(request_id, []).append(on_outcome)
         if command[0] in MAY_WALK and self.long_reads.takes(command):
@@ -177,9 +178,9 @@ class Requests:
         else:
             self._trace_call(request_id, command)
             self._gathered.append((request_id, command, since))
-        # The next turn begins at once: a lone request does not wait for company.
-        self._plan(0)
-        if len(self._gathered) + len(self._coalescer.waits) >= GATHERED_MAX:
+        if not at_once:
+            self._plan(0)  # The next turn begins at once: a lone request does not wait for company.
+        if at_once or len(self._gathered) + len(self._coalescer.waits) >= GATHERED_MAX:
             self.hand_over()
 
     def _is_one_too_many(self, request_id: RequestID, command: Command) -> bool:

@@ -17,6 +17,8 @@ from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands.actions import NameKind
 
+HEAD = b"*3\r\n$10\r\nMULTIPAXOS\r\n$5\r\nPROXY\r\n$"
+"""What precedes the length of a proxy's messages."""
 SUBMITTED_MAX = 128
 """So many requests of one connection may be under way."""
 NOT_UPGRADED = (

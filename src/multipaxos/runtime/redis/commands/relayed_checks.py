@@ -67,6 +67,15 @@ def checked_task(task: Task, rules: Rules, rights: Rights) -> Task:
 
 
 def _checked_alone(command: Command, rules: Rules, rights: Rights) -> Command:
+    whole = "".join(command)
+    # Most commands have no packed value, database or limit, so they are just what a client sends.
+    if (
+        command
+        and whole.isascii()
+        and "\0" not in whole
+        and (plain := plain_command([*map(str.encode, command)], rules, rights, 0))
+    ):
+        return plain
     _require_form(command and command[0] in rules.machine.forms)
     command, database = untagged(command)
     if command[0] == "FINGERPRINT" and not database:  # WATCH names keys of any database.

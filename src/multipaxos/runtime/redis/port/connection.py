@@ -145,8 +145,12 @@ class ClientConnection(Protocol):
     @override
     def dataReceived(self, data: bytes) -> None:
         """Buffer *data* and serve the complete requests."""
-        self.intake.feed(data)
-        self._serve()
+        relay = self._dispatcher.relay
+        if relay and self._is_free and not self._input_has_ended and relay.take(data):
+            self._end_turn(has_served=True)
+        else:
+            self.intake.feed(data)
+            self._serve()
 
     def readConnectionLost(self) -> None:  # noqa: N802 - Twisted's name
         """Handle a half-close: serve the rest and close, or abort if the client has given up."""

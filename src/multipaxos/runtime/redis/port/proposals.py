@@ -82,10 +82,6 @@ class Proposals:
         """Submit *command*, and reply with what *reply_to* makes of its outcome."""
         self._submit(command, [Propose(None, command, None)], reply_to)
 
-    def submit_with_id(self, propose: Propose, reply_to: ReplyTo) -> None:
-        """Do the same under the id that *propose* has."""
-        self._submit(propose.command, [propose], reply_to)
-
     def run(self, job: Job, reply_to: ReplyTo) -> None:
         """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
         caller, recorder = self.intake.caller, self.port.recorder
@@ -149,8 +145,8 @@ class Proposals:
         assert asked is not None, "every answer has a request"
         if asked.record is not None:
             asked.record(outcome)
-        may_publish = PUBLISH in asked.command or SPUBLISH in asked.command
-        if may_publish and self.port.channels.census and isinstance(outcome, Chosen):
+        command, census = asked.command, self.port.channels.census
+        if census and (PUBLISH in command or SPUBLISH in command) and isinstance(outcome, Chosen):
             reply: resp.Reply | resp.Pieces = self._reply_with_receivers(asked, outcome)
         else:
             reply = self._reply_to(asked, outcome)
@@ -164,26 +160,8 @@ class Proposals:
         return not_done(outcome, with_code=self.intake.caller.wants_codes)
 
     def _reply_with_receivers(self, asked: Asked, outcome: Chosen) -> resp.Pieces:
-        """Reply with the number of subscribers as the result of each PUBLISH."""
-        receivers: Counter[Command] = Counter()
-
-        def counted(command: Command, result: Result) -> Generator[bytes, None, Result]:
-            if command[0] in pipelines.NAMES and isinstance(result, tuple):
-                results: list[Result] = []
-                for pair in zip(pipelines.commands_of(command), result, strict=False):
-                    results.append((yield from counted(*pair)))
-                    yield from () if len(results) % resp.ITEMS_TOGETHER else (b"",)
-                return tuple(results)
-            if result != 0 or not is_message(self.port.rules.machine, command):
-                return result
-            where = command[:2]
-            for found in () if where in receivers else self.port.channels.receivers(*where):
-                yield from (b"",) if receivers else ()  # Only the first step is taken at once.
-                receivers[where] += found
-            return receivers[where]
-
-        result = yield from counted(asked.command, outcome.result)
-        reply = self._reply_to(asked, Chosen(link=outcome.link, result=result))
+        counted = yield from with_receivers(self.port, asked.command, outcome)
+        reply = self._reply_to(asked, counted)
         yield from [reply] if isinstance(reply, bytes) else reply
 
     def _withdraw(self, asked: Asked) -> None:
@@ -194,6 +172,30 @@ class Proposals:
         if asked.proposes[0].request_id is None:
             # Only a request with a client-supplied id can be retried.
             self.port.service.requests.withdraw(asked.request_id)
+
+
+def with_receivers(
+    port: PortContext, request: Command, outcome: Chosen
+) -> Generator[bytes, None, Chosen]:
+    """Make the number of subscribers the result of each PUBLISH. Yield empty pieces meanwhile."""
+    receivers: Counter[Command] = Counter()
+
+    def counted(command: Command, result: Result) -> Generator[bytes, None, Result]:
+        if command[0] in pipelines.NAMES and isinstance(result, tuple):
+            results: list[Result] = []
+            for pair in zip(pipelines.commands_of(command), result, strict=False):
+                results.append((yield from counted(*pair)))
+                yield from () if len(results) % resp.ITEMS_TOGETHER else (b"",)
+            return tuple(results)
+        if result != 0 or not is_message(port.rules.machine, command):
+            return result
+        where = command[:2]
+        for found in () if where in receivers else port.channels.receivers(*where):
+            yield from (b"",) if receivers else ()  # Only the first step is taken at once.
+            receivers[where] += found
+        return receivers[where]
+
+    return Chosen(link=outcome.link, result=(yield from counted(request, outcome.result)))
 
 
 def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply | resp.Pieces:

@@ -1,25 +1,36 @@
 """A server's side of a proxy's connection. :mod:`..commands.relayed` has the messages."""
 
-from collections.abc import Callable
-from functools import lru_cache
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import lru_cache, partial
 from hashlib import blake2b
 
 from msgspec import DecodeError, msgpack
 
-from multipaxos.chain.links import LINK_BYTES_MAX, Chosen, Outcome, Refused, RequestID, busy
+from multipaxos.chain.links import (
+    LINK_BYTES_MAX,
+    Chosen,
+    Outcome,
+    Refused,
+    RequestID,
+    Unknown,
+    busy,
+)
 from multipaxos.chain.proxy_sessions import OF_PROXY
-from multipaxos.machines.pipelines import READS, SCRIPT, knows_effects
+from multipaxos.machines.commands.publishing import PUBLISH, SPUBLISH
+from multipaxos.machines.pipelines import READS, SCRIPT, commands_of, knows_effects
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts import bytes_of, value_of
 from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.node.logins import NO_PROOF
 from multipaxos.runtime.node.rights import READING_ALL
 from multipaxos.runtime.node.status import Role
+from multipaxos.runtime.node.trials import is_light
 from multipaxos.runtime.redis.commands import relayed, resp
 from multipaxos.runtime.redis.commands.actions import (
     Ask,
     ConnectionState,
-    Propose,
     RefusedError,
 )
 from multipaxos.runtime.redis.commands.command_table import require
@@ -30,8 +41,9 @@ from multipaxos.runtime.redis.commands.script_tasks import Report, Task, request
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.evaluation import count_subscribers
 from multipaxos.runtime.redis.port.output import Output
-from multipaxos.runtime.redis.port.pops import NOTHING
-from multipaxos.runtime.redis.port.proposals import Proposals
+from multipaxos.runtime.redis.port.pops import NOTHING, OnOutcome
+from multipaxos.runtime.redis.port.proposals import with_receivers
+from multipaxos.runtime.redis.port.recorder import ACTS, MAY_ACT
 from multipaxos.runtime.redis.port.relay_messages import RelayedMessages
 from multipaxos.runtime.redis.port.relay_waits import RelayedWaits
 from multipaxos.runtime.redis.port.replies import info_of, info_text, replication, reply_at_once
@@ -46,14 +58,25 @@ NAME_BYTES = 4096
 
 _LIMITS = limits_for(LINK_BYTES_MAX)
 _MESSAGES = msgpack.Decoder(list[relayed.Sent])
+_HEADER = re.compile(re.escape(relayed.HEAD) + rb"([1-9][0-9]{,8})\r\n")
+
+
+@dataclass(slots=True, eq=False)
+class _Request:
+    """A *call* as it was checked. *record* shows its outcome to the metrics and the audit log."""
+
+    call: relayed.Submit
+    request_id: RequestID
+    task: Task | None
+    record: OnOutcome | None
 
 
 class Relay:
     """
     Serves the calls of one proxy, many at a time, with the rights of the connection's user.
 
-    State: the requests under way with their sizes; the waits; the subscriptions; the named clients;
-    and whether it has stopped.
+    State: the requests under way, the function that answers each, and their size; the waits; the
+    subscriptions; the named clients; the caller that began to relay; and whether it has stopped.
     """
 
     def __init__(
@@ -61,7 +84,8 @@ class Relay:
     ) -> None:
         """Answer to *output*. *on_full* hears of each answer that has to wait there."""
         self._port, self._intake, self._output, self._on_full = port, intake, output, on_full
-        self._submitted: dict[Proposals, int] = {}
+        self._submitted: dict[_Request, OnOutcome] = {}
+        self._submitted_bytes, self._caller = 0, intake.caller
         self._waits = RelayedWaits(port, self._answer)
         self._messages = RelayedMessages(port, intake, self._answer)
         self._named = port.named_at_proxies[self] = dict[int, ConnectionState]()
@@ -72,14 +96,32 @@ class Relay:
     def held_bytes(self) -> int:
         """About how much memory it holds."""
         held = self._waits.held_bytes + self._messages.held_bytes + NAME_BYTES * len(self._named)
-        return held + sum(self._submitted.values())
+        return held + self._submitted_bytes
 
-    def receive(self, packed: bytes) -> None:
-        """Serve the messages that are *packed* together."""
+    def take(self, received: bytes) -> bool:
+        """Serve what was *received*, without the reader, if it is only whole lists of messages."""
+        intake, lists, end = self._intake, [], 0
+        while header := _HEADER.match(received, end):
+            end = header.end() + int(header[1]) + 2
+            lists.append(received[header.end() : end - 2])
+        if end != len(received) or intake.caller is not self._caller or intake.ahead or len(intake):
+            return False
+        self._port.requests += len(lists)
+        self.receive(*lists, is_all=True)
+        return True
+
+    def receive(self, *lists: bytes, is_all: bool = False) -> None:
+        """Serve packed *lists* of messages. If that *is_all* for now, propose without delay."""
+        messages: list[relayed.Sent] = []
         try:
-            for message in _MESSAGES.decode(packed):
+            for packed in lists:
+                messages += _MESSAGES.decode(packed)
+            for message in messages:
                 try:
-                    self._serve(message)
+                    if type(message) is relayed.Submit:
+                        self._submit(message, at_once=is_all and message is messages[-1])
+                    else:
+                        self._serve(message)
                 except RefusedError as error:
                     self._answer(getattr(message, "number", 0), Refused(reason=str(error)))
         except (DecodeError, ValueError, RecursionError) as error:
@@ -93,12 +135,13 @@ class Relay:
             self._waits.stop()
             self._messages.stop()
             while self._submitted:
-                self._submitted.popitem()[0].give_up()
+                request, answer = self._submitted.popitem()
+                self._port.node.requests.forget(request.request_id, answer)
+                if request.record is not None:
+                    request.record(Unknown(reason="the connection closed before the answer came"))
 
-    def _serve(self, message: relayed.Sent) -> None:  # noqa: C901 - a case for each message
+    def _serve(self, message: relayed.Sent) -> None:
         match message:
-            case relayed.Submit():
-                self._submit(message)
             case relayed.Ping():
                 self._send(self._status())
             case relayed.Await(command=command):
@@ -134,7 +177,7 @@ class Relay:
 
     # -- requests ----------------------------------------------------------------------------------
 
-    def _submit(self, call: relayed.Submit) -> None:
+    def _submit(self, call: relayed.Submit, *, at_once: bool) -> None:
         port, caller, task = self._port, self._intake.caller, None
         if not knows_effects(port.node.replica.machine):
             raise RefusedError(f"REFUSED {relayed.NOT_UPGRADED}")
@@ -151,20 +194,42 @@ class Relay:
         command = self._checked(call.command) if task is None else request_for(task)
         if command[0] == "FINGERPRINT":
             port.watched_keys.add(command[1:], port.node.change_log)
-
-        def answer(outcome: Outcome) -> resp.Reply:
-            self._submitted.pop(proposals, None)
-            if task is not None:
-                self._note_run(task, outcome)
-            elif isinstance(outcome, Chosen) and port.node.machine.is_read(command):
-                outcome = self._unless_too_long(call, outcome)
-            self._answer(call.number, outcome)
-            return b""
-
-        proposals = Proposals(port, self._intake, self._count_receivers)
-        self._submitted[proposals] = sum(map(len, command))
+        elif command[0] in MAY_ACT and not ACTS.isdisjoint(command):
+            port.recorder.acts_in(caller, commands_of(command))
+        is_recorded = port.on_served is not None or port.recorder.is_auditing
+        record, call.command = port.record(caller, command) if is_recorded else None, command
         request_id = RequestID(_session_of(caller.login.user, call.client), call.sequence)
-        proposals.submit_with_id(Propose(request_id, command, None, call.since), answer)
+        self._perform(_Request(call, request_id, task, record), at_once=at_once)
+
+    def _perform(self, request: _Request, *, at_once: bool) -> None:
+        node, request_id, command = self._port.node, request.request_id, request.call.command
+        if (
+            node.machine.is_read(command)
+            and is_light(command)
+            and node.requests.is_cheap(command)
+            and (found := node.requests.read_at_once({request_id: command}))
+        ):
+            self._end(request, Chosen(link=node.instance - 1, result=found[request_id]))
+            return
+        self._submitted[request] = answer = partial(self._end, request)
+        self._submitted_bytes += sum(map(len, command))
+        node.requests.submit(request_id, command, answer, since=request.call.since, at_once=at_once)
+
+    def _end(self, request: _Request, outcome: Outcome) -> None:
+        port, call, command = self._port, request.call, request.call.command
+        if self._submitted.pop(request, None):
+            self._submitted_bytes -= sum(map(len, command))
+        if request.record is not None:
+            request.record(outcome)
+        if isinstance(outcome, Chosen):
+            if request.task is not None:
+                self._note_run(request.task, outcome)
+            elif port.node.machine.is_read(command):
+                outcome = self._unless_too_long(call, outcome)
+            elif port.channels.census and (PUBLISH in command or SPUBLISH in command):
+                port.channels.queue.add(None for _ in self._answer_with_receivers(call, outcome))
+                return
+        self._answer(call.number, outcome)
 
     def _unless_too_long(self, call: relayed.Submit, read: Chosen) -> Outcome:
         """Drop the result of a *read* that would take too much memory: it can be read again."""
@@ -181,13 +246,11 @@ class Relay:
             return command
         return checked(command, rules, self._intake.caller.login.rights)
 
-    def _count_receivers(self, reply: resp.Reply | resp.Pieces, _: Result) -> None:
-        """Take the steps that lead to the answer to a PUBLISH."""
-        if not isinstance(reply, bytes):
-            self._port.channels.queue.add(None for _ in reply)
+    def _answer_with_receivers(self, call: relayed.Submit, outcome: Chosen) -> Iterator[bytes]:
+        self._answer(call.number, (yield from with_receivers(self._port, call.command, outcome)))
 
-    def _note_run(self, task: Task, outcome: Outcome) -> None:
-        if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
+    def _note_run(self, task: Task, outcome: Chosen) -> None:
+        if isinstance(outcome.result, tuple):
             report = Report.parse(outcome.result)
             self._port.scripts.cache.remember(task, report.replies)
             self._port.recorder.script_wrote(self._intake.caller, report.logged, outcome)
