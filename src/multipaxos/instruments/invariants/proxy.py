@@ -9,19 +9,25 @@ from typing_extensions import override
 
 from multipaxos.chain.links import RequestID
 from multipaxos.instruments.invariants.applied import Applied
+from multipaxos.instruments.invariants.groups import GroupCheck
 from multipaxos.instruments.invariants.linearizability import Operation, Status
 from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE, NO_INTERRUPTION
 from multipaxos.instruments.invariants.shown import shown_command
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.invariants.waiting import WaitingCheck, elements_in
+from multipaxos.instruments.invariants.waiting import elements_in
 from multipaxos.machines.pipelines import NAMES, TRANSACTION, commands_of, unpack
 from multipaxos.machines.state_machine import Command
 
 BATCH = "BATCH"
 """Heads packed commands on one counter, which are sent together but are no transaction."""
+BY_SCRIPT = "EVAL", "return redis.call(unpack(ARGV))", "0"
+"""Precedes a command that a script is to call."""
+
+_OF_GROUPS = "NOGROUP", "BUSYGROUP"
+"""True replies: the clients create their group at any time."""
 
 
-class ProxyCheck(WaitingCheck):
+class ProxyCheck(GroupCheck):
     """
     Also demands that no call fails, and that each gets its true reply.
 
@@ -34,12 +40,13 @@ class ProxyCheck(WaitingCheck):
         """Read the true time from *seconds*."""
         super().__init__(applied)
         self._seconds, self._numbers = seconds, count(1)
-        self._open: dict[str, tuple[Command, int, range]] = {}
+        self._begun: dict[str, tuple[Command, int, range]] = {}
         self._results: dict[Command, object] = {}
         self._popped_in: dict[str, int] = {}
 
     @override
     def called(self, client: str, command: Command) -> None:
+        command = command[len(BY_SCRIPT) :] if command[0] == "EVAL" else command
         super().called(client, command)
         first = len(self.history)
         self.history += [
@@ -52,16 +59,18 @@ class ProxyCheck(WaitingCheck):
             for one in (unpack(command) if command[0] == BATCH else (command,))
             if commands_of(one)[0][0] in ("INCR", "GET")
         ]
-        self._open[client] = command, self._link, range(first, len(self.history))
+        self._begun[client] = command, self._link, range(first, len(self.history))
 
     @override
     def replied(self, client: str, reply: Any) -> None:
         super().replied(client, reply)
-        request, since, places = self._open.pop(client)
+        request, since, places = self._begun.pop(client)
         has_parts = request[0] in (BATCH, *NAMES) and isinstance(reply, list)
         replies = reply if has_parts else [reply]
         told = f"{client} gets {reply!r:.200} for {shown_command(request)}"
-        if any(isinstance(one, Exception) for one in replies):
+        if any(
+            not str(one).startswith(_OF_GROUPS) for one in replies if isinstance(one, Exception)
+        ):
             raise InvariantViolation(NO_INTERRUPTION, None, told)
         if wrong := self._why_untrue(request, replies, since):
             raise InvariantViolation(LINEARIZABLE, None, f"{told}, but {wrong}")
@@ -93,6 +102,8 @@ class ProxyCheck(WaitingCheck):
     def _apply(self, link: int, request_id: RequestID, command: Command, result: Any) -> None:
         if command[0] == "PUBLISH" and command[2] and command in self._results:
             raise InvariantViolation(APPLIED_ONCE, link, f"{command[2]} is published again")
+        if command[0] == "XADD" and [*command[-2:]] in self._fields.values():
+            raise InvariantViolation(APPLIED_ONCE, link, f"{command[-1]:.20} is added again")
         super()._apply(link, request_id, command, result)
         self._results.setdefault(command, result)
         self._popped_in |= dict.fromkeys(elements_in(result), link)

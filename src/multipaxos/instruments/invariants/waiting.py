@@ -15,7 +15,7 @@ from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.instruments.invariants.linearizability import Operation
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NO_GAP, ONE_TAKER
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.machines.pipelines import NAMES, commands_of
+from multipaxos.machines.pipelines import NAMES, commands_of, is_effects
 from multipaxos.machines.state_machine import Command, Failure
 
 PADDING = "." * 20_000
@@ -177,7 +177,7 @@ class WaitingCheck:
                 firsts.setdefault(update.request_id, update.command)
             for request_id, request in firsts.items():
                 done = model.done.get(request_id)
-                if done is not None and done.link == link:
+                if done is not None and done.link == link and not is_effects(request):
                     results: Any = done.result if request[0] in NAMES else (done.result,)
                     if isinstance(results, tuple):
                         for command, result in zip(commands_of(request), results, strict=True):

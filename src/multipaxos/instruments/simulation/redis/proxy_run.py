@@ -14,6 +14,7 @@ from multipaxos.chain.proxy_sessions import OF_PROXY
 from multipaxos.instruments.invariants.names import NO_SILENT_WAIT
 from multipaxos.instruments.invariants.proxy import ProxyCheck
 from multipaxos.instruments.simulation.clock import Gate
+from multipaxos.instruments.simulation.cluster import SimulatedServer
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.schedule import draw_fault
@@ -21,8 +22,15 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.redis.connections import Endpoint
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.run import SERVED_SECONDS_MAX, RedisRun
-from multipaxos.instruments.simulation.workloads.proxy import COUNTERS, transaction_after
+from multipaxos.instruments.simulation.workloads.proxy import (
+    COUNTERS,
+    last_write,
+    transaction_after,
+)
+from multipaxos.instruments.simulation.workloads.script_clients import SimulatedThreads
 from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.scripting.runs import Run
 
 PROXIES = ("proxy-1", "proxy-2")
 OUTAGES = (0.06, 0.6, 1.5)
@@ -55,6 +63,15 @@ class ProxyRun(RedisRun):
                 in_proxy(proxy.account)
         self.endpoints = [*self.proxies]
         self.check = ProxyCheck(self._cluster.invariants.applied, lambda: time.now)
+        self._feast = last_write
+
+    @override
+    def process_began(self, server: SimulatedServer) -> None:
+        """Also let the process run scripts. It begins without their sources."""
+        super().process_began(server)
+        node: Any = self._ports[server.uid].node
+        assert server.requests is not None
+        node.port.scripts = SimulatedThreads(server.requests, _call_arguments)
 
     @override
     def answered(self, answer: Answer) -> None:
@@ -105,6 +122,8 @@ class ProxyRun(RedisRun):
         # The client that has just become idle is the next to be used, so it keeps its WATCH.
         if transaction := transaction_after(command, reply):
             self._call(endpoint, transaction)
+        else:
+            super()._go_on(endpoint, command, reply, patience)
 
     @override
     def _serving(self, gone: Collection[PeerID]) -> list[Endpoint]:
@@ -113,3 +132,10 @@ class ProxyRun(RedisRun):
     @override
     def _may_lose(self, gone: Collection[PeerID], pop: RequestID) -> bool:
         return False
+
+
+def _call_arguments(run: Run) -> list[bytes]:
+    """Do what the clients' one script does."""
+    steps: Any = run.task.steps
+    commands = [(*map(bytes.decode, step.arguments),) for step in steps]
+    return [resp.Encoding(run.task.resp).result(run.workspace.apply(one)) for one in commands]

@@ -49,14 +49,11 @@ class Execution(NamedTuple):
 
 
 class SimulatedThreads:
-    """Runs scripts for one process. The reply of each is its place among all *executions*."""
+    """Runs scripts for one process, which has a *cache* of their sources."""
 
-    def __init__(
-        self, requests: SimulatedRequests, executions: list[Execution], database: int
-    ) -> None:
-        """Give the protocol of *requests* a runner, whose scripts use *database*."""
-        self._database = database
-        self._reactor, self._executions = requests.reactor, executions
+    def __init__(self, requests: SimulatedRequests, perform: Callable[[Run], list[bytes]]) -> None:
+        """Give the protocol of *requests* a runner. *perform* returns the replies of a run."""
+        self.cache, self._reactor, self._perform = SourceCache(), requests.reactor, perform
         self._seconds = cycle(WORK_SECONDS)
         driver, replica = requests.driver, requests.driver.replica
         parts: dict[str, Any] = {"replica": replica, "machine": replica.newest_machine}
@@ -64,7 +61,7 @@ class SimulatedThreads:
             driver=driver, reactor=requests.reactor, requests=requests, **parts
         )
         itself: Any = self
-        replica.evaluator = ScriptRunner(server, SourceCache(), itself)
+        replica.evaluator = ScriptRunner(server, self.cache, itself)
 
     def run(self, batch: Batch, *, waits: bool = True) -> None:  # noqa: ARG002
         """Work off *batch* up to a slow run, which is done only later."""
@@ -72,10 +69,7 @@ class SimulatedThreads:
 
         def execute(run: Run) -> bool:
             nonlocal seconds
-            step: Any = run.task.steps[0]
-            run.replies, seconds = [b"%d" % len(self._executions)], next(self._seconds)
-            seen = play(step.command, lambda one: run.workspace.apply(tagged(one, self._database)))
-            self._executions.append(Execution(seen, run.workspace.time))
+            run.replies, seconds = self._perform(run), next(self._seconds)
             return not seconds
 
         batch.work(execute)
@@ -88,7 +82,15 @@ class SimulatedThreads:
 def client_maker(cluster: SimulatedCluster, database: int) -> Callable[..., "ScriptClient"]:
     """Let each process of *cluster* run scripts in *database*; return what makes its clients."""
     executions: list[Execution] = []
-    cluster.equip = lambda requests: SimulatedThreads(requests, executions, database)
+
+    def perform(run: Run) -> list[bytes]:
+        """Reply with the script's place among all executions."""
+        step: Any = run.task.steps[0]
+        seen = play(step.command, lambda one: run.workspace.apply(tagged(one, database)))
+        executions.append(Execution(seen, run.workspace.time))
+        return [b"%d" % (len(executions) - 1)]
+
+    cluster.equip = lambda requests: SimulatedThreads(requests, perform)
     return partial(ScriptClient, executions=executions, database=database)
 
 
