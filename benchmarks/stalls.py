@@ -4,16 +4,17 @@ How long a request can hold up a real server: ``python -m benchmarks.stalls``. I
 The server has 2 GiB. Its state has a million keys, half of which expire, values and elements of
 2 MB, and large collections. The requests are the costliest that ``tests/commands/costly.py`` finds
 for each declaration, and some for the port's own commands. Each is sent with the most arguments,
-and repeated in a pipeline, a transaction and a script. Then come crowds of clients. Meanwhile one
-client watches all keys, and another sends PING. A stall is the server's processor time between two
-PONGs. The exit code is 1 if one is longer than 0.25 s, or if the server ends.
+also through the proxy to another database, and repeated in a pipeline, a transaction and a script.
+Then come crowds of clients. Last, three servers get the longest requests. Meanwhile one client
+watches all keys, and another sends PING. A stall is a server's processor time between two PONGs.
+The exit code is 1 if one is longer than 0.25 s, or if a server ends.
 """
 
 import argparse
 import re
 import resource
-import select
 import socket
+import subprocess
 import sys
 import tempfile
 import time
@@ -46,11 +47,18 @@ TRIES = 3
 """A longer stall counts only if it recurs: on a busy machine, a PING may be sent late."""
 MEMORY_KIB = 2 * 2**20
 REQUEST_BYTES = 64_000
-AFTERMATH_SECONDS = 3.0
+PING_SECONDS = 0.004
+AFTERMATH_SECONDS = 1.5
 """How long the server is watched after a reply, if it has work left."""
 PIPELINED = 6
 """A server divides a pipeline, so more costly commands would only take longer."""
-SCRIPT = b"for _ = 1, 200 do redis.pcall(unpack(ARGV)) end"
+PIPELINED_MAX = 150
+"""More commands than one update takes."""
+SCRIPT = b"for _ = 1, 8 do redis.pcall(unpack(ARGV)) end"
+LONG_SCRIPTS = (
+    b"for _ = 1, 200 do redis.pcall('HGET', 'h:emoji', 0) end",
+    b"for _ = 1, 20 do redis.pcall('LRANGE', 'r:many', 0, -1) end",
+)
 LIMITS = Scale(size=2_000_000, elements=100_000, words=ARGUMENTS_MAX)
 WIDE = "[\x01-\uffff]"
 OTHERS = (
@@ -78,9 +86,14 @@ BUILDING = (
 """These are repeated in long transactions, which may spend much work."""
 LONG = (
     *((20_000, "SET other# x"), (20_000, "ZADD other # #"), (20_000, "HGET h:many #")),
-    *((20, "SINTERCARD 2 s:many s:many"), (300_000, "SET other# x")),
+    *((20, "SINTERCARD 2 s:many s:many"), (5000, "XADD other * a #")),
 )
-"""A long transaction has so many of these commands. The last is about the longest that fits."""
+"""A long transaction has so many of these commands."""
+BULK_SCRIPT = b"""local all = {}
+for at = 1, 50000 do all[at] = at .. ARGV[1]; redis.call('RPUSH', KEYS[1], all[at]) end
+return all"""
+UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binary"))
+"""So many of these commands precede a server's first watch."""
 PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
 """With this, a transaction may work for seconds."""
 LAST = (b"FLUSHDB",)
@@ -142,6 +155,8 @@ def declared_rows(name: str) -> Iterator[Row]:
         # A write may leave nothing to work on, so the key is put back each time.
         refill = [] if declared.reads else [(b"COPY", b"kept " + case.key, case.key, b"REPLACE")]
         yield Row("alone", [longest])
+        copy = b"COPY", case.key, case.key, b"DB", b"1"
+        yield Row("proxy", [copy, (b"SELECT", b"1"), longest, (b"FLUSHDB", b"SYNC")])
         yield Row("pipeline", [short] * (2 if declared.walks else PIPELINED))
         for commands in ([short], [*refill, short])[: 1 + bool(refill)]:
             yield Row("MULTI", in_transaction(repeated(lambda _: commands)))  # noqa: B023
@@ -152,27 +167,71 @@ def listed_rows() -> Iterator[Row]:
     """Yield the requests that no declaration of the machine leads to."""
     for text in (*OTHERS, *WALKS):
         commands = repeated(lambda number: parsed(text, number))[: 2 if text in WALKS else None]  # noqa: B023
-        yield Row("pipeline", commands)
+        yield Row("pipeline", commands[:PIPELINED_MAX])
         yield Row("MULTI", in_transaction(commands))
     for count, text in LONG:
         each = (parsed(text, number)[0] for number in range(count))
         yield Row(f"{count:,}", in_transaction([*each, PADDING]))
+    for script in LONG_SCRIPTS:
+        yield Row("alone", [(b"EVAL", script, b"2", b"h:emoji", b"r:many")])
+    for count, text in UNWATCHED:
+        yield Row("unwatched", [parsed(text, number)[0] for number in range(count)])
     for count, first, text in CROWDS:
         commands = in_transaction(repeated(lambda number: parsed(text, number)))  # noqa: B023
         yield Row("crowd", commands, [parsed(first, number) for number in range(count)])
     yield Row("alone", [LAST])
 
 
-class Probe:
-    """Finds the stalls of the server *pid*, which listens at *port*."""
+def longest_rows() -> Iterator[Row]:
+    """Yield the requests with the most commands, words and bytes, by each way into a cluster."""
+    texts = {"x": b"x" * LIMITS.size, "😀": "😀x".encode() * (LIMITS.size // 5)}
+    requests: list[list[Words]] = [
+        in_transaction((b"SET", b"other%d" % (at % 50_000), b"x") for at in range(300_000)),
+        in_transaction([(b"EXISTS", *[b"ab"] * (ARGUMENTS_MAX - 1))] * 100),
+        *(
+            in_transaction((b"SET", b"other%d" % at, text) for at in range(36))
+            for text in texts.values()
+        ),
+        in_transaction((b"SET", b"other%d" % at + b"\xff" * 500, b"x") for at in range(4000)),
+        [(b"EVAL", BULK_SCRIPT, b"1", b"other", b"x" * 200)],
+    ]
+    for commands, way in product(requests, ("master", "follower", "proxy")):
+        yield Row(way, commands)
+
+
+class Pinger:
+    """Keeps asking the server *pid*, which listens at *port*."""
 
     def __init__(self, pid: int, port: int) -> None:
-        """Connect the client that sends PING, and the one that watches."""
-        self.client: Any = Redis(port=port, socket_timeout=600)
+        """Connect."""
+        self.address = "127.0.0.1", port
         self._clock = ~pid << 3 | 2  # What clock_getcpuclockid returns.
-        self._address = "127.0.0.1", port
-        self._ping = socket.create_connection(self._address)
-        self._watcher = socket.create_connection(self._address)
+        self._socket = socket.create_connection(self.address)
+        self._asked_at = 0.0
+
+    def ask(self) -> None:
+        """Send PING."""
+        self._asked_at = time.clock_gettime(self._clock)
+        self._socket.sendall(b"PING\r\n")
+
+    def stall(self, flags: int = 0) -> float:
+        """Receive PONG, and return the server's processor time since the PING."""
+        if not self._socket.recv(64, flags):
+            raise ConnectionError
+        return time.clock_gettime(self._clock) - self._asked_at
+
+
+class Probe:
+    """Finds the stalls of some *servers*, whose *proxy* listens at that path."""
+
+    def __init__(self, servers: list[Pinger], proxy: str) -> None:
+        """Connect."""
+        self._servers, self._proxy = servers, proxy
+        self._clients = {one: Redis(*one.address, socket_timeout=600) for one in servers}
+        self.client: Any = self._clients[servers[0]]
+        self.error = ""
+        """The last error among the replies: a request that is refused may show little."""
+        self._watcher = self._connect()
 
     def watch(self) -> None:
         """Begin to watch a prefix, which makes the server work out all changes."""
@@ -183,7 +242,12 @@ class Probe:
 
     def longest_stall(self, row: Row) -> float:
         """Send *row*, and put back what it has changed."""
-        self.watch()
+        commands, self.error = row.commands, ""
+        if row.way == "unwatched":
+            self._watcher.close()
+            commands = [*commands, (b"MULTIPAXOS", b"WATCH", self._next_link(), b"0", b"watched")]
+        else:
+            self.watch()
         with ExitStack() as stack:
             crowd = [stack.enter_context(self._connect()) for _ in row.crowd]
             link = self._next_link() if crowd else b""
@@ -193,13 +257,12 @@ class Probe:
             ]
             for client, request in zip(crowd, requests, strict=True):
                 client.sendall(request)
-            has_aftermath = crowd or LAST in row.commands
-            longest = max(self._stalls(row.commands, AFTERMATH_SECONDS * bool(has_aftermath)))
-        longest = max(longest, *self._stalls([(b"PING",)], AFTERMATH_SECONDS * bool(crowd)))
+            has_aftermath = crowd or LAST in commands or len(self._servers) > 1
+            longest = max(self._stalls(commands, AFTERMATH_SECONDS * bool(has_aftermath), row.way))
         named = row.words()
         others = [b"other", *(word for word in named if word.startswith(b"other"))]
-        for begin in range(0, len(others), 8000):
-            self.client.delete(*others[begin : begin + 8000])
+        deletions = [(b"DEL", *others[at : at + 2000]) for at in range(0, len(others), 2000)]
+        longest = max(longest, *self._stalls(deletions, AFTERMATH_SECONDS * bool(crowd)))
         for key in filter(named.__contains__, KEYS):
             self.client.copy(b"kept " + key, key, replace=True)
         return longest
@@ -208,32 +271,46 @@ class Probe:
         """Send *commands*, and wait for their replies."""
         max(self._stalls(commands, 0))
 
-    def _connect(self) -> socket.socket:
-        return socket.create_connection(self._address)
+    def _connect(self, way: str = "") -> socket.socket:
+        if way == "proxy":
+            client = socket.socket(socket.AF_UNIX)
+            client.connect(self._proxy)
+            return client
+        server = self._servers[0]
+        if way in ("master", "follower"):
+            server = (max if way == "master" else min)(self._servers, key=self._is_master)
+        return socket.create_connection(server.address)
+
+    def _is_master(self, server: Pinger) -> bool:
+        client: Any = self._clients[server]
+        return bool(client.info("replication")["role"] == "master")
 
     def _next_link(self) -> bytes:
         return b"%d" % (self.client.info()["link"] + 1)
 
-    def _stalls(self, commands: Sequence[Words], seconds: float) -> Iterator[float]:
+    def _stalls(self, commands: Sequence[Words], seconds: float, way: str = "") -> Iterator[float]:
         """Send *commands*; yield stalls until they have replies, and for at least *seconds*."""
         reader, replies, until = hiredis.Reader(), len(commands), time.monotonic() + seconds
         unsent = memoryview(b"".join(map(pack, commands)))
-        with self._connect() as client, select.epoll() as poll:
+        with self._connect(way) as client:
             client.setblocking(False)  # noqa: FBT003
-            poll.register(client, select.EPOLLIN)
+            for server in self._servers:
+                server.ask()
             while replies > 0 or time.monotonic() < until:
-                before = time.clock_gettime(self._clock)
                 with suppress(BlockingIOError):
                     unsent = unsent[client.send(unsent) :] if unsent else unsent
-                is_readable = poll.poll(0.001)
-                self._ping.sendall(b"PING\r\n")
-                if not self._ping.recv(64):
-                    raise ConnectionError
-                yield time.clock_gettime(self._clock) - before
-                if is_readable:
+                time.sleep(PING_SECONDS)
+                for server in self._servers:
+                    with suppress(BlockingIOError):
+                        yield server.stall(socket.MSG_DONTWAIT)
+                        server.ask()
+                with suppress(BlockingIOError):
                     reader.feed(client.recv(2**24) or b"?")
-                    while reader.gets() is not False:
+                    while (reply := reader.gets()) is not False:
                         replies -= 1
+                        if isinstance(reply, hiredis.ReplyError):
+                            self.error = str(reply)
+            yield from map(Pinger.stall, self._servers)
 
 
 def fill(client: Any, count: int, named: Container[bytes] = KEYS) -> None:
@@ -255,51 +332,56 @@ def fill(client: Any, count: int, named: Container[bytes] = KEYS) -> None:
 
 
 @contextmanager
-def capped_server(directory: str) -> Iterator[Probe]:
-    """Start a server whose files are in *directory*, or start it again."""
-    config = Path(directory, "cluster.toml")
+def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
+    """Start a proxy, and servers whose files are in *directory*; or start them again."""
+    config, path = Path(directory, "cluster.toml"), f"{directory}/proxy"
     if not config.exists():
-        write_config(config, Config(cluster="stalls", servers=loopback_servers("A")))
-    address = load_config(config).server("A").client
+        write_config(config, Config(cluster="stalls", servers=loopback_servers(uids)))
+    addresses = [load_config(config).server(uid).client for uid in uids]
     arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
     capped = ("sh", "-c", f'ulimit -v {MEMORY_KIB} && exec "$@"', "sh", *PROGRAM)
-    process = ServerProcess("A", arguments, program=capped)
+    proxy = (*PROGRAM, "proxy", *arguments[:2], "--listen", path, "--end-with-stdin")
+    processes = [ServerProcess(uid, arguments, program=capped) for uid in uids]
     try:
-        with connect(str(address), timeout_seconds=120) as store:
-            store.set("ready", "yes")
-        yield Probe(process.pid, address.port)
+        with subprocess.Popen(proxy, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL):
+            for address in addresses:
+                with connect(str(address), timeout_seconds=120) as store:
+                    store.set("ready", "yes")
+            pairs = zip(processes, addresses, strict=True)
+            yield Probe([Pinger(one.pid, address.port) for one, address in pairs], path)
     finally:
-        end_all([process])
+        end_all(processes)
 
 
 def check_replay() -> str:
     """Fill a server with the transactions that build the most, and start it again."""
     with tempfile.TemporaryDirectory() as directory:
-        with capped_server(directory) as probe:
+        with capped_servers(directory) as probe:
             fill(probe.client, 0)
             for number, (text, count) in enumerate(product(BUILDING, (900, 100))):
                 each = (parsed(text, 1000 * number + place) for place in range(count))
                 probe.send(in_transaction([PADDING, *chain.from_iterable(each)]))
             before = probe.client.info()["quota_used_bytes"]
-        with capped_server(directory) as probe:
+        with capped_servers(directory) as probe:
             assert probe.client.info()["quota_used_bytes"] == before, "the same state was loaded"
     return f"A server that was filled to {before // 2**20} MiB started again.\n"
 
 
 def described(row: Row) -> str:
     """Return the way of *row*, and the beginning of its commands."""
-    commands = row.commands[2:4] if row.commands[0] == (b"MULTI",) else row.commands[:1]
+    is_wrapped = row.commands[0] == (b"MULTI",) or (b"SELECT", b"1") in row.commands[:2]
+    commands = row.commands[2:4] if is_wrapped else row.commands[:1]
     words = (
         one[3:] if row.way == "script" else one
         for one in (*(row.crowd[0] if row.crowd else ()), *commands)
     )
-    return f"{row.way:9}{b'; '.join(b' '.join(one)[:40] for one in words)!r}"
+    return f"{row.way:10}{b'; '.join(b' '.join(one)[:40] for one in words)!r}"
 
 
-def measure(rows: list[Row], keys: int) -> Iterator[tuple[float, Row]]:
+def measure(rows: list[Row], keys: int, uids: str) -> Iterator[tuple[float, str]]:
     """Yield the longest stall of each row; infinity if the server ends, and then start another."""
     while rows:
-        with tempfile.TemporaryDirectory() as directory, capped_server(directory) as probe:
+        with tempfile.TemporaryDirectory() as directory, capped_servers(directory, uids) as probe:
             fill(probe.client, keys, {word for row in rows for word in row.words()})
             row = rows[0]
             try:
@@ -308,9 +390,9 @@ def measure(rows: list[Row], keys: int) -> Iterator[tuple[float, Row]]:
                     for _ in range(TRIES - 1):
                         if seconds > SECONDS_MAX and LAST not in row.commands:
                             seconds = min(seconds, probe.longest_stall(row))
-                    yield seconds, row
+                    yield seconds, f"{described(row)}  {probe.error[:40]}"
             except (OSError, RedisError, hiredis.ProtocolError):
-                yield inf, row
+                yield inf, described(row)
 
 
 def main() -> int:
@@ -329,11 +411,15 @@ def main() -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     wanted = re.compile(options.only).search
     rows = [row for name in options.commands for row in declared_rows(name)]
-    rows += listed_rows() if options.commands is names or not options.commands else ()
+    parts = [(rows, options.keys, "A")]
+    if options.commands is names or not options.commands:
+        rows += listed_rows()
+        parts.append(([*longest_rows()], 0, "ABC"))
     found = []
-    for seconds, row in measure([row for row in rows if wanted(described(row))], options.keys):
-        found.append(f"{seconds:6.3f} s  {described(row)}")
-        sys.stderr.write(f"{found[-1]}\n")
+    for rows, keys, uids in parts:
+        for seconds, text in measure([row for row in rows if wanted(described(row))], keys, uids):
+            found.append(f"{seconds:6.3f} s  {text}")
+            sys.stderr.write(f"{found[-1]}\n")
     sys.stdout.write("\n".join([f"The longest of {len(found)}:", *sorted(found)[:-13:-1], ""]))
     return int(any(float(line.split()[0]) > SECONDS_MAX for line in found))
 
