@@ -90,7 +90,7 @@ LONG = (
 )
 """A long transaction has so many of these commands."""
 BULK_SCRIPT = b"""local all = {}
-for at = 1, 50000 do all[at] = at .. ARGV[1]; redis.call('RPUSH', KEYS[1], all[at]) end
+for at = 1, 5000 do all[at] = at .. ARGV[1]; redis.call('RPUSH', KEYS[1], all[at]) end
 return all"""
 UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binary"))
 """So many of these commands precede a server's first watch."""
@@ -187,13 +187,13 @@ def longest_rows() -> Iterator[Row]:
     texts = {"x": b"x" * LIMITS.size, "😀": "😀x".encode() * (LIMITS.size // 5)}
     requests: list[list[Words]] = [
         in_transaction((b"SET", b"other%d" % (at % 50_000), b"x") for at in range(300_000)),
-        in_transaction([(b"EXISTS", *[b"ab"] * (ARGUMENTS_MAX - 1))] * 100),
+        in_transaction([(b"EXISTS", *[b"ab"] * (ARGUMENTS_MAX - 1))] * 60),
         *(
-            in_transaction((b"SET", b"other%d" % at, text) for at in range(36))
+            in_transaction((b"SET", b"other%d" % at, text) for at in range(10))
             for text in texts.values()
         ),
         in_transaction((b"SET", b"other%d" % at + b"\xff" * 500, b"x") for at in range(4000)),
-        [(b"EVAL", BULK_SCRIPT, b"1", b"other", b"x" * 200)],
+        [(b"EVAL", BULK_SCRIPT, b"1", b"other", b"x" * 2000)],
     ]
     for commands, way in product(requests, ("master", "follower", "proxy")):
         yield Row(way, commands)
@@ -336,14 +336,15 @@ def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
     """Start a proxy, and servers whose files are in *directory*; or start them again."""
     config, path = Path(directory, "cluster.toml"), f"{directory}/proxy"
     if not config.exists():
-        write_config(config, Config(cluster="stalls", servers=loopback_servers(uids)))
+        servers = loopback_servers(uids, has_metrics=True)
+        write_config(config, Config(cluster="stalls", servers=servers))
     addresses = [load_config(config).server(uid).client for uid in uids]
     arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
     capped = ("sh", "-c", f'ulimit -v {MEMORY_KIB} && exec "$@"', "sh", *PROGRAM)
     proxy = (*PROGRAM, "proxy", *arguments[:2], "--listen", path, "--end-with-stdin")
     processes = [ServerProcess(uid, arguments, program=capped) for uid in uids]
     try:
-        with subprocess.Popen(proxy, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL):
+        with subprocess.Popen(proxy, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL):  # noqa: S603
             for address in addresses:
                 with connect(str(address), timeout_seconds=120) as store:
                     store.set("ready", "yes")
@@ -391,8 +392,8 @@ def measure(rows: list[Row], keys: int, uids: str) -> Iterator[tuple[float, str]
                         if seconds > SECONDS_MAX and LAST not in row.commands:
                             seconds = min(seconds, probe.longest_stall(row))
                     yield seconds, f"{described(row)}  {probe.error[:40]}"
-            except (OSError, RedisError, hiredis.ProtocolError):
-                yield inf, described(row)
+            except (OSError, RedisError, hiredis.ProtocolError) as error:
+                yield inf, f"{described(row)}  {error!r}"
 
 
 def main() -> int:

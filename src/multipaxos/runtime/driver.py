@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
+from math import inf
 from operator import call
 from typing import Protocol, TypeVar, TypeVarTuple
 
@@ -98,8 +99,8 @@ class Driver:
     Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
     protocol has put into *before_save*.
 
-    While the disk is slow, and after a large catch-up, a *worker* saves in the background. The
-    protocol still sees one event after the other, each with all its effects, because new events
+    While the disk is slow, and for long links and catch-ups, a *worker* saves in the background.
+    The protocol still sees one event after the other, each with all its effects, because new events
     wait in a backlog. Only the rest of the server goes on. It may read the decided state meanwhile,
     so a save goes to the background only if no decision depends on it. The protocol tells that.
 
@@ -243,6 +244,10 @@ class Driver:
         if state is not None and not (self.halted or self.is_saving or self.is_starting):
             self._write(Save(state=state), self._timed_save)
 
+    def expect_long_save(self) -> None:
+        """Let the next save run in the background if it may, because a long link is under way."""
+        self._save_seconds = inf
+
     def wait_for_save(self) -> None:
         """Return when no save runs in the background."""
         while self._background is not None:
@@ -273,12 +278,15 @@ class Driver:
             return False  # An answer's callback stopped the server.
         is_slow, self._slow_seconds = self._save_seconds >= self._slow_seconds, SLOW_SECONDS
         if self.worker and (
-            (is_slow and not self.replica.save_decides)
+            (is_slow and (not self.replica.save_decides or self._is_long_vote(save)))
             or (outbox.is_save_long and not save.decided)
         ):
             self._save_in_background(outbox, self.worker)
             return False
         return self._write(save, self._timed_save)
+
+    def _is_long_vote(self, save: Save) -> bool:
+        return self._save_seconds == inf and not save.decided and self.replica.is_applying
 
     def _write(self, save: Save, write: Callable[[Save], float]) -> bool:
         try:

@@ -66,7 +66,9 @@ class Replaying(SpeedHooks):
         while len(kept) > self.kept_links_max or self.kept_characters > KEPT_CHARACTERS_MAX:
             if self._may_keep_more():
                 return
-            self.kept_characters -= characters_of(kept.popleft().link, WORD_CHARACTERS)
+            oldest = kept.popleft().link
+            size = characters_of(oldest, WORD_CHARACTERS) if kept else self.kept_characters
+            self.kept_characters -= size
 
     def _may_keep_more(self) -> bool:
         """Tell whether a large state, or a transfer of it, justifies the links that are kept."""

@@ -26,6 +26,8 @@ SHORT_ESCAPES = b'"\\\b\f\n\r\t'
 LONG_ESCAPES = bytes(set(range(32)) - set(SHORT_ESCAPES))
 """Those that it escapes with five."""
 _UNESCAPED = bytes(set(range(256)) - {*SHORT_ESCAPES, *LONG_ESCAPES})
+_PIECE_CHARACTERS = 2**18
+"""Many texts are measured in pieces of about this size: one long copy would be much slower."""
 ITEM_BYTES_MAX = 24
 """The most bytes that a number takes as JSON, or the punctuation around a text."""
 
@@ -65,7 +67,9 @@ def bytes_of_content(content: Result) -> int:
             return bytes_in_message(text) + len('{"error":}')
         case tuple() if {*map(type, content)} == {str}:
             # Each text has two quotes, and a comma or a bracket after it.
-            return bytes_in_message("".join(content)) + 3 * len(content) - 1  # type: ignore[arg-type]
+            step = 1 + len(content) * _PIECE_CHARACTERS // characters_of(content)
+            pieces = ("".join(content[at : at + step]) for at in range(0, len(content), step))  # type: ignore[arg-type]
+            return sum(bytes_in_message(piece) - 2 for piece in pieces) + 3 * len(content) + 1
         case tuple():
             return sum(map(bytes_of_content, content)) + max(1, len(content)) + 1
         case _:

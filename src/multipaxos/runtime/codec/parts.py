@@ -142,7 +142,11 @@ def link_to_raw(link: links.Link) -> msgspec.Raw:
 
 
 def link_from_raw(raw: msgspec.Raw) -> links.Link:
-    """Undo :func:`link_to_raw`."""
+    """Undo :func:`link_to_raw`. A long link may arrive from each peer, but is decoded once."""
+    if len(raw) > _SHORT_BYTES:
+        for link, written in [*_newest.values()]:
+            if msgspec.Raw(written) == raw:
+                return link
     return decode_link(bytes(raw))
 
 

@@ -14,6 +14,7 @@ from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog, with_changes
+from multipaxos.runtime.peers.long_messages import LONG_BYTES
 
 T = TypeVar("T")
 
@@ -21,6 +22,7 @@ PATIENCE_SECONDS = 0.1
 """Once an event has taken this long, a costly link begins again in a thread."""
 WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.015
 """For a while after that, events get less time, so that a bulk load is not applied twice."""
+_WORD_BYTES = LONG_BYTES // WORDS_MAX
 
 
 class LinkThread:
@@ -42,11 +44,11 @@ class LinkThread:
 
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
         """Return the result of *work* on *updates*, unless it takes long."""
-        words = 0
+        size = 0
         for update in updates:
-            words += len(update.command)
+            size += sum(map(len, update.command), _WORD_BYTES * len(update.command))
         try:
-            return None if words > WORDS_MAX else self._hurried.run(work)
+            return None if size > LONG_BYTES else self._hurried.run(work)
         except AbandonedError:
             return None
 
@@ -60,6 +62,7 @@ class LinkThread:
                 return effect._replace(changes=tuple(map(with_changes, effect.changes)))
             return effect
 
+        self._driver.expect_long_save()
         self.cancel = self._slices.begin(in_thread(apply), lambda end: self._driver.run(event, end))
 
     def _is_late(self) -> bool:

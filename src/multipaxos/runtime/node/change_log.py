@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
+from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
 from immutables import Map
@@ -20,6 +21,7 @@ from multipaxos.machines.keyspace.databases import only, split_name
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS, size_of
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import Change, State, changes_of
 from multipaxos.machines.texts import spelled
 from multipaxos.machines.versions.conversions import told_by
@@ -78,8 +80,8 @@ class ChangeLog:
 
     A link's changes are computed lazily. State: the changes, numbered from this server's start; the
     links *applied* but not yet examined, and their size; the position after which no change is
-    missing (*complete_after*); the *followers*, listeners and wake-up callbacks; whether the log
-    is closed.
+    missing (*complete_after*); the *followers*, listeners and wake-up callbacks; the *feeds*, which
+    will need all changes even while they lag; whether the log is closed.
     """
 
     def __init__(self, instance: int, free: Callable[[State], None] = lambda _: None) -> None:
@@ -95,6 +97,7 @@ class ChangeLog:
         self._wake: dict[str | None, dict[object, Wake]] = {}
         self._listeners: dict[object, Callable[[Changes], None]] = {}
         self.followers: tuple[Follower, ...] = ()
+        self.feeds: set[object] = set()
         self.is_closed = False
 
     def take(self, news: Changes | Applied) -> None:
@@ -117,7 +120,7 @@ class ChangeLog:
             self._announce(news)
         else:
             self._defer(news, keys)
-            if self._listeners or self._wake:
+            if self._listeners or self._wake or self.feeds:
                 self._announce(self._find_out())
 
     def close(self) -> None:
@@ -128,7 +131,19 @@ class ChangeLog:
     @property
     def has_watchers(self) -> bool:
         """Whether the changes of the next link will be needed at once."""
-        return bool(self._listeners or self._wake)
+        return bool(self._listeners or self._wake or self.feeds)
+
+    @property
+    def is_examined(self) -> bool:
+        """Whether all changes are computed, so that no question takes long."""
+        return not self._applied
+
+    def examine(self) -> Steps[None]:
+        """Compute all changes. Each step takes one link more than have arrived since the last."""
+        while left := len(self._applied):
+            yield
+            while len(self._applied) >= left:
+                self._examine_oldest()
 
     @property
     def complete_after(self) -> Position:
@@ -199,11 +214,11 @@ class ChangeLog:
 
     def _defer(self, applied: Applied, keys: Iterable[str] | None) -> None:
         """Keep a link that names *keys*, and forget the oldest ones if they hold too much."""
-        words = [*chain.from_iterable(applied.commands)]
+        commands = applied.commands
         # Each change keeps about a kilobyte of the previous state alive.
-        count = max(len(applied.commands), len(words) // WORDS_PER_CHANGE)
-        characters = sum(map(len, words))
-        if not applied.is_routine:
+        count = max(len(commands), sum(map(len, commands)) // WORDS_PER_CHANGE)
+        characters = sum(map(len, chain.from_iterable(commands))) if count <= CHANGES_MAX else 0
+        if not applied.is_routine and count <= CHANGES_MAX:
             characters = max(characters, _replaced_by(applied, keys) + applied.page_bytes)
         if applied.found:
             characters += sum(len(v) for _, v in applied.found[:CHANGES_MAX] if type(v) is str)
@@ -222,11 +237,16 @@ class ChangeLog:
         """Compute the changes of all deferred links; return those of the newest."""
         newest = Changes(link=0, changes=())
         while self._applied:
-            applied, _, _ = self._applied.popleft()
-            newest = Changes(link=applied.link, changes=_changes_in(applied))
-            self._remember(newest)
+            newest = self._examine_oldest()
         self._applied_commands = self._applied_characters = 0
         return newest
+
+    def _examine_oldest(self) -> Changes:
+        applied, count, characters = self._applied.popleft()
+        self._applied_commands -= count
+        self._applied_characters -= characters
+        self._remember(changes := Changes(link=applied.link, changes=_changes_in(applied)))
+        return changes
 
     def _remember(self, changes: Changes) -> None:
         self._examined_link = changes.link
@@ -251,7 +271,8 @@ class ChangeLog:
         if news.changes is None:
             self._wake_those(self._wake, self.next_number - 1)
         else:
-            self._wake_those({None, *dict(news.changes)}, self.next_number - len(news.changes))
+            keys = {None, *filter(self._wake.__contains__, map(itemgetter(0), news.changes))}
+            self._wake_those(keys, self.next_number - len(news.changes))
 
     def _wake_those(self, keys: Iterable[str | None], first: int) -> None:
         woken = [wake for key in keys if key in self._wake for wake in self._wake[key].values()]

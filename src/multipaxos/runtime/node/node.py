@@ -185,6 +185,7 @@ class Node:
                 is_restored=options.is_restored,
             ),
         )
+        self.messenger.on_long = self.driver.expect_long_save
         self._link_thread = replica.background = LinkThread(
             self.driver, self.change_log, reactor, clock.seconds
         )

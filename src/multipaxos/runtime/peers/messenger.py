@@ -8,6 +8,7 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from operator import attrgetter
 from random import Random, SystemRandom
 from typing import Any
@@ -26,7 +27,7 @@ from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook, Position
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
-from multipaxos.runtime.peers.long_messages import LongMessages, work_in
+from multipaxos.runtime.peers.long_messages import LONG_BYTES, LongMessages, Paced, work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
 from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
 from multipaxos.runtime.peers.seals import MARK, Seals
@@ -59,7 +60,8 @@ class PeerMessenger:
     first message, and each WhereAreYou or IAmAt; it alone sees Subscribers. With *tcp_only* the
     messenger sends no datagrams but still accepts them, so servers need not agree on this setting.
     *long_messages* gets the size of a message that is sent by TCP, and of one from a peer whenever
-    more of it arrives.
+    more of it arrives. A long message is encoded for each receiver, sent, decoded and delivered in
+    separate turns, so that shorter ones may pass it. *on_long* is called for the event that has it.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
     and come in its sender's own name, from an address that *address_book* accepts; *position*
@@ -103,6 +105,9 @@ class PeerMessenger:
         self._on_refused = on_refused
         self._ask = ask
         self.long_messages = LongMessages(seconds)
+        self.on_long: Callable[[], None] = lambda: None
+        self._paced: Paced | None = None
+        self._long_message: object = None
         self.refused: Counter[Refusal] = Counter()
         self.last_refused: dict[Refusal, str] = {}
         self.udp = Datagrams(self)
@@ -129,12 +134,16 @@ class PeerMessenger:
                 f"server {self._uid} cannot listen on {transport} {address}: "
                 f"{why_not_listening(error)}"
             ) from error
+        self._paced = Paced(reactor)
         self._stream_sender.start(reactor, own[0])
         self.address_book.resolver.start(reactor, family)
 
     def close(self) -> None:
         """Stop receiving and sending."""
         self.address_book.resolver.stop()
+        paced, self._paced = self._paced, None
+        if paced is not None:
+            paced.close()
         self._stream_sender.close()
         self.stream_port.close()
         self.udp.close()
@@ -145,6 +154,9 @@ class PeerMessenger:
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*, or count it as refused. Never raises."""
+        if envelope.message is self._long_message and self._paced:
+            self._paced.add(partial(self._send_copy, envelope))
+            return
         receiver = envelope.receiver
         if type(envelope.message) in _MARKED or receiver not in self._questions.counting:
             envelope = self._questions.marked(envelope)
@@ -158,6 +170,19 @@ class PeerMessenger:
             self.udp.send(text, receiver, address)
         else:
             self._route(text, envelope)
+
+    def _send_copy(self, envelope: Envelope) -> None:
+        """Send the long message in *envelope*, which was encoded for another receiver before."""
+        self._long_message = None
+        self.send(envelope)
+
+    def _send_long(self, message: Message, receiver: str, *addresses: SocketAddress) -> None:
+        self._long_message = None
+        self._stream_sender.send(message, receiver, *addresses)
+
+    def _deliver_long(self, envelope: Envelope) -> None:
+        self.on_long()
+        self.on_envelopes(envelope)
 
     def _route(self, text: bytes, envelope: Envelope) -> None:
         """Send the *text* of *envelope* to wherever its receiver may be, in the way that fits."""
@@ -173,8 +198,13 @@ class PeerMessenger:
         elif len(text) <= MESSAGE_BYTES_MAX:
             # A catch-up supersedes any earlier one.
             message = Message(text=text, supersedes=isinstance(envelope.message, CatchUp))
-            self._stream_sender.send(message, receiver, *addresses)
-            self.long_messages.note(work_in(text))
+            self.long_messages.note(work := work_in(text))
+            if work > LONG_BYTES and self._paced:
+                self._long_message = envelope.message
+                self._paced.add(partial(self._send_long, message, receiver, *addresses))
+                self.on_long()
+            else:
+                self._stream_sender.send(message, receiver, *addresses)
         else:
             reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
             self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
@@ -226,14 +256,22 @@ class PeerMessenger:
             self._check_source(envelope, source, by_stream=by_stream)
         if kind in _SPEAKER_OF and (speaker := _SPEAKER_OF[kind](envelope.message)) != sender:
             raise RefusedError(Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}")
-        if by_stream:
-            self.long_messages.note(work_in(text))
         if needs_seal:
             self.seals.note(sender, key)
         if kind in _GREETINGS or sender not in self.last_heard:
             self._on_greeting(envelope := self._unmarked(envelope))
         self.last_heard[sender] = self._seconds()
-        return [] if kind is Subscribers else [envelope]
+        if kind is Subscribers or (by_stream and self._puts_off(envelope, work_in(text))):
+            return []
+        return [envelope]
+
+    def _puts_off(self, envelope: Envelope, work: int) -> bool:
+        """Deliver *envelope* in a later turn if it is much *work*; tell whether it is."""
+        self.long_messages.note(work)
+        if work <= LONG_BYTES or self._paced is None:
+            return False
+        self._paced.add(partial(self._deliver_long, envelope))
+        return True
 
     def _unmarked(self, envelope: Envelope) -> Envelope:
         unmarked = self._questions.unmarked(envelope)

@@ -94,7 +94,7 @@ class Seals:
         from cryptography.exceptions import InvalidTag  # noqa: PLC0415 - slow import
 
         key, cipher = self._ciphers[name]
-        nonce, sealed = message[_HEAD_BYTES:_TEXT_AT], message[_TEXT_AT:]
+        nonce, sealed = message[_HEAD_BYTES:_TEXT_AT], memoryview(message)[_TEXT_AT:]
         try:
             return cipher.decrypt(nonce, sealed, self._own_binding), key
         except (InvalidTag, ValueError):  # ValueError: the nonce is truncated.

@@ -34,6 +34,7 @@ from multipaxos.runtime.redis.commands.actions import (
     WatchKeys,
 )
 from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, values
+from multipaxos.system.memory import WORD_BYTES
 
 SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED", "NOPERM")
 """Prefixes of the errors that abort a transaction; other errors become their command's reply."""
@@ -44,6 +45,8 @@ WATCHED_KEYS_MAX = 16 * 1024
 """The limit on a connection's watched keys. A command without keys looks at all of them."""
 COMMAND_OVERHEAD_BYTES = 200
 """About how much memory a queued command takes beside its words."""
+FEW_WORDS, COPIES = 8, 2
+"""More words count as memory too: short ones take ten times their length, in so many copies."""
 
 QUEUED = resp.simple("QUEUED")
 TOO_MUCH_QUEUED = resp.error(
@@ -65,7 +68,10 @@ def queue(action: Action, caller: ConnectionState) -> Action:
         action, caller = replace(action, caller=at_exec), caller._replace(at_exec=at_exec)
     fault = _fault_of(action)
     size = caller.transaction_bytes + _size_of(action)
-    if size > COMMAND_BYTES_MAX:
+    if type(action) is Propose and len(action.command) > FEW_WORDS:
+        more = COPIES * WORD_BYTES * len(action.command)
+        caller, size = caller._replace(word_bytes=caller.word_bytes + more), size + more
+    if size - caller.word_bytes > COMMAND_BYTES_MAX:
         fault = TOO_MUCH_QUEUED
     if fault is not None or caller.is_spoilt:
         return Become(caller=spoilt(caller), reply=fault or QUEUED)

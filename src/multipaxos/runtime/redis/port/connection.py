@@ -362,10 +362,10 @@ class ClientConnection(Protocol):
 
     def _count_memory(self) -> None:
         """Tell the port's budget what this client holds, its pending request included."""
-        if self.proposals.pending is None and self._dispatcher.waiter is None:
+        if self.proposals.pending is None and self._dispatcher.end_waiting is None:
             self._served_bytes = 0
-        held = len(self.intake) + self.intake.caller.transaction_bytes + self.output.held_bytes
-        held += self._served_bytes + self.subscriber.held_bytes
+        held = len(self.intake) + self.output.held_bytes + self.subscriber.held_bytes
+        held += max(self._served_bytes, self.intake.caller.transaction_bytes)  # EXEC is both.
         if self._dispatcher.waiter is not None:
             held += KEY_BYTES * len(self._dispatcher.waiter.wait.keys)
         if self._dispatcher.relay is not None:

@@ -9,6 +9,7 @@ from multipaxos.machines.commands.waits import wait_of
 from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.machines.keyspace.pages import STREAM
 from multipaxos.machines.pipelines import knows_databases
+from multipaxos.runtime.loop.long_work import in_thread
 from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.node.logins import Attempt, Login
 from multipaxos.runtime.node.long_reads import LOOK
@@ -35,9 +36,11 @@ from multipaxos.runtime.redis.port.backups import BackupSender
 from multipaxos.runtime.redis.port.channels import Subscriber
 from multipaxos.runtime.redis.port.evaluation import evaluate
 from multipaxos.runtime.redis.port.execution import (
+    Packed,
     execute,
     no_array,
     note_pop,
+    pack_queued,
     propose_beside_watch,
     watch_keys,
 )
@@ -48,6 +51,8 @@ from multipaxos.runtime.redis.port.replies import answer, not_done, reply_at_onc
 from multipaxos.runtime.redis.port.waiters import Waiter
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
 
+LONG_TRANSACTION_BYTES = 2**20
+"""A longer transaction is packed in a thread. It may have 5,000 commands."""
 WRONG_PASSWORD = resp.error("WRONGPASS invalid username-password pair or user is disabled.")
 
 
@@ -56,7 +61,7 @@ class Dispatcher:
     Performs one client's actions.
 
     State: the *feed* of a watcher, the *waiter* of a blocking pop; and *end_waiting*, which
-    cancels that, a stale read of all keys, a change of subscriptions, or the check of a password.
+    cancels that, long work for the client, a change of subscriptions, or the check of a password.
     """
 
     def __init__(
@@ -94,7 +99,7 @@ class Dispatcher:
             case Become():
                 self._become(action)
             case Ask("EXEC"):
-                execute(self._proposals)
+                self._run_transaction()
             case Block(propose):
                 self._block(propose)
             case Subscribe():
@@ -167,6 +172,18 @@ class Dispatcher:
         if isinstance(outcome, Chosen):
             return resp.error(f"ERR {NO_DATABASES_YET}")
         return not_done(outcome)
+
+    def _run_transaction(self) -> None:
+        caller, service = self._intake.caller, self._port.service
+        if caller.transaction_bytes <= LONG_TRANSACTION_BYTES:
+            execute(self._proposals)
+        else:
+            pack = partial(pack_queued, self._proposals, caller, service.replica.machine)
+            self.end_waiting = service.slices.begin(in_thread(pack), self._packed)
+
+    def _packed(self, packed: Callable[[], Packed]) -> None:
+        self.end_waiting = None
+        execute(self._proposals, packed())
 
     def _subscribe(self, action: Subscribe) -> None:
         def changed(reply: resp.Reply) -> None:
@@ -250,6 +267,18 @@ class Dispatcher:
         port.follow_links()
 
     def _watch(self, watch: Watch) -> None:
+        def examined(_: None) -> None:
+            self.end_waiting = None
+            self._start_feed(watch)
+            self._proposals.on_reply(b"", None)
+
+        node = self._port.node
+        if node.change_log.is_examined:
+            self._start_feed(watch)
+        else:
+            self.end_waiting = node.slices.begin(node.change_log.examine(), examined)
+
+    def _start_feed(self, watch: Watch) -> None:
         service = self._port.node
         try:
             feed = WatchFeed(

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TypeAlias, cast
+from typing import NamedTuple, TypeAlias, cast
 
 from immutables import Map
 
@@ -10,7 +10,7 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
 from multipaxos.machines.commands import locks
 from multipaxos.machines.keyed import COMMANDS, READING_MORE
-from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
 from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -144,22 +144,46 @@ def _condition(name: str, key: str, result: Result) -> Command:
 # --------------------------------------------------------------------------------------------- EXEC
 
 
-def execute(proposals: Proposals) -> None:
-    """Propose the queued commands as one, if there are any, and reply to EXEC."""
-    caller, port = proposals.intake.caller, proposals.port
+class Packed(NamedTuple):
+    """The transaction of *caller*: its *actions*, and the *command* for the chain, if any."""
+
+    caller: ConnectionState
+    actions: Sequence[Action]
+    command: Command | None = None
+    has_scripts: bool = False
+
+
+def pack_queued(proposals: Proposals, caller: ConnectionState, machine: StateMachine) -> Packed:
+    """Pack what *caller* has queued for the chain's *machine*. Any thread may do so."""
     actions = in_order(caller.queued)
+    if caller.watched is None:
+        return Packed(caller, actions)
+    if Evaluate in map(type, actions):
+        return Packed(caller, actions, has_scripts=True)
+    # Time stands still in a transaction, and that time is now.
+    dated, now = proposals.port.rules.machine.dated, wall_milliseconds()
+    commands = [dated(action.command, now) for action in actions if isinstance(action, Propose)]
+    # At the quota, a pipeline may be applied in part, but a transaction never is.
+    may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
+    if caller.watched or may_exceed:
+        conditions = *caller.watched.values(), *caller.premises
+        return Packed(caller, actions, pipelines.pack_conditional(conditions, commands))
+    return Packed(caller, actions, proposals.pack(commands) if commands else None)
+
+
+def execute(proposals: Proposals, packed: Packed | None = None) -> None:
+    """Propose the queued commands as one, and reply to EXEC. They may be *packed* already."""
+    port = proposals.port
+    caller, actions, command, has_scripts = packed or pack_queued(
+        proposals, proposals.intake.caller, port.service.replica.machine
+    )
     proposals.intake.become(caller.without_transaction())
     port.requests += len(actions)
-    if port.watched_keys.may_have_changed(caller.watched_at):
-        caller = caller._replace(watched=None)
-    # Time stands still in a transaction, and that time is now.
-    dated, now = port.rules.machine.dated, wall_milliseconds()
-    commands = [dated(action.command, now) for action in actions if isinstance(action, Propose)]
 
     def reply_with(result: Result) -> resp.Reply | resp.Pieces:
         if isinstance(result, tuple):
             results = iter(result)
-            return _executed(proposals, caller, lambda one: _pieces_of(one, next(results)))
+            return _executed(proposals, caller, actions, lambda one: _pieces_of(one, next(results)))
         return no_array(caller) if result is None else caller.encoding.result(result)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
@@ -169,20 +193,14 @@ def execute(proposals: Proposals) -> None:
             return b""
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
 
-    if caller.watched is not None and any(isinstance(action, Evaluate) for action in actions):
+    if caller.watched is None or port.watched_keys.may_have_changed(caller.watched_at):
+        proposals.on_reply(no_array(caller), None)
+    elif has_scripts:
         _execute_scripts(proposals, actions, caller)
-        return
-    if caller.watched is None or not (caller.watched or commands):
-        proposals.on_reply(reply_with(None if caller.watched is None else ()), None)
-        return
-    machine = port.service.replica.machine
-    # At the quota, a pipeline may be applied in part, but a transaction never is.
-    may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
-    if caller.watched or may_exceed:
-        command = pipelines.pack_conditional([*caller.watched.values(), *caller.premises], commands)
+    elif command is None:
+        proposals.on_reply(reply_with(()), None)
     else:
-        command = proposals.pack(commands)
-    proposals.submit(command, reply_to)
+        proposals.submit(command, reply_to)
 
 
 def _execute_scripts(
@@ -197,7 +215,7 @@ def _execute_scripts(
         if error is not None or job.replies is None:
             return error or no_array(caller)
         replies = iter(job.replies)
-        return _executed(proposals, caller, lambda _: [next(replies)])
+        return _executed(proposals, caller, actions, lambda _: [next(replies)])
 
     proposals.run(job, reply_to)
 
@@ -207,15 +225,18 @@ def no_array(caller: ConnectionState) -> resp.Reply:
     return resp.NO_ARRAY if caller.encoding.version < resp.NEWER_VERSION else resp.NOTHING
 
 
-def _executed(proposals: Proposals, caller: ConnectionState, next_reply: NextReply) -> resp.Pieces:
+def _executed(
+    proposals: Proposals, caller: ConnectionState, actions: Sequence[Action], next_reply: NextReply
+) -> resp.Pieces:
     """Let the transaction of *caller* take effect on the connection, and return its replies."""
     if caller.at_exec is not None:
         proposals.intake.become(caller.at_exec.without_transaction())
-    return _replies(proposals.port, caller, next_reply)
+    return _replies(proposals.port, caller, actions, next_reply)
 
 
-def _replies(port: PortContext, caller: ConnectionState, next_reply: NextReply) -> resp.Pieces:
-    actions = in_order(caller.queued)
+def _replies(
+    port: PortContext, caller: ConnectionState, actions: Sequence[Action], next_reply: NextReply
+) -> resp.Pieces:
     yield resp.array_header(len(actions))
     for action in actions:
         if isinstance(action, Propose | Evaluate):

@@ -65,12 +65,14 @@ class WatchFeed:
 
     def start(self) -> None:
         """Send the backlog, then follow new changes."""
+        self.log.feeds.add(self)
         self._plan_beat()
         self._tell()
 
     def stop(self) -> None:
         """End the watch."""
         self._is_over = True
+        self.log.feeds.discard(self)
         self.log.wake(self, None, self._name)
         self._beat.cancel()
 

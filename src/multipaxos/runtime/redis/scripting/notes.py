@@ -15,5 +15,5 @@ def note(topic: str, text: str) -> Command:
 
 def text_of_note(topic: str, command: Command) -> str | None:
     """Return the text of *command* if it is a note on *topic*."""
-    is_note = topic in command and command == note(topic, command[-1])
+    is_note = topic in command[-2:] and command == note(topic, command[-1])
     return command[-1] if is_note else None
