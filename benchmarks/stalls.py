@@ -352,6 +352,8 @@ def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
             yield Probe([Pinger(one.pid, address.port) for one, address in pairs], path)
     finally:
         end_all(processes)
+        ended = (one for one in processes if one.exit_code)
+        sys.stderr.writelines(f"{line}\n" for one in ended for line in one.lines[-20:])
 
 
 def check_replay() -> str:

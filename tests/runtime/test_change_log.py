@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 from immutables import Map
 from tests.chain.support import CHARTER, link_of, request
+from tests.runtime import clients
 from typing_extensions import override
 
 from multipaxos.chain.effects import Applied, Changes
@@ -363,3 +364,34 @@ def test_clearing_a_large_state_is_a_gap_for_watchers(
     assert [len(one.changes or ()) for one in heard] == [3] * has_listener
     with pytest.raises(ChangesMissingError):
         list(chain.log.since(number))
+
+
+def test_recent_links_are_examined_in_steps_that_gain_on_new_ones() -> None:
+    """So a busy server gets ready for its first watcher, and answers meanwhile."""
+    chain = Chain()
+    for _ in range(3):
+        chain.apply(("INCR", "n"))
+
+    for _ in chain.log.examine():
+        chain.apply(("INCR", "n"))
+        chain.apply(("INCR", "n"))
+
+    assert chain.log.is_examined
+    assert values_after(chain.log, 0) == [*"123456789"]
+
+
+def test_the_first_watch_begins_once_recent_links_are_examined() -> None:
+    """No more pile up while that watcher lags."""
+    chain, service = Chain(), clients.Service()
+    service.change_log = chain.log
+    chain.apply(("SET", "k", "value"))
+    connection, transport = service.connect()
+
+    connection.dataReceived(clients.request("MULTIPAXOS", "WATCH", "0", str(END_OF_LINK), "k"))
+    assert (chain.log.is_examined, transport.take()) == (False, b"")
+    service.clock.advance(0)
+    assert b"value" in transport.take()
+    connection.pauseProducing()
+    chain.apply(("DEL", "k"))
+
+    assert chain.log.is_examined

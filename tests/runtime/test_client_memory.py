@@ -12,6 +12,7 @@ from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.redis.commands import resp, transactions
+from multipaxos.runtime.redis.port import dispatch
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.replies import info_of
 from multipaxos.system.memory import Headroom, is_out_of_memory, memory_bytes
@@ -285,3 +286,35 @@ def test_each_librarys_way_of_running_out_of_memory_is_known() -> None:
 
     assert all(map(is_out_of_memory, [*errors, RuntimeError("can't start new thread")]))
     assert not any(map(is_out_of_memory, [OSError(errno.ENOSPC, ""), RuntimeError(), None]))
+
+
+def test_short_words_count_as_the_memory_that_they_take(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every server would hold them. They do not make the transaction too large."""
+    monkeypatch.setattr(transactions, "COMMAND_BYTES_MAX", 10_000)
+    connection, transport = Service().connect()
+
+    connection.dataReceived(MULTI + request("DEL", *["ab"] * 1000))
+
+    assert transport.take() == resp.OK + transactions.QUEUED
+    assert connection.intake.caller.transaction_bytes > 100_000
+
+
+@pytest.mark.parametrize("stays", [True, False])
+def test_a_long_transaction_is_packed_while_others_are_served(
+    monkeypatch: pytest.MonkeyPatch, *, stays: bool
+) -> None:
+    """Its client's next request waits. If the client leaves meanwhile, nothing is proposed."""
+    monkeypatch.setattr(dispatch, "LONG_TRANSACTION_BYTES", 0)
+    service = Service()
+    connection, transport = service.connect()
+
+    connection.dataReceived(MULTI + GET + EXEC + request("PING"))
+    assert not service.commands()
+    if not stays:
+        connection.connectionLost()
+    service.clock.advance(0)
+
+    assert service.commands() == [("READS", "1", "GET")] * stays
+    if stays:
+        service.answer(Chosen(link=5, result=(7,)))
+        assert transport.take() == b"+OK\r\n+QUEUED\r\n*1\r\n:7\r\n+PONG\r\n"

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from tests.runtime.sockets import Server, from_a, to_a
 from tests.runtime.test_driver import Stage
-from tests.runtime.test_stream import accept, framed
+from tests.runtime.test_stream import accept, connected, framed
 
 from multipaxos.chain.effects import Timer
 from multipaxos.runtime.codec import encode_envelope
@@ -13,6 +13,7 @@ from multipaxos.runtime.driver import DELAY_SECONDS_MAX, SUSPECTING
 from multipaxos.runtime.peers.long_messages import (
     BYTES_PER_SECOND,
     LONG_BYTES,
+    PAUSE_SECONDS,
     LongMessages,
     work_in,
 )
@@ -83,3 +84,34 @@ def test_the_receiver_waits_from_the_last_bytes_that_a_peer_sent(host: str, seco
 def test_many_short_words_count_for_more_than_their_bytes() -> None:
     """A transaction of 100,000 increments takes a second to apply."""
     assert work_in(b'"2","INCR","a key",' * 100_000) > 2 * BYTES_PER_SECOND
+
+
+def test_a_long_message_is_sent_to_one_peer_at_a_time() -> None:
+    """Short messages pass it, and the save of its event is known to be long."""
+    server, saves, envelope = Server(), list[None](), from_a(accept(LONG_BYTES))
+    server.messenger.on_long = lambda: saves.append(None)
+    copy = replace(envelope, receiver="C")
+
+    for each in (envelope, copy, from_a(accept(1))):
+        server.messenger.send(each)
+
+    assert (len(saves), len(server.reactor.written), server.reactor.attempts) == (1, 1, [])
+    server.reactor.pump([0, PAUSE_SECONDS])
+    assert len(server.reactor.attempts) == 1
+    server.reactor.pump([PAUSE_SECONDS] * 2)
+    sent = [attempt.succeed().drain() for attempt in server.reactor.attempts]
+    assert sent == [framed(encode_envelope(each)) for each in (envelope, copy)]
+
+
+def test_a_long_message_is_delivered_in_a_turn_of_its_own() -> None:
+    """Its copies share one link in memory. A server that stops drops them."""
+    server, envelope = Server(), to_a(accept(LONG_BYTES, proposer="B"))
+
+    connected(server).arrive(framed(encode_envelope(envelope)) * 3)
+    assert not server.received
+    server.reactor.pump([0, PAUSE_SECONDS, PAUSE_SECONDS])
+    server.messenger.close()
+    server.reactor.advance(PAUSE_SECONDS)
+
+    assert server.received == [envelope] * 2
+    assert len({id(each.message.value) for each in server.received}) == 1

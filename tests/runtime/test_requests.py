@@ -5,6 +5,7 @@ from functools import partial
 from itertools import count, repeat
 from random import Random
 from threading import Thread
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -360,3 +361,25 @@ def test_dropped_work_ends_its_thread(threads: list[Thread]) -> None:
 
     threads[0].join(60)
     assert not threads[0].is_alive()
+
+
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+def test_a_large_vote_beside_a_checkpoint_is_saved_in_the_background(
+    *, has_checkpoint: bool
+) -> None:
+    """Even at a sole server, which learns the link only after that save."""
+    requests, reactor = serving()
+    driver, seen = requests.driver, []
+    driver.replica.background = LinkThread(driver, ChangeLog(0), reactor, reactor.seconds)
+
+    def begin(save: Any, on_done: Any) -> None:
+        driver.worker.wait = lambda: seen.append("k" in driver.replica.snapshot.value) or save()
+        reactor.callLater(0, on_done)
+
+    driver.worker = SimpleNamespace(begin=begin)
+    if has_checkpoint:
+        driver.expect_long_save()
+
+    (told,) = outcomes_of(requests, reactor, f"SET k {'x' * 200_000}")
+
+    assert (told.result, seen) == (True, [False] * has_checkpoint)

@@ -137,6 +137,11 @@ class Driver:
         """Whether a new request would have to wait for a save, or for the link in flight."""
         return self.is_saving or bool(self.replica.paxos.asked_to_accept)
 
+    @property
+    def expects_long_save(self) -> bool:
+        """Whether :meth:`expect_long_save` was called since the last save."""
+        return self._save_seconds == inf
+
     def start(self) -> None:
         """Start the protocol; first give the peers a moment to expose an old copy of the disk."""
         alarm, charter = self.alarm, self.replica.snapshot.charter
@@ -245,7 +250,7 @@ class Driver:
             self._write(Save(state=state), self._timed_save)
 
     def expect_long_save(self) -> None:
-        """Let the next save run in the background if it may, because a long link is under way."""
+        """Let the next save run in the background if it may, for a long link or a checkpoint."""
         self._save_seconds = inf
 
     def wait_for_save(self) -> None:
@@ -286,7 +291,7 @@ class Driver:
         return self._write(save, self._timed_save)
 
     def _is_long_vote(self, save: Save) -> bool:
-        return self._save_seconds == inf and not save.decided and self.replica.is_applying
+        return self.expects_long_save and not save.decided and self.replica.is_applying
 
     def _write(self, save: Save, write: Callable[[Save], float]) -> bool:
         try:

@@ -14,6 +14,7 @@ from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog, with_changes
+from multipaxos.runtime.node.trials import TRIAL_WORDS
 from multipaxos.runtime.peers.long_messages import LONG_BYTES
 
 T = TypeVar("T")
@@ -22,7 +23,8 @@ PATIENCE_SECONDS = 0.1
 """Once an event has taken this long, a costly link begins again in a thread."""
 WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.015
 """For a while after that, events get less time, so that a bulk load is not applied twice."""
-_WORD_BYTES = LONG_BYTES // WORDS_MAX
+BESIDE_CHECKPOINT_MAX = 128 * 1024
+"""A link with more characters is long while each save also writes its share of a checkpoint."""
 
 
 class LinkThread:
@@ -44,11 +46,19 @@ class LinkThread:
 
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
         """Return the result of *work* on *updates*, unless it takes long."""
-        size = 0
+        words = characters = 0
         for update in updates:
-            size += sum(map(len, update.command), _WORD_BYTES * len(update.command))
+            if (count := len(update.command)) > TRIAL_WORDS:
+                return None
+            words += count
+            characters += sum(map(len, update.command))
+        if words > WORDS_MAX or (
+            characters > BESIDE_CHECKPOINT_MAX
+            and (characters > LONG_BYTES or self._driver.expects_long_save)
+        ):
+            return None
         try:
-            return None if size > LONG_BYTES else self._hurried.run(work)
+            return self._hurried.run(work)
         except AbandonedError:
             return None
 

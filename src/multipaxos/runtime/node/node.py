@@ -258,6 +258,8 @@ class Node:
         self._saves[is_slow] += 1
         if is_slow:
             self.log.saved_slowly(seconds)
+        if getattr(self.driver.storage, "is_writing_checkpoint", False):
+            self.driver.expect_long_save()
 
     def link_learned(self, link: Link) -> None:
         """React to a decided *link*."""
