@@ -1,6 +1,7 @@
 """The master that real servers run, with its fast path, in every order of events."""
 
 from collections.abc import Mapping
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -69,6 +70,25 @@ def test_a_renewal_without_a_link_is_safe_beside_a_rival() -> None:
 
     assert (found.complete, found.violation, found.missing) == (True, None, ())
     assert {call.args[0].uid for call in renewed.call_args_list} == {"A", "B"}
+
+
+def test_a_lease_that_is_regained_during_a_long_link_is_safe() -> None:
+    """The link may end at any time between the request, its grant, and a read."""
+    bounds = LED | {"slow": 1, "reads": 1, "firings": 1, "proposers": 1}
+    case, regained = chain_case(bounds, extra=("heartbeats",), without=QUICK), set()
+    receive = Heartbeats.receive_lease_renewed
+
+    def note(master: Heartbeats, *arguments: Any) -> None:
+        before = master.lease
+        receive(master, *arguments)
+        if master.lease and not before:
+            regained.add(master.is_applying)
+
+    with patch.object(Heartbeats, "receive_lease_renewed", note):
+        found = explore(case.model)
+
+    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert regained == {True}
 
 
 def test_a_follower_that_counts_the_masters_vote_is_safe() -> None:

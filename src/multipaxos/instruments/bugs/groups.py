@@ -3,8 +3,11 @@
 from functools import partial
 from typing import Any
 
+from composable_paxos import PeerID
+from multipaxos.chain.links import Update
 from multipaxos.instruments.bugs.waiting import answer_from_own_state, of_waiting
 from multipaxos.instruments.invariants.names import LINEARIZABLE, ONE_TAKER
+from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.pipelines import READS
 
 of_groups = partial(of_waiting, plan={**of_waiting.keywords["plan"], "focus": "groups"})
@@ -46,3 +49,33 @@ class TakesItsOwnLastID:
     def plant(node: Any) -> None:
         """Answer the looks of waiters from the server's state."""
         answer_from_own_state(READS, node)
+
+
+@of_groups("idle-time-without-link", breaks=(LINEARIZABLE,))
+class TellsIdleTimesAlone:
+    """
+    Tells idle times without a link.
+
+    Mistake: XPENDING changes nothing, so the master answers by its own clock. Only a link records
+    the time, so the next master may tell a shorter idle time for the same entry.
+
+    Rule: a read never returns something older than an earlier read did (Herlihy and Wing,
+    Linearizability, 1990, section 2), and the time is part of what it returns.
+
+    Met: where replies are computed from the clock of whichever server leads.
+    """
+
+    @staticmethod
+    def plant(node: Any) -> None:
+        """Let the master read idle times like anything else."""
+        replica, take_update = node.replica, node.replica.take_update
+
+        def take(update: Update, *, origin: PeerID) -> None:
+            if not (replica.lease and tells_idle_times(update.command)):
+                take_update(update, origin=origin)
+                return
+            awaited = replica.last_link_ahead_of(update.command)
+            replica.reads[update.request_id, origin] = update, awaited
+            replica.answer_due_reads()
+
+        replica.take_update = take

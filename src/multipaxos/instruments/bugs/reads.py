@@ -109,10 +109,11 @@ class ReadsFromAnybody(BaseReplicatedValue):
 
 @bug(
     "read-before-applied",
-    breaks=(LINEARIZABLE,),
     master=True,
     plan={"focus": "applying", "founded": True, "seconds": 4.0, "rate": 30.0, "clients": 5},
-    not_explored="the explorer's servers apply each link at once. multipaxos simulate finds it.",
+    bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1, "slow": 1},
+    unexplored=QUICK,
+    shortest={LINEARIZABLE: (7, 1_148)},
 )
 class ReadsBeforeApplying(BaseReplicatedValue):
     """

@@ -94,6 +94,26 @@ class KeepsRenewalForNewMembers(Heartbeats):
         super(Heartbeats, self).send_accept(accept)
 
 
+@_of_heartbeats("busy-master-renews-alone", plan=_AT_REST | {"focus": "applying", "rate": 30.0})
+class RenewsAloneWhileApplying(Heartbeats):
+    """
+    Needs no grants during a long link.
+
+    Mistake: the others have the same link to apply, so they seem too busy to elect anybody. But
+    they may be quicker, and are bound only by what they have granted.
+
+    Rule: a lease is extended only by those who grant it (Gray and Cheriton, Leases, 1989, 2).
+
+    Met: where a leader stops its timers during long work, to avoid needless elections.
+    """
+
+    @override
+    def _ask_for_grants(self) -> None:
+        super()._ask_for_grants()
+        for uid in self.peers if self.awaits_own_link else ():
+            self._count_grant(uid)
+
+
 @of_progress("renewal-granted-again", master=True, plan=_AT_REST)
 class GrantsAgain(Heartbeats):
     """

@@ -77,6 +77,7 @@ def _bound(name: str, text: str) -> Callable[[F], F]:
 )
 @_bound("losses", "Chain: the number of times a server loses its state. Default: 0.")
 @_bound("handovers", "Chain: the number of times a master is asked to hand over. Default: 0.")
+@_bound("slow", "Chain: the number of servers that apply links in the background. Default: 0.")
 @elect_master_option(help="Chain: let the servers elect a master.")
 @click.option("--elected", is_flag=True, help="Chain: start with an elected master.")
 @strategy_options

@@ -33,7 +33,7 @@ class GroupCheck(WaitingCheck):
 
     State: the ids and the fields of its entries; how many are delivered, and how many there were
     when the group last had none left; since when each pending one is so; the ids that each consumer
-    was given; the longest idle time that was told of each delivery; and the open calls.
+    was given; the time of each delivery, and its longest idle time told; and the open calls.
     """
 
     def __init__(self, applied: Applied) -> None:
@@ -44,6 +44,7 @@ class GroupCheck(WaitingCheck):
         self._delivered = self._drained_at = 0
         self._pending: dict[str, int] = {}
         self._given: dict[str, list[str]] = {}
+        self._given_at: dict[tuple[str, str], int] = {}
         self._idle: dict[tuple[str, str], int] = {}
         self._open: dict[str, _Call] = {}
 
@@ -80,7 +81,13 @@ class GroupCheck(WaitingCheck):
             self._note_idle_times(told, call, reply)
 
     def _note_idle_times(self, told: str, call: _Call, rows: Any) -> None:
+        model = self._applied.model
+        recorded = model.prefix(model.length).time // MILLISECOND
         for entry_id, consumer, idle, _ in rows:
+            # If all servers restarted now, the next reply would count from the recorded time.
+            if idle > (most := recorded - self._given_at.get((entry_id, consumer), 0)):
+                wrong = f"that {entry_id} is idle for {idle} ms; the links record only {most} ms"
+                raise InvariantViolation(LINEARIZABLE, None, f"{told} {wrong}")
             if idle < (earlier := call.idle.get((entry_id, consumer), 0)):
                 wrong = f"that {entry_id} is idle for {idle} ms; it was for {earlier} ms before"
                 raise InvariantViolation(LINEARIZABLE, None, f"{told} {wrong}")
@@ -147,6 +154,7 @@ class GroupCheck(WaitingCheck):
             if self._delivered == len(self._ids):
                 self._drained_at = self._delivered
         self._pending |= dict.fromkeys(due, now)
+        self._given_at = {(one, command[3]): now for one in due} | self._given_at
         self._given.setdefault(command[3], []).extend(due)
         return due
 

@@ -52,6 +52,7 @@ class ChainBounds:
     An operator adds the last *joins* servers, one per link. *leaves* removes the first server; with
     both, the last server replaces it. After each of the *losses* of memory, a server knows only
     link 0. With *handovers*, the operator asks a master that often to pass mastership on.
+    The first *slow* servers apply their links in the background.
 
     *state* names the state machine. The clients of a user's machine take its commands in turn.
     """
@@ -72,6 +73,7 @@ class ChainBounds:
     leaves: int = bound(0, most=1)
     losses: int = bound(0, most=15)
     handovers: int = bound(0, most=9)
+    slow: int = bound(0, most=lambda bounds: bounds.servers)
     master: bool = False
     state: str = Register.kind
 

@@ -20,7 +20,7 @@ from multipaxos.trace import TraceEvent
 
 REGISTER = Register.kind
 SERVERS_AT_EASE = 2
-OF_OPERATORS = ("joins", "leaves", "losses", "handovers")
+OF_OPERATORS = ("joins", "leaves", "losses", "handovers", "slow")
 """Bounds that are printed only if they are not zero."""
 
 PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
@@ -182,4 +182,6 @@ def _tell(
     about = {"model": "chain", **asdict(model.bounds), "bug": bug and bug.name, "broken": broken}
     if model.bounds.state == REGISTER:
         del about["state"]
+    if not model.bounds.slow:
+        del about["slow"]
     return ChainReplay(model, about).play(found.path)

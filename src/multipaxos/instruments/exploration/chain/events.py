@@ -19,6 +19,7 @@ from multipaxos.instruments.exploration.chain.clock import (
     change_of,
 )
 from multipaxos.instruments.exploration.chain.process import Chance, Process
+from multipaxos.instruments.exploration.chain.slow import SlowServer
 from multipaxos.instruments.exploration.contents import copy_of
 from multipaxos.instruments.exploration.step_trace import CLUSTER
 from multipaxos.machines.state_machine import Command
@@ -87,7 +88,12 @@ class HandOver:
     """The operator asks the master to pass mastership to any of its peers."""
 
 
-Interruptible: TypeAlias = Receive | Fire | Call | Look | HandOver
+@dataclass(frozen=True, slots=True)
+class Finish:
+    """A slow server has applied a link in the background."""
+
+
+Interruptible: TypeAlias = Receive | Fire | Call | Look | HandOver | Finish
 Event: TypeAlias = Interruptible | Restart | Forget
 
 
@@ -121,6 +127,8 @@ class EventPlayer:
         self.server = server
         self.bounds = bounds
         self.replica_class = replica_class
+        if server < bounds.slow:
+            self.replica_class = type("SlowReplicatedValue", (SlowServer, replica_class), {})
         self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
         self.settings = bounds.settings
         self.chance = Chance(server)
@@ -171,6 +179,9 @@ class EventPlayer:
                 self._look(played, runs=runs)
             case HandOver():
                 self._perform(played, lambda: replica.hand_over(*replica.peers))
+            case Finish():
+                assert isinstance(replica, SlowServer)
+                self._perform(played, replica.finish_applying)
         played.process = played.process._replace(drawn=chance.drawn)
         return played
 
@@ -226,6 +237,8 @@ class EventPlayer:
         played.outboxes.append((played.process.disk, outbox))
         played.process = played.process.after(outbox)
         played.changes.extend(change_of(*change) for change in outbox.timers.items())
+        if outbox.save and self.server < self.bounds.slow:
+            played.process.replica.work_ahead()
 
 
 def _submit(replica: BaseReplicatedValue, call: Call) -> None:

@@ -19,6 +19,7 @@ from multipaxos.instruments.exploration.chain.events import (
     Call,
     Event,
     EventPlayer,
+    Finish,
     Fire,
     Forget,
     HandOver,
@@ -207,6 +208,8 @@ class ChainServer:
             return
         if self.bounds.handovers and process.replica.master == process.replica.uid:
             yield HandOver()
+        if process.replica.is_applying:
+            yield Finish()
         acts = self.index < self.bounds.acting
         for timer in sorted(process.timers):
             if acts or timer in UNCOUNTED:
