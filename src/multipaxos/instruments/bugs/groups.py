@@ -51,7 +51,7 @@ class TakesItsOwnLastID:
         answer_from_own_state(READS, node)
 
 
-@of_groups("idle-time-without-link", breaks=(LINEARIZABLE,))
+@of_groups("idle-time-unrecorded", breaks=(LINEARIZABLE,))
 class TellsIdleTimesAlone:
     """
     Tells idle times without a link.

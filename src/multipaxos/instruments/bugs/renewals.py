@@ -94,7 +94,7 @@ class KeepsRenewalForNewMembers(Heartbeats):
         super(Heartbeats, self).send_accept(accept)
 
 
-@_of_heartbeats("busy-master-renews-alone", plan=_AT_REST | {"focus": "applying", "rate": 30.0})
+@_of_heartbeats("renewal-while-busy", plan=_AT_REST | {"focus": "applying", "rate": 30.0})
 class RenewsAloneWhileApplying(Heartbeats):
     """
     Needs no grants during a long link.

@@ -23,7 +23,7 @@ PATIENCE_SECONDS = 0.1
 """Once an event has taken this long, a costly link begins again in a thread."""
 WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.015
 """For a while after that, events get less time, so that a bulk load is not applied twice."""
-BESIDE_CHECKPOINT_MAX = 128 * 1024
+SHORT_CHARACTERS = 128 * 1024
 """A link with more characters is long while each save also writes its share of a checkpoint."""
 
 
@@ -53,7 +53,7 @@ class LinkThread:
             words += count
             characters += sum(map(len, update.command))
         if words > WORDS_MAX or (
-            characters > BESIDE_CHECKPOINT_MAX
+            characters > SHORT_CHARACTERS
             and (characters > LONG_BYTES or self._driver.expects_long_save)
         ):
             return None

@@ -73,7 +73,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "renewal-granted-again": ("foreign-lease",),
     "master-helps-rival": ("promise",),
     "old-quorum-renews": ("lease-began",),
-    "busy-master-renews-alone": ("lease-began",),
+    "renewal-while-busy": ("lease-began",),
     "no-retransmission": ("retransmission", "network"),
     "backoff-in-step": ("backoff",),
     "batch-without-timer": ("request",),
