@@ -179,8 +179,8 @@ def test_a_slow_script_runs_again_if_its_claim_would_take_more() -> None:
     claimed = [keys.apply(command_in(f"XCLAIM s g bob {one} JUSTID")) for one in ("50 1", "80 2")]
 
     assert claimed == [("1-0",), ()]
-    assert keys.would_see_the_same(filled(4), 79 * MILLISECOND)
-    assert not keys.would_see_the_same(filled(4), 80 * MILLISECOND)
+    assert keys.would_see_the_same(filled(4), 79 * MILLISECOND, lambda *_: ())
+    assert not keys.would_see_the_same(filled(4), 80 * MILLISECOND, lambda *_: ())
 
 
 # ------------------------------------------------------------------------------------------ waiting

@@ -1,16 +1,18 @@
 """The keyspace of a script, which records what it reads and writes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from math import inf
+from typing import TypeAlias
 
+from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.declaring.syntax import without_limit
 from multipaxos.machines.execution import is_bounded
 from multipaxos.machines.keyed import DRAWN, READING_MORE, KeyedMachine
-from multipaxos.machines.keyspace.databases import TAGS, stored_name, tagged, untagged
-from multipaxos.machines.keyspace.entries import Entry, Expiry, Span, by_key, text_at
+from multipaxos.machines.keyspace.databases import TAGS, entries_of, stored_name, tagged, untagged
+from multipaxos.machines.keyspace.entries import Entries, Entry, Expiry, Span, by_key, text_at
 from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import Tally
@@ -40,6 +42,9 @@ JOINED_SHARE = 8
 """A write takes at most this fraction of its work, once it is joined to another."""
 
 NOT_UPGRADED = "ERR a script cannot look at all keys until all servers are upgraded"
+
+Added: TypeAlias = Callable[[Entries, Entries], Iterable[str]]
+"""Returns the keys of the second that the first lacks."""
 
 
 def effects_of(result: Command, writes: Sequence[Command]) -> Command:
@@ -118,17 +123,24 @@ class Workspace(Keyspace):
         """Return the keys that were read, or that a write has named."""
         return self._seen.union(*map(self.machine.keys, self.writes))
 
-    def would_see_the_same(self, state: State, time: int) -> bool:
+    def would_see_the_same(self, state: State, time: int, added: Added) -> bool:
         """Tell whether the script would read in *state* at *time* what it has, but for the time."""
         if time >= self._until:
             return False
         then, now = flat(by_key(self.before.state)), flat(by_key(state))
-        later = self.machine.at(time)
         return all(
             (entry := now.get(key)) == then.get(key)
             and text_at(time, entry) is text_at(self.time, entry)
             for key in self.keys_used()
-        ) and all(later.apply(state, view)[1] == self.found_by(view) for view in self.views)
+        ) and all(self._is_the_same(view, state, time, added) for view in self.views)
+
+    def _is_the_same(self, view: Command, state: State, time: int, added: Added) -> bool:
+        later, (read, database) = self.machine.at(time), untagged(view)
+        if read[0] != "KEYS":
+            return later.apply(state, view)[1] == self.found_by(view)
+        # The keys that matched were seen one by one, so only new ones are left to check.
+        then, now = entries_of(self.before.state, database), entries_of(state, database)
+        return later.apply(Map({key: now[key] for key in added(then, now)}), read)[1] == ()
 
     def found_by(self, read: Command) -> Result:
         """Return the result of *read* before the script."""

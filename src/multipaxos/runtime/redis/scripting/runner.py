@@ -21,6 +21,7 @@ from multipaxos.runtime.redis.commands.script_tasks import (
     Stop,
     task_in,
 )
+from multipaxos.runtime.redis.scripting.added_keys import added_keys
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
 from multipaxos.runtime.redis.scripting.settlement import Settlement, refused, writes_any
 from multipaxos.runtime.redis.scripting.threads import Threads
@@ -192,7 +193,7 @@ class ScriptRunner:
         """Tell whether the run in *keys* is outdated in this link; if so, prepare the next."""
         waited = self._server.driver.clock.seconds() - (slow.ready or 0.0)
         is_timely = 0 <= (time - keys.time) / SECOND <= waited + LATE_SECONDS
-        if not keys.would_see_the_same(before.value, time):
+        if not keys.would_see_the_same(before.value, time, added_keys):
             slow.held |= keys.keys_used()
         elif is_timely or not keys.reads_time:
             return False
