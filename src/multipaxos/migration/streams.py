@@ -1,6 +1,6 @@
 """The parts of a stream: its entries, its last id, its groups, and what their consumers hold."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -34,14 +34,15 @@ def parts_of(store: Store, key: bytes) -> Iterator[Part]:
 
 def _pending_of(store: Store, key: bytes, group: bytes) -> Iterator[Part]:
     """Yield ranges that cover all ids, so that a comparison meets what only the target holds."""
+
+    def has_any(ids: list[bytes]) -> bool:
+        return any([*map(bool, store.replies((b"XRANGE", key, one, one) for one in ids))])
+
     start, end = b"-", b""
     while end != ID_MAX:
         rows = store.ask(b"XPENDING", key, group, start, b"+", b"%d" % ELEMENTS_MAX)
         end = rows[-1][0] if len(rows) == ELEMENTS_MAX else ID_MAX
-        # No command can make a deleted entry pending, and nobody could read it.
-        found = store.replies((b"XRANGE", key, row[0], row[0]) for row in rows)
-        kept = [row for row, entry in zip(rows, found, strict=True) if entry]
-        yield Pending([row[0] for row in kept], group, (start, end), rows, kept)
+        yield Pending([row[0] for row in rows], group, (start, end), rows, has_any)
         start = b"(" + end
 
 
@@ -150,24 +151,29 @@ class Pending(Part):
     """
     All unacknowledged entries of a *group* within the *bounds* of a range.
 
-    Its *rows* have id, owner, idle time and count. Those whose entries still exist are *kept*.
+    Its *rows* have id, owner, idle time and count. No command can make a deleted entry pending, so
+    the target may lack rows, unless the source *has any* of their entries.
     """
 
     group: bytes
     bounds: tuple[bytes, bytes]
     rows: list[Any]
-    kept: list[Any]
+    has_any: Callable[[list[bytes]], bool]
 
     overhead_bytes = 64
 
     @override
     def writes(self, key: bytes) -> list[Command]:
+        # With idle times in whole seconds, one claim carries many entries.
+        alike: dict[tuple[bytes, int, int], list[bytes]] = {}
+        for number, owner, idle, deliveries in self.rows:
+            alike.setdefault((owner, idle - idle % 1000, deliveries), []).append(number)
         return [
             (
-                *(b"XCLAIM", key, self.group, owner, b"0", number, b"FORCE", b"JUSTID"),
+                *(b"XCLAIM", key, self.group, owner, b"0", *ids, b"FORCE", b"JUSTID"),
                 *(b"IDLE", b"%d" % idle, b"RETRYCOUNT", b"%d" % deliveries),
             )
-            for number, owner, idle, deliveries in self.kept
+            for (owner, idle, deliveries), ids in alike.items()
         ]
 
     @override
@@ -176,9 +182,10 @@ class Pending(Part):
 
     @override
     def is_shown_by(self, reply: Any) -> bool:
-        return type(reply) is list and (
-            _without_times(self.kept) <= _without_times(reply) <= _without_times(self.rows)
-        )
+        if type(reply) is not list:
+            return False
+        wanted, found = _without_times(self.rows), _without_times(reply)
+        return found <= wanted and not self.has_any([row[0] for row in wanted - found])
 
 
 def _without_times(rows: list[Any]) -> set[tuple[bytes, bytes, int]]:
