@@ -246,6 +246,12 @@ def test_workers_find_each_other_by_name(cluster: Cluster, front: Front) -> None
         assert (listed.count(" name=here "), listed.count(" name=there ")) == (1, 1)
 
 
+def test_maxmemory_is_the_quota(cluster: Cluster, front: Front) -> None:
+    """The proxy has to ask a server for it."""
+    for ask in (front.ask, cluster.ask):
+        assert [*ask("CONFIG GET MaxMemory save")] == ["maxmemory", str(2**31), "save", ""]
+
+
 def test_it_is_always_a_master(cluster: Cluster, front: Front) -> None:
     """Also in a transaction, and while it uses a follower."""
     front.kill(cluster.master)

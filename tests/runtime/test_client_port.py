@@ -642,6 +642,22 @@ def test_connections_have_numbers_and_addresses() -> None:
     assert b"id=2 addr=127.0.0.1:50000 laddr=127.0.0.1:7001 " in transport.take()
 
 
+def test_the_list_of_clients_tells_what_each_did_last_and_when() -> None:
+    """Also after a long rest. A name that is no command cannot forge a field."""
+    service = Service()
+    (resting, _), (odd, _), (asking, transport) = (service.connect() for _ in range(3))
+    service.clock.advance(5)
+    resting.dataReceived(request("PING"))
+    odd.dataReceived(request("a user=b"))
+    service.clock.pump([100] * 7)
+
+    asking.dataReceived(request("CLIENT", "LIST"))
+
+    listed = transport.take()
+    for fields in (b"idle=700 cmd=ping", b"idle=700 cmd=NULL", b"idle=0 cmd=client"):
+        assert b" age=705 %b " % fields in listed
+
+
 def test_role_and_info_come_from_the_server() -> None:
     """ROLE names the master; INFO counts the clients and what they asked."""
     service = with_replica(Service(connections_max=2))

@@ -54,6 +54,7 @@ TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_com
 """The commands available with every state machine. They take precedence over the machine's."""
 YIELDING = frozenset({"SENTINEL", "TIME", "UNWATCH", "WATCH", *_LATER})
 """Commands added after the first release: a custom machine's command of the same name wins."""
+NAME_BYTES_MAX = 32
 
 _DATED_FIRST = frozenset(name for name, one in COMMANDS.items() if one.syntax.is_dated_first)
 _UNKNOWN = "", 0, False, False
@@ -64,9 +65,11 @@ class Intake(RequestReader):
     """
     Reads actions, and finds those that may go through the chain together.
 
-    State, in addition to the reader's: the *caller*, and the actions read *ahead*.
-    *bytes_max* is the size limit of a request.
+    State, in addition to the reader's: the *caller*, the actions read *ahead*, and the *last_name*
+    of a command. *bytes_max* is the size limit of a request.
     """
+
+    last_name = b""
 
     def __init__(self, rules: Rules, caller: ConnectionState) -> None:
         """Start with an empty buffer, for this *caller*."""
@@ -100,6 +103,7 @@ class Intake(RequestReader):
             return Quit(reply=resp.error(f"ERR {error}"))
         if request is None:
             return None
+        self.last_name = request[0][:NAME_BYTES_MAX]
         return interpret(request, caller=self.caller, rules=self.rules)
 
     def gather(

@@ -2,6 +2,7 @@
 
 import re
 import time
+from collections.abc import Collection
 
 from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines.declaring.syntax import database_number, integer
@@ -189,13 +190,14 @@ def _client_info(request: Request) -> Action:
     return encoding.verbatim(f"{client_line(request.caller)}\n")
 
 
-def client_line(own: ConnectionState) -> str:
-    """Return a caller's line for CLIENT LIST and CLIENT INFO."""
+def client_line(own: ConnectionState, **more: object) -> str:
+    """Return a caller's line for CLIENT LIST and CLIENT INFO, with *more* fields."""
     fields = {
         "id": own.number,
         "addr": own.peer,
         "laddr": own.own,
         "name": own.name,
+        **more,
         "flags": "P" if own.subscriptions else "N",
         "db": own.database,
         "sub": own.channels,
@@ -230,23 +232,32 @@ def _client_setinfo(request: Request) -> Action:
 
 @COMMANDS.serves("CONFIG GET parameter [parameter ...]", needs=LOGIN)
 def _config_get(request: Request) -> Action:
-    parameters = {
+    asked = {shown(name).lower() for name in request.arguments}
+    if asked & {"maxmemory", "*"}:  # Only the server knows the quota.
+        return ask(request)
+    return config_reply(asked, request.rules, request.caller)
+
+
+def config_reply(
+    asked: Collection[str], rules: Rules, caller: ConnectionState, **more: str
+) -> resp.Reply:
+    """Return the parameters that are *asked* for, among those of the *rules* and *more*."""
+    parameters = more | {
         "appendonly": "yes",  # Acknowledged writes are on disk.
-        "databases": str(len(_databases(request.rules))),
-        "maxclients": str(request.rules.connections_max),
+        "databases": str(len(_databases(rules))),
+        "maxclients": str(rules.connections_max),
         "maxmemory-policy": EVICTION_POLICY,
         "notify-keyspace-events": "",
         "replica-read-only": "no",  # A replica forwards writes to the master.
-        "proto-max-bulk-len": str(limits_for(request.rules.value_bytes_max).argument_bytes_max),
+        "proto-max-bulk-len": str(limits_for(rules.value_bytes_max).argument_bytes_max),
         "save": "",
     }
-    asked = {shown(name).lower() for name in request.arguments}
     told = {
         name: resp.bulk(value)
         for name, value in parameters.items()
         if name in asked or "*" in asked
     }
-    return request.caller.encoding.mapping(told)
+    return caller.encoding.mapping(told)
 
 
 @COMMANDS.serves("TIME", needs=LOGIN)

@@ -29,7 +29,7 @@ GAP = Refused(reason="no server has kept all messages since the last one", code=
 DIVIDE = Failure("REFUSED these replies are too long together")
 BACKED_UP = Failure("REFUSED busy: other long replies are on their way to this proxy")
 """These two stand for the results of long reads, which the proxy then sends again."""
-FORWARDED = ("INFO", "PUBSUB|", "SCRIPT|", "CLIENT|LIST", "MULTIPAXOS|STATUS")
+FORWARDED = ("INFO", "PUBSUB|", "SCRIPT|", "CLIENT|LIST", "CONFIG|", "MULTIPAXOS|STATUS")
 """The beginnings of the names of the commands that a :class:`Question` may hold."""
 
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]

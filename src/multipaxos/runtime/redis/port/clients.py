@@ -18,6 +18,7 @@ _FIELDS = {"addr": attrgetter("peer"), "laddr": attrgetter("own"), "user": attrg
 def list_clients(port: PortContext, words: Sequence[str]) -> str:
     """Return a line for each caller that the lower-case *words* select."""
     callers = sorted(port.callers(), key=attrgetter("number"))
+    at_proxies: list[ConnectionState] = []
     match words:
         case ["type", kind]:
             callers = [*filter(_of_type(kind), callers)]
@@ -29,8 +30,10 @@ def list_clients(port: PortContext, words: Sequence[str]) -> str:
         case [_, *_]:
             raise RefusedError(SYNTAX)
         case _:
-            callers += (one for named in port.named_at_proxies.values() for one in named.values())
-    return "".join(f"{client_line(each)}\n" for each in callers)
+            at_proxies += (one for its in port.named_at_proxies.values() for one in its.values())
+    activity = {each.intake.caller.number: each.activity() for each in port.connections}
+    lines = [client_line(each, **activity[each.number]) for each in callers]
+    return "".join(f"{line}\n" for line in (*lines, *map(client_line, at_proxies)))
 
 
 def kill_clients(port: PortContext, words: Sequence[str], caller: ConnectionState) -> resp.Reply:

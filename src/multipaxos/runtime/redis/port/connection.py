@@ -70,8 +70,8 @@ class ClientConnection(Protocol):
 
     State: the *intake*, with the unserved bytes and the caller; the *proposals*, with the pending
     request; the *output*, with the unsent replies; the *subscriber*; whether the input has ended;
-    since when the client has been silent; and while the I/O worker has the socket, the timer that
-    recalls it.
+    when it opened, fell silent, and was last excused for that; and while the I/O worker has the
+    socket, the timer that recalls it.
 
     One request or pipeline is served at a time, which keeps the replies in order.
     """
@@ -93,7 +93,7 @@ class ClientConnection(Protocol):
         self._is_closing = self._lingers = False
         self._served_bytes = 0
         self._silence = Timeout()
-        self._silent_since = port.clock.seconds()
+        self._opened_at = self._excused_at = self._silent_since = port.clock.seconds()
         self._request_began: float | None = None
         self._simple_in_a_row = 0
         self._recall: DelayedCall | None = None
@@ -233,6 +233,16 @@ class ClientConnection(Protocol):
         """Whether the client is a subscriber or a watcher, and is not on its way out."""
         is_listening = bool(self.intake.caller.subscriptions) or self._dispatcher.feed is not None
         return is_listening and not self._is_closing
+
+    def activity(self) -> dict[str, object]:
+        """Return its age, its idle time and its last command, as CLIENT LIST shows them."""
+        now, name = self.port.clock.seconds(), self.intake.last_name
+        is_active = self._is_serving or self._recall is not None
+        return {
+            "age": int(now - self._opened_at),
+            "idle": 0 if is_active else int(now - self._silent_since),
+            "cmd": name.decode().lower() if name.replace(b"_", b"").isalnum() else "NULL",
+        }
 
     def finish(self) -> None:
         """Close as soon as all of the client's requests are answered."""
@@ -403,9 +413,10 @@ class ClientConnection(Protocol):
     def _check_silence(self) -> None:
         is_idle = self.proposals.pending is None and self._recall is None
         if is_idle and self._may_be_silent():
-            self._begin_silence()
+            self._excused_at = self.port.clock.seconds()
+        since = max(self._silent_since, self._excused_at)
         allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
-        left_seconds = self._silent_since + allowed_seconds - self.port.clock.seconds()
+        left_seconds = since + allowed_seconds - self.port.clock.seconds()
         if left_seconds <= 0:
             self.abort()
         else:

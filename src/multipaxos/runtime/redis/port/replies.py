@@ -35,7 +35,11 @@ from multipaxos.runtime.redis.commands.actions import (
     RefusedError,
 )
 from multipaxos.runtime.redis.commands.command_table import integer, require
-from multipaxos.runtime.redis.commands.redis_commands import EVICTION_POLICY, REDIS_VERSION
+from multipaxos.runtime.redis.commands.redis_commands import (
+    EVICTION_POLICY,
+    REDIS_VERSION,
+    config_reply,
+)
 from multipaxos.runtime.redis.port.clients import kill_clients, list_clients
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.sentinel import sentinel_reply
@@ -94,6 +98,9 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
             return resp.bulk(links)
         case "INFO":
             return caller.encoding.verbatim(info_text(info_of(port), words))
+        case "CONFIG|GET":
+            quota_bytes = MIB * quota_mib_of(port.node.replica.snapshot.charter)
+            return config_reply(words, port.rules, caller, maxmemory=str(quota_bytes))
         case "HELLO":
             return welcome(caller, port.service.role())
         case "ROLE":
