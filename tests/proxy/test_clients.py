@@ -143,8 +143,12 @@ def test_it_warns_once_if_its_own_password_is_wrong(site: Site, own: Any, warnin
     assert sum("wrong password for its own user ann" in line for line in front.log) == warnings
 
 
-def test_a_server_trusts_a_proxy_no_more_than_a_client(site: Site) -> None:
-    """Any user may speak as one."""
+@pytest.mark.parametrize("long", [0, relay.LONG_CHARACTERS])
+def test_a_server_trusts_a_proxy_no_more_than_a_client(
+    site: Site, monkeypatch: pytest.MonkeyPatch, long: int
+) -> None:
+    """Any user may speak as one. A long request is checked in a thread."""
+    monkeypatch.setattr(relay, "LONG_CHARACTERS", long)
     ann, bob = site.log_in("ann"), site.log_in("bob")
     bob.ask_all(("SET", "bob/key", "secret"), ("SCRIPT", "LOAD", SOURCE))
     before = site.server.replica.snapshot.value

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from hashlib import blake2b
+from operator import attrgetter
 
 from msgspec import DecodeError, msgpack
 
@@ -23,8 +24,9 @@ from multipaxos.machines.pipelines import READS, SCRIPT, commands_of, knows_effe
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts import bytes_of, value_of
 from multipaxos.machines.texts.sizes import characters_of
+from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.node.logins import NO_PROOF
-from multipaxos.runtime.node.rights import READING_ALL
+from multipaxos.runtime.node.rights import READING_ALL, Rights
 from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.node.trials import is_light
 from multipaxos.runtime.redis.commands import relayed, resp
@@ -53,9 +55,14 @@ from multipaxos.runtime.redis.scripting.scripts import TOPIC
 
 TOGETHER_CHARACTERS_MAX = 2 * 2**20
 """Reads with longer results are divided: their clients may be slow to take them."""
+LONG_CHARACTERS = 2**20
+"""A longer request is checked in a thread."""
 NAME_BYTES = 4096
 """The most memory that a named client takes."""
+NO_MESSAGE = "ERR this is no message of a proxy"
 
+_MALFORMED = DecodeError, ValueError, RecursionError
+_size_of = attrgetter("size")
 _LIMITS = limits_for(LINK_BYTES_MAX)
 _MESSAGES = msgpack.Decoder(list[relayed.Sent])
 _HEADER = re.compile(re.escape(relayed.HEAD) + rb"([1-9][0-9]{,8})\r\n")
@@ -63,19 +70,20 @@ _HEADER = re.compile(re.escape(relayed.HEAD) + rb"([1-9][0-9]{,8})\r\n")
 
 @dataclass(slots=True, eq=False)
 class _Request:
-    """A *call* as it was checked. *record* shows its outcome to the metrics and the audit log."""
+    """The *call* of a *caller*. *record* shows its outcome to the metrics and the audit log."""
 
     call: relayed.Submit
-    request_id: RequestID
-    task: Task | None
-    record: OnOutcome | None
+    caller: ConnectionState
+    size: int
+    task: Task | None = None
+    record: OnOutcome | None = None
 
 
 class Relay:
     """
     Serves the calls of one proxy, many at a time, with the rights of the connection's user.
 
-    State: the requests under way, the function that answers each, and their size; the waits; the
+    State: the requests under way, with the function that forgets each; the waits; the
     subscriptions; the named clients; the caller that began to relay; and whether it has stopped.
     """
 
@@ -84,8 +92,8 @@ class Relay:
     ) -> None:
         """Answer to *output*. *on_full* hears of each answer that has to wait there."""
         self._port, self._intake, self._output, self._on_full = port, intake, output, on_full
-        self._submitted: dict[_Request, OnOutcome] = {}
-        self._submitted_bytes, self._caller = 0, intake.caller
+        self._submitted: dict[_Request, Callable[[], None]] = {}
+        self._caller = intake.caller
         self._waits = RelayedWaits(port, self._answer)
         self._messages = RelayedMessages(port, intake, self._answer)
         self._named = port.named_at_proxies[self] = dict[int, ConnectionState]()
@@ -96,7 +104,7 @@ class Relay:
     def held_bytes(self) -> int:
         """About how much memory it holds."""
         held = self._waits.held_bytes + self._messages.held_bytes + NAME_BYTES * len(self._named)
-        return held + self._submitted_bytes
+        return held + sum(map(_size_of, self._submitted))
 
     def take(self, received: bytes) -> bool:
         """Serve what was *received*, without the reader, if it is only whole lists of messages."""
@@ -124,8 +132,8 @@ class Relay:
                         self._serve(message)
                 except RefusedError as error:
                     self._answer(getattr(message, "number", 0), Refused(reason=str(error)))
-        except (DecodeError, ValueError, RecursionError) as error:
-            self._output.send(resp.error(f"ERR this is no message of a proxy: {error}"))
+        except _MALFORMED as error:
+            self._output.send(resp.error(f"{NO_MESSAGE}: {error}"))
 
     def stop(self) -> None:
         """Answer nothing more. Requests that are under way go on: the proxy will ask again."""
@@ -135,8 +143,8 @@ class Relay:
             self._waits.stop()
             self._messages.stop()
             while self._submitted:
-                request, answer = self._submitted.popitem()
-                self._port.node.requests.forget(request.request_id, answer)
+                request, forget = self._submitted.popitem()
+                forget()
                 if request.record is not None:
                     request.record(Unknown(reason="the connection closed before the answer came"))
 
@@ -145,7 +153,7 @@ class Relay:
             case relayed.Ping():
                 self._send(self._status())
             case relayed.Await(command=command):
-                message.command = self._checked(command)
+                message.command = self._checked(command, self._intake.caller.login.rights)
                 self._waits.wait(message)
             case relayed.Leave(ticket):
                 self._waits.leave(ticket)
@@ -178,47 +186,67 @@ class Relay:
     # -- requests ----------------------------------------------------------------------------------
 
     def _submit(self, call: relayed.Submit, *, at_once: bool) -> None:
-        port, caller, task = self._port, self._intake.caller, None
-        if not knows_effects(port.node.replica.machine):
+        node = self._port.node
+        request = _Request(call, self._intake.caller, sum(map(len, call.command)))
+        if not knows_effects(node.replica.machine):
             raise RefusedError(f"REFUSED {relayed.NOT_UPGRADED}")
-        if port.node.replica.founding is None:
+        if node.replica.founding is None:
             self._answer(call.number, busy("this server has no memory yet"))
-            return
-        if len(self._submitted) >= relayed.SUBMITTED_MAX:
+        elif len(self._submitted) >= relayed.SUBMITTED_MAX:
             self._answer(call.number, busy("too many requests of this proxy wait already"))
-            return
+        elif request.size > LONG_CHARACTERS or len(call.command) > WORDS_MAX:
+            steps = in_thread(partial(self._check, request))
+            self._submitted[request] = node.slices.begin(steps, partial(self._go_on, request))
+        else:
+            self._check(request)
+            self._perform(request, at_once=at_once)
+
+    def _check(self, request: _Request) -> None:
+        call, rights = request.call, request.caller.login.rights
         if call.command[:-1] == (SCRIPT,):
-            task = checked_task(task_in(call.command), port.rules, caller.login.rights)
-            task.is_audited = port.recorder.is_auditing
-            count_subscribers(task, port.channels)
-        command = self._checked(call.command) if task is None else request_for(task)
+            request.task = checked_task(task_in(call.command), self._port.rules, rights)
+        else:
+            call.command = self._checked(call.command, rights)
+
+    def _go_on(self, request: _Request, end_check: Callable[[], None]) -> None:
+        try:
+            end_check()
+        except RefusedError as error:
+            self._end(request, Refused(reason=str(error)))
+        except _MALFORMED as error:
+            self._end(request, Refused(reason=f"{NO_MESSAGE}: {error}"))
+        else:
+            self._perform(request, at_once=True)
+
+    def _perform(self, request: _Request, *, at_once: bool) -> None:
+        port, caller, call = self._port, request.caller, request.call
+        if request.task is not None:
+            request.task.is_audited = port.recorder.is_auditing
+            count_subscribers(request.task, port.channels)
+            call.command = request_for(request.task)
+        command, requests = call.command, port.node.requests
         if command[0] == "FINGERPRINT":
             port.watched_keys.add(command[1:], port.node.change_log)
         elif command[0] in MAY_ACT and not ACTS.isdisjoint(command):
             port.recorder.acts_in(caller, commands_of(command))
-        is_recorded = port.on_served is not None or port.recorder.is_auditing
-        record, call.command = port.record(caller, command) if is_recorded else None, command
+        if port.on_served is not None or port.recorder.is_auditing:
+            request.record = port.record(caller, command)
         request_id = RequestID(_session_of(caller.login.user, call.client), call.sequence)
-        self._perform(_Request(call, request_id, task, record), at_once=at_once)
-
-    def _perform(self, request: _Request, *, at_once: bool) -> None:
-        node, request_id, command = self._port.node, request.request_id, request.call.command
+        may_read = port.node.machine.is_read(command) and is_light(command)
         if (
-            node.machine.is_read(command)
-            and is_light(command)
-            and node.requests.is_cheap(command)
-            and (found := node.requests.read_at_once({request_id: command}))
+            may_read
+            and requests.is_cheap(command)
+            and (found := requests.read_at_once({request_id: command}))
         ):
-            self._end(request, Chosen(link=node.instance - 1, result=found[request_id]))
-            return
-        self._submitted[request] = answer = partial(self._end, request)
-        self._submitted_bytes += sum(map(len, command))
-        node.requests.submit(request_id, command, answer, since=request.call.since, at_once=at_once)
+            self._end(request, Chosen(link=port.node.instance - 1, result=found[request_id]))
+        else:
+            answer = partial(self._end, request)
+            self._submitted[request] = partial(requests.forget, request_id, answer)
+            requests.submit(request_id, command, answer, since=call.since, at_once=at_once)
 
     def _end(self, request: _Request, outcome: Outcome) -> None:
         port, call, command = self._port, request.call, request.call.command
-        if self._submitted.pop(request, None):
-            self._submitted_bytes -= sum(map(len, command))
+        self._submitted.pop(request, None)
         if request.record is not None:
             request.record(outcome)
         if isinstance(outcome, Chosen):
@@ -240,11 +268,11 @@ class Relay:
             return Chosen(link=0, result=relayed.BACKED_UP)
         return read
 
-    def _checked(self, command: Command) -> Command:
+    def _checked(self, command: Command, rights: Rights) -> Command:
         rules, source = self._port.rules, text_of_note(TOPIC, command)
         if command == NOTHING or (source and len(bytes_of(source)) <= rules.value_bytes_max):
             return command
-        return checked(command, rules, self._intake.caller.login.rights)
+        return checked(command, rules, rights)
 
     def _answer_with_receivers(self, call: relayed.Submit, outcome: Chosen) -> Iterator[bytes]:
         self._answer(call.number, (yield from with_receivers(self._port, call.command, outcome)))
