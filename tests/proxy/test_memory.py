@@ -103,8 +103,8 @@ def test_long_reads_go_one_by_one(cluster: Cluster, front: Front) -> None:
 
 
 def test_long_reads_let_other_replies_pass(cluster: Cluster, front: Front) -> None:
-    """Here each of them fills the server's buffer for 10 ms."""
-    cluster.ask(f"SET a {7 * ELEMENT}")
+    """Here each of them fills the server's buffer for 10 ms. Shorter ones pass too."""
+    cluster.ask(f"MSET a {30 * ELEMENT} b {7 * ELEMENT}")
     wire: Any = [one for one in front.wires if one.uid == front.used][-1]
 
     def write(data: bytes, write: Any = wire.write) -> None:
@@ -117,10 +117,12 @@ def test_long_reads_let_other_replies_pass(cluster: Cluster, front: Front) -> No
     readers = [front.connect("GET a") for _ in range(20)]
     cluster.run(0.02)
 
+    shorter = [front.connect("GET b") for _ in range(2)]
     assert front.ask("INCR n") == 1
+    cluster.run_until(lambda: all(one.read() for one in shorter))
     assert sum(len(one.read()) for one in readers) < 10
     cluster.run(0.5)
-    assert [one.read() for one in readers] == [[7 * ELEMENT]] * 20
+    assert [one.read() for one in readers] == [[30 * ELEMENT]] * 20
 
 
 def test_the_results_of_a_dead_proxy_expire(

@@ -10,6 +10,7 @@ until the proxy sends that session's next request. A command gets a new id only 
 rules out any effect of the old one. Nothing else that a server does for a proxy changes the state.
 
 Reading order: ``line`` (one server), ``upstream`` (which server, and retries), ``requests``
-(ids), ``waits``, ``feed`` (subscriptions), ``account`` (all that for one login), ``connection``,
-``proxy``. They use only a clock and a function that dials. ``process`` supplies the real ones.
+(ids), ``long_reads``, ``waits``, ``feed`` (subscriptions), ``account`` (all that for one login),
+``passwords``, ``connection``, ``proxy``. They use only a clock and a function that dials.
+``process`` supplies the real ones.
 """

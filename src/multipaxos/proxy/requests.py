@@ -1,6 +1,5 @@
 """Gives the commands of a proxy's clients their ids. Those that arrive together share one."""
 
-from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import count
@@ -17,11 +16,12 @@ from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.proxy.line import Surroundings
+from multipaxos.proxy.long_reads import LongReads, length_in
 from multipaxos.proxy.upstream import TICK_SECONDS, Call, Upstream
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.contact import REASONS
 from multipaxos.runtime.node.request_ids import RequestIDPool
-from multipaxos.runtime.redis.commands.relayed import BACKED_UP, Submit
+from multipaxos.runtime.redis.commands.relayed import Submit
 from multipaxos.runtime.redis.port.pops import NOTHING, OnOutcome
 
 K = TypeVar("K")
@@ -62,7 +62,7 @@ class Sessions:
         self._holding: list[RequestID] = []
         self._is_planned = False
         self.pausing = 0
-        self._long_reads: deque[tuple[Command, OnOutcome]] = deque()
+        self._long_reads = LongReads(self.submit, upstream)
 
     @property
     def is_idle(self) -> bool:
@@ -95,8 +95,8 @@ class Sessions:
             ):
                 self.pausing += 1
                 clock.callLater(TICK_SECONDS, again)
-            elif isinstance(outcome, Chosen) and outcome.result == BACKED_UP:
-                self._read_in_turn(command, on_outcome)
+            elif length := length_in(outcome):
+                self._long_reads.add(command, length, on_outcome)
             elif isinstance(outcome, Refused) and outcome.reason.startswith(_ERRORS):
                 on_outcome(Chosen(link=0, result=Failure(outcome.reason)))
             else:
@@ -104,21 +104,6 @@ class Sessions:
 
         call = Call(make, ended, not _MACHINE.is_read(command), sum(map(len, command)))
         return self._upstream.add(call)
-
-    def _read_in_turn(self, read: Command, on_outcome: OnOutcome) -> None:
-        """Let long reads go one at a time, so that other replies can pass between them."""
-        is_first = on_outcome == self._long_read_ended
-        if not is_first:
-            self._long_reads.append((read, on_outcome))
-        if is_first or len(self._long_reads) == 1:
-            self.submit(read, self._long_read_ended)
-
-    def _long_read_ended(self, outcome: Outcome) -> None:
-        reads, has_timed_out = self._long_reads, self._upstream.why_not and type(outcome) is Refused
-        for _ in range(len(reads) if has_timed_out else 1):
-            reads.popleft()[1](outcome)
-        if reads:
-            self.submit(reads[0][0], self._long_read_ended)
 
     def _named(self, number: int, command: Command) -> Submit:
         if self._holding and not _MACHINE.is_read(command):

@@ -122,8 +122,9 @@ class Upstream:
         if not (self.calls.pop(call.number, None) or call in self._queued):
             return False
         self._sizes.pop(call, None)
-        for table in filter(None, (self._unsent, self._unsent_waits, self._retried, self._queued)):
-            table.pop(call, None)
+        if self._unsent or self._unsent_waits or self._retried or self._queued:
+            for table in (self._unsent, self._unsent_waits, self._retried, self._queued):
+                table.pop(call, None)
         call.on_outcome = lambda _: None  # This also breaks a cycle that may hold a long command.
         return True
 

@@ -27,7 +27,7 @@ NOT_UPGRADED = (
 )
 GAP = Refused(reason="no server has kept all messages since the last one", code=Code.FORGOTTEN)
 DIVIDE = Failure("REFUSED these replies are too long together")
-BACKED_UP = Failure("REFUSED busy: other long replies are on their way to this proxy")
+BACKED_UP = "REFUSED busy: other long replies are on their way, and the length of this one is "
 """These two stand for the results of long reads, which the proxy then sends again."""
 FORWARDED = ("INFO", "PUBSUB|", "SCRIPT|", "CLIENT|LIST", "CONFIG|", "MULTIPAXOS|STATUS")
 """The beginnings of the names of the commands that a :class:`Question` may hold."""

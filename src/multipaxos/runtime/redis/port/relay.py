@@ -21,7 +21,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.proxy_sessions import OF_PROXY
 from multipaxos.machines.commands.publishing import PUBLISH, SPUBLISH
 from multipaxos.machines.pipelines import READS, SCRIPT, commands_of, knows_effects
-from multipaxos.machines.state_machine import Command, Result
+from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_of
 from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
@@ -265,7 +265,7 @@ class Relay:
         if call.is_divisible and call.command[0] == READS and length > TOGETHER_CHARACTERS_MAX:
             return Chosen(link=0, result=relayed.DIVIDE)
         if length > resp.PIECE_CHARACTERS and self._output.is_full:
-            return Chosen(link=0, result=relayed.BACKED_UP)
+            return Chosen(link=0, result=Failure(f"{relayed.BACKED_UP}{length}"))
         return read
 
     def _checked(self, command: Command, rights: Rights) -> Command:
