@@ -11,7 +11,7 @@ from typing import cast
 from composable_paxos import PeerID, Quorums
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.fields import fault_in_class, fault_in_message, is_frozen_dataclass
-from multipaxos.chain.messages import SHARED, snake_name
+from multipaxos.chain.messages import SHARED, message_method, snake_name
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.chain.strategy import Strategy, StrategyError
@@ -117,7 +117,7 @@ def messages_of(mixin: type) -> Iterator[type]:
     If it overrides ``receive`` instead, these are all that the module defines and could be sent.
     """
     kinds = [*filter(is_frozen_dataclass, getattr(getmodule(mixin), "__dict__", {}).values())]
-    handled = [kind for kind in kinds if f"receive_{snake_name(kind)}" in vars(mixin)]
+    handled = [kind for kind in kinds if message_method(kind) in vars(mixin)]
     local = [k for k in kinds if k.__module__ == mixin.__module__ and k.__name__[0] != "_"]
     yield from handled
     if "receive" in vars(mixin) and {*handled}.isdisjoint(local):
@@ -179,7 +179,7 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
 def _fault_in_messages(found: type) -> str:
     """Return what is wrong with the messages that *found* declares; empty if nothing is."""
     for kind in messages_of(found):
-        name, method = kind.__name__, f"receive_{snake_name(kind)}"
+        name, method = kind.__name__, message_method(kind)
         if MESSAGES.get(name) is kind:
             continue
         if name in MESSAGES or hasattr(BaseReplicatedValue, method):
@@ -203,7 +203,7 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
     """
     layers = {layer for mixin in ORDER for layer in mixin.__mro__}
     hooks = {name for layer in layers for name in vars(layer) if not name.startswith("_")}
-    hooks |= {f"receive_{snake_name(kind)}" for kind in messages_of(found)}
+    hooks |= {message_method(kind) for kind in messages_of(found)}
     taken = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
     for name in filter(_is_private, vars(found)):
         if name in taken:
@@ -374,7 +374,7 @@ def check_sendable(replica: BaseReplicatedValue, message: object) -> None:
     if not fault and kind not in own_messages(replica):
         fault = (
             f"{kind.__name__} must be defined at the top level of its strategy's module, and the "
-            f"strategy needs a method receive_{snake_name(kind)}"
+            f"strategy needs a method {message_method(kind)}"
         )
     if fault:
         raise StrategyError(f"real servers cannot send this message: {fault}")

@@ -6,6 +6,7 @@ So the same classes run on sockets, in a simulator, from a script and in the exp
 
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import cache
 from typing import ClassVar, NamedTuple
 
 from typing_extensions import override
@@ -71,6 +72,7 @@ class Timer(StrEnum):
 _OTHER_TIMERS: dict[str, Timer] = {}
 
 
+@cache
 def timer_method(timer: Timer) -> str:
     """Return the name of the method that is called when *timer* fires."""
     return f"timeout_{timer.replace(' ', '_').replace('-', '_')}"

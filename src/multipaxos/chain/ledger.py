@@ -174,9 +174,7 @@ def _apply_updates(  # noqa: C901 - every write passes here, and a call would sl
                 sessions.pop(request_id.client, None)
                 if result is not True and characters_of(result) > RESULT_CHARACTERS_MAX:
                     result = _kept_of(result, command, machine, charter, quota_mib)
-                sessions[request_id.client] = Session(
-                    sequence=request_id.sequence, link=number, result=result
-                )
+                sessions[request_id.client] = Session(request_id.sequence, number, result)
                 while len(sessions) > rules.sessions_max:
                     oldest = sessions.pop(next(iter(sessions)))
                     forgotten_before = max(forgotten_before, oldest.link + 1)

@@ -155,8 +155,14 @@ SHARED: tuple[type, ...] = (
 
 @lru_cache
 def snake_name(kind: type) -> str:
-    """Return ``catch_up`` for CatchUp: its type on the wire, and its method after ``receive_``."""
+    """Return ``catch_up`` for CatchUp: its type on the wire."""
     return re.sub(r"(?<=.)(?=[A-Z])", "_", kind.__name__).lower()
+
+
+@lru_cache
+def message_method(kind: type) -> str:
+    """Return the name of the method that receives this *kind* of message."""
+    return f"receive_{snake_name(kind)}"
 
 
 @record

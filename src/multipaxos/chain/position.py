@@ -3,7 +3,6 @@
 from collections import deque
 from collections.abc import Sequence
 from random import Random
-from typing import assert_never
 
 from composable_paxos import (
     LOWEST,
@@ -39,6 +38,8 @@ from multipaxos.machines.state_machine import StateMachine
 
 LOWEST_ORDINARY_NUMBER = 2
 """Rounds begin at this proposal number; the one below it belongs to the master."""
+
+_PROMISED, _ACCEPTED = EventKind.PROMISED, EventKind.ACCEPTED  # Enums are slow.
 
 
 class ChainPosition:
@@ -294,20 +295,15 @@ class ChainPosition:
 
     def _note_vote(self, message: Prepare | Accept, reply: Promise | Accepted | Nack) -> None:
         number = reply.proposal_id
-        match reply:
-            case Promise(accepted_id=last):
-                text = "promised {proposal_id}"
-                self.note(EventKind.PROMISED, text, proposal_id=number, accepted_id=last)
-            case Accepted(value=value):
-                text = "accepted {proposal_id}"
-                self.note(EventKind.ACCEPTED, text, proposal_id=number, value=value)
-            case Nack(promised_id=promised):
-                refusal = Refusal(
-                    Reason.PROMISED, f"promised {promised}", {"promised_id": promised}
-                )
-                self.note_refusal(message, refusal, sender=number.uid)
-            case _:
-                assert_never(reply)
+        if isinstance(reply, Promise):
+            last = reply.accepted_id
+            self.note(_PROMISED, "promised {proposal_id}", proposal_id=number, accepted_id=last)
+        elif isinstance(reply, Accepted):
+            self.note(_ACCEPTED, "accepted {proposal_id}", proposal_id=number, value=reply.value)
+        else:
+            promised = reply.promised_id
+            refusal = Refusal(Reason.PROMISED, f"promised {promised}", {"promised_id": promised})
+            self.note_refusal(message, refusal, sender=number.uid)
 
     def _note_resolution(self, resolution: Resolution) -> None:
         self.note(

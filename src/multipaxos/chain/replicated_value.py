@@ -40,7 +40,14 @@ from multipaxos.chain.links import (
     acceptor_on_entering,
 )
 from multipaxos.chain.long_links import LongLinks
-from multipaxos.chain.messages import Answered, ChainMessage, Envelope, OtherChain, Sync, snake_name
+from multipaxos.chain.messages import (
+    Answered,
+    ChainMessage,
+    Envelope,
+    OtherChain,
+    Sync,
+    message_method,
+)
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.strategy import Strategy, StrategyError
 from multipaxos.machines.state_machine import UnknownVersionError
@@ -105,7 +112,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
             self.receive_answered(message)
         elif type(message) is OtherChain:
             self.receive_other_chain(envelope)
-        elif handle := getattr(self, f"receive_{snake_name(type(message))}", None):
+        elif handle := getattr(self, message_method(type(message)), None):
             handle(envelope, message)
         else:
             refusal = Refusal(Reason.NO_STRATEGY, "no strategy of this server takes it")
@@ -335,7 +342,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
 
     def _report_link(self, link: Link, effect: Effect) -> None:
         """Pass the decided *link* on to the disk, and its *effect* to watchers and clients."""
-        self.unsaved_links.append(DecidedLink(number=self.instance, link=link))
+        self.unsaved_links.append(DecidedLink(self.instance, link))
         self.outbox.learned += (link,)
         self.outbox.changes += effect.changes
         # Most links that a follower learns hold only the requests of other servers' clients.

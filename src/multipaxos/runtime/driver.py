@@ -184,7 +184,10 @@ class Driver:
                 alarm.hear(envelopes)
                 if alarm.suspect or alarm.witness:
                     self._follow_alarm(alarm, envelopes)
-            self.run(_each, self.replica.receive, envelopes)
+            if len(envelopes) == 1:
+                self.run(self.replica.receive, envelopes[0])
+            else:
+                self.run(_each, self.replica.receive, envelopes)
 
     def stop(self, reason: str | None = None) -> None:
         """

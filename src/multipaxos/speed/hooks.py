@@ -1,7 +1,7 @@
 """The hooks that only the speed strategies need, beyond the textbook."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, ClassVar
 
 from typing_extensions import override
 
@@ -29,6 +29,15 @@ class SpeedHooks(BaseReplicatedValue):
     *may_learn_first*: the peers that still renew its lease if they learn a link before it does.
     *learners*: those that get its votes, each with the last link that its clients wait for.
     """
+
+    _hurries: ClassVar = False
+    """Whether a strategy overrides a hook for saving."""
+
+    @override
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        hooks = ("save_may_wait", "may_overtake_save", "answers_may_overtake_save")
+        cls._hurries = any(getattr(cls, hook) is not getattr(SpeedHooks, hook) for hook in hooks)
 
     def __init__(self, **arguments: Any) -> None:
         """Begin without a transfer."""
@@ -73,6 +82,8 @@ class SpeedHooks(BaseReplicatedValue):
         saved, state = self.saved, self.durable
         if state is saved:
             return None
+        if not self._hurries:
+            return super().take_save()
         # Asked before the save, which changes the answers.
         outbox = self.outbox
         first: list[Envelope] = []

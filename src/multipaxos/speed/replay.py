@@ -55,7 +55,7 @@ class Replaying(SpeedHooks):
 
     @override
     def learn_link(self, link: Link) -> None:
-        self.keep_link(DecidedLink(number=self.instance, link=link))
+        self.keep_link(DecidedLink(self.instance, link))
         super().learn_link(link)
 
     def keep_link(self, decided: DecidedLink) -> None:

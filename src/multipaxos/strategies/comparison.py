@@ -103,8 +103,9 @@ class Comparison(BaseReplicatedValue):
         if digest is None or self.snapshot.charter is None:
             return
         self._last_sent = instance
+        message = Sync(votes_from=self.votes_from, digest=(instance, digest))
         for uid in self.peers:
-            self.send(uid, Sync(votes_from=self.votes_from, digest=(instance, digest)))
+            self.send(uid, message)
 
 
 def differing_peers(server: BaseReplicatedValue) -> tuple[PeerID, ...]:

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterable
-from dataclasses import replace
 from math import inf
 from typing import Any
 
@@ -103,7 +102,7 @@ class Expiring(BaseReplicatedValue):
         passed = self.time_proposal(follows_updates=follows_updates)
         # Servers of the first release, which know no charter, know no time either.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
-        return replace(link, passed=passed) if knows_time else link
+        return Updates(updates=link.updates, passed=passed, tag=link.tag) if knows_time else link
 
     @override
     def receive_accept(self, message: Accept) -> None:

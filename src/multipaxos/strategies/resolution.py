@@ -11,6 +11,8 @@ from multipaxos.chain.links import Link, Nothing, Snapshot
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 
+_OF_INSTANCE = (Timer.RETRANSMIT, Timer.BACKOFF, Timer.TAKEOVER)
+
 
 class Resolving(BaseReplicatedValue):
     """
@@ -58,7 +60,7 @@ class Resolving(BaseReplicatedValue):
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # No timer outlives its instance: what it would repeat is decided.
-        for timer in (Timer.RETRANSMIT, Timer.BACKOFF, Timer.TAKEOVER):
+        for timer in _OF_INSTANCE:
             self.cancel_timer(timer)
         self.driving = False
         self.backoff_seconds = self.settings.backoff_seconds_min

@@ -1,6 +1,6 @@
 """I7 and I9: what a server resolves, holds, sends and answers follows from the chosen links."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from immutables import Map
 
@@ -104,37 +104,33 @@ class Applied:
         """
         if instance > self.model.length:
             self.position(uid, self.model.length + 1)
-        for difference in self._differences(instance, snapshot, in_full=in_full):
+        if difference := self._difference(instance, snapshot, in_full=in_full):
             raise InvariantViolation(APPLIED_ONCE, instance - 1, f"{uid} {difference}")
 
-    def _differences(self, instance: int, snapshot: Snapshot, *, in_full: bool) -> Iterator[str]:
+    def _difference(self, instance: int, snapshot: Snapshot, *, in_full: bool) -> str:
         prefix = self.model.prefix(instance)
         # Charters are slow to compare, and rarely change. A tuple compares identities first.
         if (snapshot.charter, prefix.charter) != self._equal_charters.get(id(snapshot.charter)):
             if snapshot.charter != prefix.charter:
-                yield f"goes by {snapshot.charter}; the chosen links give {prefix.charter}"
-            else:
-                self._equal_charters[id(snapshot.charter)] = snapshot.charter, prefix.charter
+                return f"goes by {snapshot.charter}; the chosen links give {prefix.charter}"
+            self._equal_charters[id(snapshot.charter)] = snapshot.charter, prefix.charter
         if snapshot.time != prefix.time:
-            yield f"has the time {snapshot.time}; the chosen links give {prefix.time}"
+            return f"has the time {snapshot.time}; the chosen links give {prefix.time}"
         if snapshot.digest != self._digests.setdefault(instance, snapshot.digest):
-            yield (
+            return (
                 f"has the digest {snapshot.digest}, and another server "
                 f"{self._digests[instance]}: equal links must give equal states"
             )
         if snapshot.value != prefix.value or snapshot.master != prefix.master:
             has, given = states_apart(snapshot.value, prefix.value)
             has, given = _where(has, snapshot.master), _where(given, prefix.master)
-            yield f"has {has}; the chosen links give {given}"
-        if (snapshot.proxies or NO_SESSIONS) != prefix.proxies:
-            yield "has sessions of proxies that differ from the chosen links"
+            return f"has {has}; the chosen links give {given}"
+        proxies = snapshot.proxies or NO_SESSIONS
+        if proxies is not prefix.proxies and proxies != prefix.proxies:
+            return "has sessions of proxies that differ from the chosen links"
         held, right = snapshot.sessions, prefix.sessions
         clients = {*held, *right} if in_full or len(held) != len(right) else prefix.changed
-        if wrong := [each for each in clients if not _agree(held.get(each), right.get(each))]:
-            yield "has sessions that differ from the chosen links: " + "; ".join(
-                f"of {each} {_request(held.get(each))}, and not {_request(right.get(each))}"
-                for each in sorted({*wrong})
-            )
+        return _sessions_apart(held, right, clients) if clients else ""
 
     def position(self, uid: PeerID, instance: int) -> None:
         """I7: *uid* is at *instance* only if the link before it was chosen."""
@@ -273,6 +269,18 @@ class Applied:
                 f"{shown_result(outcome.result)} as of it; by the chosen links it comes to "
                 f"{shown_result(right[0])}",
             )
+
+
+def _sessions_apart(
+    held: Mapping[str, Session], right: Mapping[str, Done], clients: Iterable[str]
+) -> str:
+    wrong = {each for each in clients if not _agree(held.get(each), right.get(each))}
+    if not wrong:
+        return ""
+    return "has sessions that differ from the chosen links: " + "; ".join(
+        f"of {each} {_request(held.get(each))}, and not {_request(right.get(each))}"
+        for each in sorted(wrong)
+    )
 
 
 def _agree(session: Session | None, done: Done | None) -> bool:

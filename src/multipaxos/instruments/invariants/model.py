@@ -62,6 +62,8 @@ class ChainModel:
         self.machine = machine
         self.prefixes = [Prefix(machine.initial(), None, (), Map())]
         self.first = 0
+        self.length = 0
+        """The number of the first link that is not known."""
         self.done: dict[RequestID, Done] = {}
         self.backup: Snapshot | None = None
         self.backup_at = 1
@@ -75,18 +77,14 @@ class ChainModel:
         self._forgotten_before = 0
         self._proxies = NO_SESSIONS
 
-    @property
-    def length(self) -> int:
-        """The number of the first link that is not known."""
-        return self.first + len(self.prefixes) - 1
-
     def prefix(self, instance: int) -> Prefix:
         """Return the state before link *instance*, which is at most :attr:`length`."""
         return self.prefixes[instance - self.first] if instance >= self.first else self._empty
 
     def begin_at(self, first: int, snapshot: Snapshot) -> None:
         """Skip to the link *first*, and take *snapshot* as the state before it."""
-        self.first, self._charter = first, snapshot.charter
+        self.first = self.length = first
+        self._charter = snapshot.charter
         self.machine = self._newest_machine.of_version(version_of_machine(self._charter))
         self._forgotten_before = snapshot.forgotten_before
         self._proxies = snapshot.proxies or NO_SESSIONS
@@ -137,6 +135,7 @@ class ChainModel:
         self.prefixes.append(
             Prefix(value, master, changed, self._sessions, met, self._charter, time, self._proxies)
         )
+        self.length += 1
 
     def know(self, charter: Charter) -> None:
         """Take *charter* as given, where the link that it stems from is not known."""
@@ -145,8 +144,9 @@ class ChainModel:
 
     def charter_before(self, link: int) -> Charter | None:
         """Return the charter that counts on *link*, as far as the links before are known."""
-        index, prefixes = link - self.first, self.prefixes
-        return None if index < 0 else prefixes[index if index < len(prefixes) else -1].charter
+        if link >= self.length:
+            return self.prefixes[-1].charter
+        return None if link < self.first else self.prefixes[link - self.first].charter
 
     def results_in(self, link: int, read: Command) -> Iterator[Result]:
         """Yield what a *read* in *link*, or as of it, may have returned."""

@@ -205,7 +205,7 @@ class Steps(rules.World):
         if promised > s.promised:
             self.promises(s, number, acceptor.promised_id)
         self.action = s, number, "has other votes on its disk", NONE
-        v = cast("Node", s.value)
+        v: Any = s.value
         if v.content is not acceptor.accepted_value and accepted != NONE:
             v = self.node(s, self.before(number), acceptor.accepted_value)
         self.rewrite(s, promised, accepted, v)

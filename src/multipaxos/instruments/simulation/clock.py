@@ -2,12 +2,14 @@
 
 import itertools
 import math
+import operator
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
 from random import Random
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from composable_paxos import PeerID
 
@@ -15,10 +17,13 @@ K = TypeVar("K", bound=Hashable)
 Action: TypeAlias = Callable[[], None]
 
 
-class Planned(partial[None]):
-    """A call that is scheduled in virtual time; *cancelled* is true if it must not run."""
+@dataclass(slots=True, eq=False)
+class Planned:
+    """The call ``function(argument)`` in virtual time; *cancelled* is true if it must not run."""
 
-    cancelled = False
+    function: Callable[[Any], object]
+    argument: Any
+    cancelled: bool = False
 
 
 class TooManyStepsError(Exception):
@@ -45,17 +50,17 @@ class VirtualTime:
 
     def call_at(self, at: float, action: Action) -> Planned:
         """Plan *action* for the true time *at*; setting *cancelled* on the result cancels it."""
-        return self.plan(at, Planned(action))
+        return self.plan(at, Planned(operator.call, action))
 
     def plan(self, at: float, planned: Planned) -> Planned:
-        """Do the same for a call that is *planned* with its arguments."""
+        """Do the same for a call that is *planned* with its argument."""
         now = self.now
         heappush(self._planned, (now if at < now else at, next(self._numbers), planned))  # noqa: FURB136 - max() is slow
         return planned
 
     def call_later(self, seconds: float, action: Action) -> Planned:
         """Plan *action* for so many *seconds* from now."""
-        return self.plan(self.now + seconds, Planned(action))
+        return self.plan(self.now + seconds, Planned(operator.call, action))
 
     def step(self, limit: float = math.inf) -> bool:
         """Go to the next planned action and run it; False if there is none up to *limit*."""
@@ -68,7 +73,7 @@ class VirtualTime:
                 assert at >= self.now, "TimeGoesForward: planned in the past"
                 self.now = at
                 self.steps += 1
-                first()
+                first.function(first.argument)
                 return True
         return False
 
@@ -195,8 +200,9 @@ class SimulatedClock:
     def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
         """Call ``action(key)`` at *deadline*, instead of an earlier call for *key*."""
         self.cancel(key)
-        self.call_later(deadline - self.seconds(), partial(action, key))
-        self._call_for[key] = self.last_call
+        now = self.seconds()
+        call = self._call_for[key] = self.last_call = self.last_call + 1
+        self._plan(call, now + (deadline - now), partial(action, key))
 
     def cancel(self, key: Hashable) -> None:
         """Cancel the call for *key*, if there is one."""

@@ -231,11 +231,11 @@ class SimulatedNetwork(Generic[E]):
 
     def under_way(self) -> list[E]:
         """Return the messages in flight in order of arrival; a duplicate appears twice."""
-        return [arrival.args[0] for arrival in self._arrivals()]
+        return [arrival.argument for arrival in self._arrivals()]
 
     def take(self, envelope: E) -> None:
         """Remove the first copy of *envelope* from the network."""
-        planned = next(each for each in self._arrivals() if each.args[0] is envelope)
+        planned = next(each for each in self._arrivals() if each.argument is envelope)
         planned.cancelled = True
         self.in_flight -= 1
 
@@ -277,7 +277,7 @@ class SimulatedNetwork(Generic[E]):
 
     def _arrivals(self) -> list[Planned]:
         # Keeping a separate list would slow down every message of a campaign.
-        return [planned for planned in self._time.pending() if planned.func == self._arrive]
+        return [planned for planned in self._time.pending() if planned.function == self._arrive]
 
     def _carry_by_model(
         self, envelope: E, wire: Wire, chance: Chance, own: Hindrance | NetworkModel

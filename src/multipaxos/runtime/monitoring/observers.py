@@ -34,15 +34,16 @@ def calls_of(name: str, observers: Iterable[object]) -> list[Call]:
 
 def together(calls: Sequence[Call]) -> Call:
     """Return a function that calls each of *calls* with its one argument, in order."""
-    if len(calls) == 1:
-        return calls[0]
+    if len(calls) <= 1:
+        return calls[0] if calls else _do_nothing
+    first, rest = calls[0], together(calls[1:])
 
-    # Calls with *arguments take twice as long.
+    # A loop, or calls with *arguments, would take twice as long.
     def call_each(argument: object) -> None:
-        for call in calls:
-            call(argument)
+        first(argument)
+        rest(argument)
 
-    return call_each if calls else _do_nothing
+    return call_each
 
 
 def together_with_two(calls: Sequence[Call]) -> Call:

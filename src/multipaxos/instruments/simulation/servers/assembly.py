@@ -197,8 +197,8 @@ class ClusterAssembly(ABC):
             self.servers[envelope.sender].trace.duplicated(envelope)
 
     @abstractmethod
-    def _perform(self, server: SimulatedServer, action: Action) -> None:
-        """Run *action*, an event of *server*."""
+    def _perform(self, server: SimulatedServer, event: Action | Envelope) -> None:
+        """Run an *event* of *server*: an action, or the arrival of a message."""
 
     @abstractmethod
     def _deliver(self, envelope: Envelope) -> bool:

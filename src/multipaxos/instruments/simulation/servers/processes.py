@@ -26,7 +26,9 @@ from multipaxos.instruments.simulation.servers.calls import ClientCall, Simulate
 from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import TagWatch
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.instruments.simulation.servers.slots import with_slots
 from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.monitoring.observers import Observers, calls_of, together
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import Host, StorageError
@@ -174,7 +176,10 @@ class Processes(ClusterAssembly):
             # The process that saved it died before anybody was told.
             observer.saved(survived)
         equipment = self.equipment.get(server.uid) or Equipment(self.replica_class, self.settings)
-        replica = equipment.replica_class(
+        kind: Any = equipment.replica_class
+        if self.has_real_requests and self.driver_class is Driver:  # Another may read vars().
+            kind = with_slots(kind)
+        replica = kind(
             membership=Membership(
                 cluster=CLUSTER, uid=server.uid, servers=self.listed_by(server.uid)
             ),
@@ -303,12 +308,15 @@ class Processes(ClusterAssembly):
             self.chains.expect_founding([*blank, *members])
 
     @override
-    def _perform(self, server: SimulatedServer, action: Action) -> None:
+    def _perform(self, server: SimulatedServer, event: Action | Envelope) -> None:
         driver = server.driver
         server.clock.in_event = True
         self.acting = server.uid
         try:
-            action()
+            if not isinstance(event, Envelope):
+                event()
+            elif driver is not None:
+                driver.receive(event)
         except AssertionError as error:
             if not self.tolerant:
                 raise
@@ -385,8 +393,7 @@ class Processes(ClusterAssembly):
     @override
     def _deliver(self, envelope: Envelope) -> bool:
         server = self.servers[envelope.receiver]
-        driver = server.driver
-        if driver is None:
+        if server.driver is None:
             return False
         if server.gate.closed:
             if not server.mail:
@@ -396,7 +403,7 @@ class Processes(ClusterAssembly):
             server.mail.append(envelope)
             self._perform(server, partial(self._read_mail, server))
         else:
-            self._perform(server, partial(driver.receive, envelope))
+            self._perform(server, envelope)
         return True
 
     def _read_mail(self, server: SimulatedServer) -> None:

@@ -115,7 +115,7 @@ RULES = (
         text="Such a message goes to the method of its name. A server that lacks the strategy "
         "ignores it, and counts that.",
         function=f"{_BASE}.receive_of_chain",
-        mark="snake_name",
+        mark="message_method",
     ),
     Rule(
         id="strategy-timer",
