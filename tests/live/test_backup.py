@@ -3,6 +3,7 @@
 import json
 import shutil
 import threading
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -123,7 +124,8 @@ def test_a_new_cluster_begins_with_a_backup(cluster: LiveCluster, tmp_path: Path
     """One server is given it, and all have it; a cluster that has data refuses it."""
     path = tmp_path / "copy"
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
-        store.set("greeting", "hello")
+        old = store.execute("SET", "greeting", "hello")
+        assert isinstance(old, Chosen)
         store.set("ending", "soon", expires_seconds=3600)
     assert run(cluster, "backup", str(path), "--quiet").exit_code == 0
 
@@ -131,7 +133,7 @@ def test_a_new_cluster_begins_with_a_backup(cluster: LiveCluster, tmp_path: Path
     assert refused.exit_code == 2
     assert "Cluster live already has data" in refused.output
 
-    new = LiveCluster(tmp_path, master=True)
+    new, restored_at = LiveCluster(tmp_path, master=True), time.time_ns() // 1000
     given = run(new, "restore", str(path), "B", "--state-dir", str(new.state_directory))
     assert given.exit_code == 0, given.output
     try:
@@ -142,9 +144,11 @@ def test_a_new_cluster_begins_with_a_backup(cluster: LiveCluster, tmp_path: Path
             left_seconds = store.seconds_left("ending")
             assert left_seconds is not None
             assert 3000 < left_seconds <= 3600
+            with store.watch("greeting", from_link=old.link) as watch:
+                assert next(watch).missed
             again = store.execute("SET", "greeting", "again")
         assert isinstance(again, Chosen)
-        assert again.link > 10**15
+        assert again.link > restored_at
         assert new.status("A")["chain"] != cluster.status("A")["chain"]
     finally:
         new.end()

@@ -321,3 +321,15 @@ def test_a_client_uses_its_renewed_certificate(
 
     new_certificate.replace(certificate)
     assert port.connect(context.current()).ask(request("PING")) == b"+PONG\r\n"
+
+
+def test_a_client_uses_its_renewed_ca(port: Port, authority: Authority, tmp_path: Path) -> None:
+    """It needs no restart when the cluster changes its CA."""
+    trusted = Authority(tmp_path, "former").file
+    context = RenewedContext(TlsFiles(ca_file=trusted))
+    assert "unknown CA" in str(refusal(port, context.current()))
+
+    (tmp_path / "new").write_bytes(authority.file.read_bytes())
+    (tmp_path / "new").replace(trusted)
+
+    assert port.connect(context.current()).ask(request("PING")) == b"+PONG\r\n"

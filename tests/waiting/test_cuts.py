@@ -20,6 +20,7 @@ from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.readings import Readings
 from multipaxos.runtime.node.contact import STALLED
 from multipaxos.runtime.operations.service_manager import ServiceManager
+from multipaxos.system.memory import Headroom
 
 NOTICE_SECONDS = 6
 LEAVE_SECONDS = 5
@@ -232,3 +233,15 @@ def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_ma
 
         assert_healthy(cluster, observed, {*UIDS} - {removed})
         assert cluster.servers[removed].why_not_ready() == "it was removed from the cluster"
+
+
+def test_a_server_that_is_short_of_memory_applies_what_the_others_decide(cluster: Cluster) -> None:
+    """It refuses only the writes of its own clients."""
+    cluster.servers["B"].requests.headroom = Headroom(4000, lambda _: 0)
+
+    cluster.ask("SET k " + "x" * 2001, "A")
+    cluster.ask("APPEND k x", "C")
+    cluster.run()
+
+    assert "has no room" in str(cluster.ask("APPEND k x", "B"))
+    assert len(cluster.servers["B"].replica.snapshot.value["k"]) == 2002
