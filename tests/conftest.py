@@ -1,5 +1,6 @@
 """Options of the test run, and what it must not inherit."""
 
+import atexit
 import gc
 import os
 import signal
@@ -49,6 +50,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("MULTIPAXOS_CONFIG", None)  # It may name a cluster with real data.
     sys.dont_write_bytecode = False
     gc.set_threshold(OBJECTS_PER_COLLECTION)
+    atexit.register(gc.freeze)  # pytest has just looked for garbage.
     if "TMPDIR" not in os.environ and _has_room(IN_MEMORY):
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", IN_MEMORY)
 

@@ -110,9 +110,10 @@ def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
 
 
 def pause(store: Store) -> None:
-    """Let some time pass, and end that with a link, which puts back the ballast if it is gone."""
+    """Let some time pass, and end that with a link, which puts back the ballast if it has room."""
     store.cluster.run(PAUSE_SECONDS)
-    store.send([(b"SELECT", b"0"), (b"DEL", b"~~") if b"~" in store.values else BALLAST])
+    has_room = store.server.replica.snapshot.tally().bytes <= ROOM
+    store.send([(b"SELECT", b"0"), BALLAST if has_room else (b"DEL", b"~~")])
 
 
 def play(store: Store, way: Way, commands: Sequence[Words], database: bytes) -> Seen:

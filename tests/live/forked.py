@@ -191,6 +191,8 @@ def _become_source(libraries: int, program: int, ports: range, modules: Sequence
     for name in (*MODULES, *modules):
         import_module(name)
     import_module("multipaxos.runtime.node.operator_log").release()  # It searches all packages.
+    codec = import_module("multipaxos.runtime.codec.envelopes")
+    codec._decoder(())  # noqa: SLF001 - to derive the formats takes a fifth of a server's start
     # Some programs start servers themselves.
     vars(import_module(PROCESSES))["PORTS"] = ports
     subprocess.Popen = ForkedPopen  # type: ignore[misc]

@@ -219,4 +219,4 @@ class CachedChecker:
         return bits
 
     def _facts_of(self, bits: int) -> list[Fact]:
-        return [fact for fact, place in self._facts.items() if bits >> place & 1]
+        return [self._facts.listed[bit.bit_length() - 1] for bit in single_bits(bits)]
