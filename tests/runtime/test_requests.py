@@ -41,14 +41,18 @@ from multipaxos.system.memory import Headroom
 
 
 def serving(
-    *, is_plain: bool = False, state: DurableState | None = None, **how: Any
+    *,
+    is_plain: bool = False,
+    state: DurableState | None = None,
+    machine: str = "dictionary",
+    **how: Any,
 ) -> tuple[Requests, Clock]:
     """Return the requests of a cluster of one server, and its clock."""
     config, reactor = built_in_config(1), Clock()
     replica = compose(strategy_names(master=False, without=(SHORTCUTS, "upgrade")))(
         membership=config.membership("A"),
         settings=config.settings,
-        machine=find_machine("dictionary"),
+        machine=find_machine(machine),
         state=state,
         rng=Random(0),
     )
@@ -107,6 +111,15 @@ def test_a_server_that_is_short_of_memory_refuses_only_what_may_grow_the_state()
 
     assert [each == SHORT_OF_MEMORY for each in told] == [True, False, False, False, True]
     assert isinstance(outcomes_of(requests, reactor, "SET a 1")[0], Chosen)
+
+
+def test_a_server_that_is_short_of_memory_refuses_nothing_of_a_users_machine() -> None:
+    """It cannot tell which commands would make room."""
+    requests, reactor = serving(machine="tests.simulation.machines:Bids")
+    requests.headroom = Headroom(0, lambda _: 0)
+
+    assert isinstance(outcomes_of(requests, reactor, "BID 5 ann")[0], Chosen)
+    assert requests.driver.replica.snapshot.value == (5, "ann")
 
 
 def test_a_server_that_is_short_of_memory_keeps_a_reserve_for_workers() -> None:
