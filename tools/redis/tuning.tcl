@@ -12,3 +12,14 @@ proc r {args} {
     }
     send_to_server {*}$args
 }
+
+# This test fails before its closing FLUSHDB, and the next one would count its keys.
+
+rename test run_test
+
+proc test {name args} {
+    uplevel 1 [list run_test $name {*}$args]
+    if {$name eq "COPY basic usage for stream-cgroups"} {
+        r flushdb
+    }
+}

@@ -54,7 +54,7 @@ TABLE = Table(redis_commands.COMMANDS | transactions.COMMANDS | _LATER | own_com
 """The commands available with every state machine. They take precedence over the machine's."""
 YIELDING = frozenset({"SENTINEL", "TIME", "UNWATCH", "WATCH", *_LATER})
 """Commands added after the first release: a custom machine's command of the same name wins."""
-NAME_BYTES_MAX = 32
+_SHOWN_BYTES = 32
 
 _DATED_FIRST = frozenset(name for name, one in COMMANDS.items() if one.syntax.is_dated_first)
 _UNKNOWN = "", 0, False, False
@@ -103,7 +103,7 @@ class Intake(RequestReader):
             return Quit(reply=resp.error(f"ERR {error}"))
         if request is None:
             return None
-        self.last_name = request[0][:NAME_BYTES_MAX]
+        self.last_name = request[0][:_SHOWN_BYTES]
         return interpret(request, caller=self.caller, rules=self.rules)
 
     def gather(
