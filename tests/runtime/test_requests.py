@@ -396,3 +396,13 @@ def test_a_large_vote_beside_a_checkpoint_is_saved_in_the_background(
     (told,) = outcomes_of(requests, reactor, f"SET k {'x' * 200_000}")
 
     assert (told.result, seen) == (True, [False] * has_checkpoint)
+
+
+def test_a_slow_link_goes_to_the_thread_if_it_has_watchers(threads: list[Thread]) -> None:
+    """Even if it has ended on the loop, where it would be applied again to find its changes."""
+    requests, reactor = hurried(log := ChangeLog(0))
+    log.feeds.add("watcher")
+
+    (told,) = outcomes_of(requests, reactor, "INCR n")
+
+    assert (told.result, len(threads)) == (1, 1)

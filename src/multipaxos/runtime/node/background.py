@@ -58,9 +58,13 @@ class LinkThread:
         ):
             return None
         try:
-            return self._hurried.run(work)
+            result = self._hurried.run(work)
         except AbandonedError:
             return None
+        # Watchers need the changes, and to find those takes as long again.
+        if self._change_log.feeds and self._event_seconds() > PATIENCE_SECONDS / 2:
+            return None
+        return result
 
     def begin(self, work: Work, event: Callable[[Work], None]) -> None:
         """Do *work* in a thread, and then give its outcome to *event*."""
@@ -75,9 +79,11 @@ class LinkThread:
         self._driver.expect_long_save()
         self.cancel = self._slices.begin(in_thread(apply), lambda end: self._driver.run(event, end))
 
+    def _event_seconds(self) -> float:
+        return self._seconds() - self._driver.event_began
+
     def _is_late(self) -> bool:
-        event = self._driver.event_began
-        seconds = self._seconds() - event
+        event, seconds = self._driver.event_began, self._event_seconds()
         if seconds > PATIENCE_SECONDS:
             self._late_event = event
         return seconds > WARY_PATIENCE_SECONDS and event < self._late_event + WARY_SECONDS
