@@ -64,6 +64,7 @@ WIDE = "[\x01-\uffff]"
 OTHERS = (
     *("INCRBYFLOAT junk 1", "INCRBYFLOAT tiny 1e-99999", "RENAME s:binary r; RENAME r s:binary"),
     *("COPY text other#", "COPY s:binary other#", "COPY s:several other#", "COPY s:many other#"),
+    "COPY emoji other#",
     *("DEL s; SETRANGE s 1999999 x", "COMMAND", "COMMAND DOCS", "COMMAND COUNT", "INFO"),
     *("MULTIPAXOS STATUS", "MULTIPAXOS MEMBERS", "CLIENT LIST", "CONFIG GET *"),
     *(f"COMMAND LIST FILTERBY PATTERN {WIDE * 18}#", "COMMAND INFO" + " get" * 7000),
@@ -183,7 +184,7 @@ def listed_rows() -> Iterator[Row]:
 
 
 def longest_rows() -> Iterator[Row]:
-    """Yield the requests with the most commands, words and bytes, by each way into a cluster."""
+    """Yield the requests of about 20 MB or a million words, by each way into a cluster."""
     texts = {"x": b"x" * LIMITS.size, "😀": "😀x".encode() * (LIMITS.size // 5)}
     requests: list[list[Words]] = [
         in_transaction((b"SET", b"other%d" % (at % 50_000), b"x") for at in range(300_000)),
@@ -313,8 +314,9 @@ class Probe:
             yield from map(Pinger.stall, self._servers)
 
 
-def fill(client: Any, count: int, named: Container[bytes] = KEYS) -> None:
+def fill(probe: Probe, count: int, named: Container[bytes] = KEYS) -> None:
     """Write *count* keys, a held lock, and the *named* keys of the search with a copy of each."""
+    client = probe.client
     for begin in range(0, count, 8000):
         client.mset({f"key{number}": f"v{number}" for number in range(begin, begin + 8000)})
         expiring = [("3", "EXPIRE", f"key{at}", "9999") for at in range(begin, begin + 8000, 2)]
@@ -322,11 +324,8 @@ def fill(client: Any, count: int, named: Container[bytes] = KEYS) -> None:
     client.mset({"x" * 4000 + str(number): "v" for number in range(700)})
     client.set("junk", "1" * 5000 + "x")
     client.set("lock", '{"holder": "ann", "hold": "5f"}', ex=9999)
-    with client.pipeline(transaction=False) as pipeline:
-        for words in fillings(LIMITS):
-            if key_of(words) in named:
-                pipeline.execute_command(*words)
-        pipeline.execute()
+    probe.send([words for words in fillings(LIMITS) if key_of(words) in named])
+    assert not probe.error, probe.error
     for key in KEYS:
         client.copy(key, b"kept " + key)
 
@@ -351,16 +350,16 @@ def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
             pairs = zip(processes, addresses, strict=True)
             yield Probe([Pinger(one.pid, address.port) for one, address in pairs], path)
     finally:
-        end_all(processes)
         ended = (one for one in processes if one.exit_code)
         sys.stderr.writelines(f"{line}\n" for one in ended for line in one.lines[-20:])
+        end_all(processes)
 
 
 def check_replay() -> str:
     """Fill a server with the transactions that build the most, and start it again."""
     with tempfile.TemporaryDirectory() as directory:
         with capped_servers(directory) as probe:
-            fill(probe.client, 0)
+            fill(probe, 0)
             for number, (text, count) in enumerate(product(BUILDING, (900, 100))):
                 each = (parsed(text, 1000 * number + place) for place in range(count))
                 probe.send(in_transaction([PADDING, *chain.from_iterable(each)]))
@@ -385,7 +384,7 @@ def measure(rows: list[Row], keys: int, uids: str) -> Iterator[tuple[float, str]
     """Yield the longest stall of each row; infinity if the server ends, and then start another."""
     while rows:
         with tempfile.TemporaryDirectory() as directory, capped_servers(directory, uids) as probe:
-            fill(probe.client, keys, {word for row in rows for word in row.words()})
+            fill(probe, keys, {word for row in rows for word in row.words()})
             row = rows[0]
             try:
                 while rows:

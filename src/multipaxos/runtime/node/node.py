@@ -254,7 +254,10 @@ class Node:
 
     def note_save(self, seconds: float) -> None:
         """Count a save that took so many *seconds*."""
-        is_slow = seconds > SLOW_SAVE_SECONDS
+        is_slow = seconds > SLOW_SAVE_SECONDS and not (
+            # Beside a long link, the time says little about the disk.
+            self.replica.is_applying or self.messenger.long_messages.seconds_left() > 0
+        )
         self._saves[is_slow] += 1
         if is_slow:
             self.log.saved_slowly(seconds)
