@@ -85,6 +85,7 @@ BUILDING = (
     *("SETRANGE other# 1999999 x", "LRANGE r:several 0 -1"),
 )
 """These are repeated in long transactions, which may spend much work."""
+ACCEPTED_MAX = 6
 LONG = (
     *((20_000, "SET other# x"), (20_000, "ZADD other # #"), (20_000, "HGET h:many #")),
     *((20, "SINTERCARD 2 s:many s:many"), (5000, "XADD other * a #")),
@@ -268,9 +269,11 @@ class Probe:
             self.client.copy(b"kept " + key, key, replace=True)
         return longest
 
-    def send(self, commands: Sequence[Words]) -> None:
-        """Send *commands*, and wait for their replies."""
+    def send(self, commands: Sequence[Words]) -> bool:
+        """Send *commands*, and tell whether none of them fails."""
+        self.error = ""
         max(self._stalls(commands, 0))
+        return not self.error
 
     def _connect(self, way: str = "") -> socket.socket:
         if way == "proxy":
@@ -314,7 +317,7 @@ class Probe:
             yield from map(Pinger.stall, self._servers)
 
 
-def fill(probe: Probe, count: int, named: Container[bytes] = KEYS) -> None:
+def fill(probe: Probe, count: int, named: Container[bytes]) -> None:
     """Write *count* keys, a held lock, and the *named* keys of the search with a copy of each."""
     client = probe.client
     for begin in range(0, count, 8000):
@@ -324,8 +327,8 @@ def fill(probe: Probe, count: int, named: Container[bytes] = KEYS) -> None:
     client.mset({"x" * 4000 + str(number): "v" for number in range(700)})
     client.set("junk", "1" * 5000 + "x")
     client.set("lock", '{"holder": "ann", "hold": "5f"}', ex=9999)
-    probe.send([words for words in fillings(LIMITS) if key_of(words) in named])
-    assert not probe.error, probe.error
+    is_filled = probe.send([words for words in fillings(LIMITS) if key_of(words) in named])
+    assert is_filled, probe.error
     for key in KEYS:
         client.copy(key, b"kept " + key)
 
@@ -355,18 +358,23 @@ def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
         end_all(processes)
 
 
-def check_replay() -> str:
-    """Fill a server with the transactions that build the most, and start it again."""
+def check_replay(text: str) -> str:
+    """Fill a server with the longest transactions that it accepts, and start it again."""
     with tempfile.TemporaryDirectory() as directory:
         with capped_servers(directory) as probe:
-            fill(probe, 0)
-            for number, (text, count) in enumerate(product(BUILDING, (900, 100))):
-                each = (parsed(text, 1000 * number + place) for place in range(count))
-                probe.send(in_transaction([PADDING, *chain.from_iterable(each)]))
+            fill(probe, 0, text.encode().split())
+            count, accepted = 1024, list[int]()
+            while count and len(accepted) < ACCEPTED_MAX:
+                each = (parsed(text, sum(accepted) + place) for place in range(count))
+                if probe.send(in_transaction([PADDING, *chain.from_iterable(each)])):
+                    accepted.append(count)
+                else:
+                    count //= 2
+            assert accepted, probe.error
             before = probe.client.info()["quota_used_bytes"]
         with capped_servers(directory) as probe:
             assert probe.client.info()["quota_used_bytes"] == before, "the same state was loaded"
-    return f"A server that was filled to {before // 2**20} MiB started again.\n"
+    return f"Started again with {before // 2**20} MiB, after {accepted} times {text}\n"
 
 
 def described(row: Row) -> str:
@@ -408,7 +416,7 @@ def main() -> int:
     parser.add_argument("--replay", action="store_true", help=check_replay.__doc__)
     options = parser.parse_args()
     if options.replay:
-        sys.stdout.write(check_replay())
+        sys.stdout.writelines(map(check_replay, BUILDING))
         return 0
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     wanted = re.compile(options.only).search
