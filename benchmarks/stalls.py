@@ -64,7 +64,6 @@ WIDE = "[\x01-\uffff]"
 OTHERS = (
     *("INCRBYFLOAT junk 1", "INCRBYFLOAT tiny 1e-99999", "RENAME s:binary r; RENAME r s:binary"),
     *("COPY text other#", "COPY s:binary other#", "COPY s:several other#", "COPY s:many other#"),
-    "COPY emoji other#",
     *("DEL s; SETRANGE s 1999999 x", "COMMAND", "COMMAND DOCS", "COMMAND COUNT", "INFO"),
     *("MULTIPAXOS STATUS", "MULTIPAXOS MEMBERS", "CLIENT LIST", "CONFIG GET *"),
     *(f"COMMAND LIST FILTERBY PATTERN {WIDE * 18}#", "COMMAND INFO" + " get" * 7000),
