@@ -222,6 +222,7 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded(either_pair: Pair) -
             forwarded = replace(catch_up(30 * MEBIBYTE), message=other)
             either_pair.servers["A"].send(forwarded)
             either_pair.reactor.iterate(0)
+        either_pair.run_until(lambda: either_pair.servers["A"].refused.total() >= 3)
         connections[0].close()
 
     assert either_pair.servers["A"].refused == {Refusal.DISPLACED: 3}

@@ -106,8 +106,10 @@ def test_a_long_message_is_sent_to_one_peer_at_a_time() -> None:
 def test_a_long_message_is_delivered_in_a_turn_of_its_own() -> None:
     """Its copies share one link in memory. A server that stops drops them."""
     server, envelope = Server(), to_a(accept(LONG_BYTES, proposer="B"))
+    frame = framed(encode_envelope(envelope))
+    encode_envelope(to_a(accept(2 * LONG_BYTES)))  # The cache now holds only this link.
 
-    connected(server).arrive(framed(encode_envelope(envelope)) * 3)
+    connected(server).arrive(frame * 3)
     assert not server.received
     server.reactor.pump([0, PAUSE_SECONDS, PAUSE_SECONDS])
     server.messenger.close()

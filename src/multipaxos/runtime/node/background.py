@@ -25,6 +25,7 @@ WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.015
 """For a while after that, events get less time, so that a bulk load is not applied twice."""
 SHORT_CHARACTERS = 128 * 1024
 """A link with more characters is long while each save also writes its share of a checkpoint."""
+_WORD_CHARACTERS = SHORT_CHARACTERS // TRIAL_WORDS
 
 
 class LinkThread:
@@ -46,16 +47,10 @@ class LinkThread:
 
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
         """Return the result of *work* on *updates*, unless it takes long."""
-        words = characters = 0
+        size = 0
         for update in updates:
-            if (count := len(update.command)) > TRIAL_WORDS:
-                return None
-            words += count
-            characters += sum(map(len, update.command))
-        if words > WORDS_MAX or (
-            characters > SHORT_CHARACTERS
-            and (characters > LONG_BYTES or self._driver.expects_long_save)
-        ):
+            size += sum(map(len, update.command), _WORD_CHARACTERS * len(update.command))
+        if size > SHORT_CHARACTERS and self._are_long(updates, size):
             return None
         try:
             result = self._hurried.run(work)
@@ -78,6 +73,12 @@ class LinkThread:
 
         self._driver.expect_long_save()
         self.cancel = self._slices.begin(in_thread(apply), lambda end: self._driver.run(event, end))
+
+    def _are_long(self, updates: Iterable[Update], size: int) -> bool:
+        words = [len(update.command) for update in updates]
+        room = SHORT_CHARACTERS if self._driver.expects_long_save else LONG_BYTES
+        characters = size - _WORD_CHARACTERS * sum(words)
+        return characters > room or sum(words) > WORDS_MAX or max(words) > TRIAL_WORDS
 
     def _event_seconds(self) -> float:
         return self._seconds() - self._driver.event_began
