@@ -54,6 +54,7 @@ def start_both(servers: System, directory: Path, stack: ExitStack) -> list[Any]:
 
 def _start(name: str, words: list[str], address: Address, servers: System, stack: ExitStack) -> Any:
     process = stack.enter_context(subprocess.Popen(words, stdout=subprocess.PIPE, text=True))  # noqa: S603 - ourselves
+    stack.callback(process.communicate)
     stack.callback(process.terminate)
     if not any("is ready" in line for line in process.stdout or ()):
         raise click.ClickException(f"The {name} did not start.")

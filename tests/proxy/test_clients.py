@@ -1,6 +1,7 @@
 """What belongs to a connection stays at the proxy; the servers judge logins and rights."""
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -338,3 +339,17 @@ def test_a_subscription_lasts_from_its_confirmation_to_its_end(
         ["sunsubscribe", "c", 0],
         1,
     ]
+
+
+def test_a_message_does_not_count_one_who_has_just_left(cluster: Cluster, front: Front) -> None:
+    """Although the server is too far away to have confirmed that."""
+    leaving, _ = front.connect("SUBSCRIBE c"), front.connect("SUBSCRIBE c")
+    cluster.run()
+    wire: Any = [one for one in front.wires if one.uid == front.used][-1]
+    wire.write = partial(cluster.reactor.callLater, 0.05, wire.write)
+
+    leaving.send(("UNSUBSCRIBE",))
+    publisher = front.connect("PUBLISH c x", "PING")
+    cluster.run(0.5)
+
+    assert (publisher.read(), leaving.read()[1:]) == ([1, "PONG"], [["unsubscribe", "c", 0]])

@@ -11,6 +11,8 @@ from twisted.python.failure import Failure
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
+from multipaxos.machines.commands.publishing import PUBLISHING
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import Command
 from multipaxos.proxy.account import Account
 from multipaxos.proxy.feed import Change
@@ -160,6 +162,21 @@ class _Dispatcher(Dispatcher):
             self.connection.move_to(self.connection.first_account)
         elif after.name != before.name:
             self._port.name(after, after.name)
+
+    @override
+    def _propose(self, first: Propose) -> None:
+        """As at a server, PUBLISH counts nobody whose UNSUBSCRIBE has arrived before it."""
+        if first.command[0] in PUBLISHING and self._port.channels.is_ending_some:
+            job = self._propose_later(first)
+            self.end_waiting = job.close
+            self._port.channels.after_changes(job)
+        else:
+            super()._propose(first)
+
+    def _propose_later(self, first: Propose) -> Steps[None]:
+        self.end_waiting = None
+        super()._propose(first)
+        yield from ()
 
     @override
     def _subscribe(self, action: Subscribe) -> None:

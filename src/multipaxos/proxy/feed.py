@@ -10,6 +10,7 @@ has them all any more. Then it is disconnected.
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 from typing_extensions import override
@@ -26,6 +27,8 @@ from multipaxos.runtime.redis.service import Service
 
 GAP_SECONDS = 2.0
 """For so long, subscribers wait for a server that is away and may have their messages."""
+
+_NO_CHANGE = Subscribe(kind=NameKind.CHANNEL, names=(), ends=False)
 
 
 class Change(NamedTuple):
@@ -72,6 +75,15 @@ class Feed(Channels):
         self._next.append(change)
         if not self._asked:
             self._listen()
+
+    @property
+    def is_ending_some(self) -> bool:
+        """Whether the server still counts a subscriber that has asked to leave."""
+        return any(one.action.ends for one in chain(self._asked, self._next))
+
+    def after_changes(self, job: Steps[None]) -> None:
+        """Do *job* once the changes that wait are performed or refused. There must be some."""
+        (self._next or self._asked).append(Change(_NO_CHANGE, job, lambda _: self.queue.add(job)))
 
     @override
     def remove(self, subscriber: Subscriber, kind: NameKind, name: str, user: str) -> None:
