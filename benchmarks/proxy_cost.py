@@ -65,7 +65,7 @@ def _start(name: str, words: list[str], address: Address, servers: System, stack
     )
 
 
-def measure(directory: Path, **rounds: Any) -> str:
+def measure(directory: Path, seconds: float, repeat: int) -> str:
     """Print the table row by row, and return it."""
     lines = [f"| {' | '.join(HEADINGS)} |", "|---" * len(HEADINGS) + "|"]
     click.echo("\n".join(lines))
@@ -73,9 +73,11 @@ def measure(directory: Path, **rounds: Any) -> str:
         servers.start()
         systems = [servers, *start_both(servers, directory, stack)]
         for title, command in {**LOADS, "`GET`": ("GET", f"key:{RANDOM}")}.items():
-            alone = compare(systems, command, 1, **rounds).values()
+            # The disk's speed drifts by more than the proxy adds, so the turns are short.
+            alone = compare(systems, command, 1, seconds=seconds / 5, repeat=5 * repeat).values()
             near, far, floor = (1000 / one.rate for one in alone)
-            direct, proxied, forwarded = compare(systems, command, 50, **rounds).values()
+            together = compare(systems, command, 50, seconds=seconds, repeat=repeat)
+            direct, proxied, forwarded = together.values()
             lines.append(
                 f"| {title} | {near:.2f}; {far - near:.2f} ({floor - near:.2f}) "
                 f"| {direct.rate:,.0f}; {proxied.rate / direct.rate:.2f} "

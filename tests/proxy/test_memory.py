@@ -92,6 +92,20 @@ def test_long_replies_take_turns_and_are_released(cluster: Cluster, front: Front
     assert (cluster.ask("LLEN q"), kept(cluster).room()) == (1, BUDGET)
 
 
+def test_reads_gather_only_for_a_moment(cluster: Cluster, front: Front) -> None:
+    """Behind reads that get no answer, those of several turns share the next request."""
+    front.mute.add(front.used)
+    upstream = front.proxy.accounts[()].upstream
+    for _ in range(3):
+        front.connect("GET a"), front.connect("GET b")
+        cluster.run(0.0003)
+    assert upstream.requests == 1
+
+    cluster.run(0.01)
+
+    assert upstream.requests == 2
+
+
 def test_long_reads_go_one_by_one(cluster: Cluster, front: Front) -> None:
     """Whether one client has sent them, or many."""
     cluster.ask(f"SET a {ELEMENT}")

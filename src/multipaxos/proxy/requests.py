@@ -12,7 +12,7 @@ from multipaxos.chain.proxy_sessions import NO_ROOM, size_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.keyed import WALKING
-from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX
+from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX, READS
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.proxy.line import Surroundings
@@ -28,6 +28,8 @@ K = TypeVar("K")
 
 RELEASE_SECONDS = 0.1
 """A session with a long result gets an empty request if it has had no other by then."""
+GATHER_SECONDS = 0.001
+"""While the reads of several clients are under way, further commands gather for up to this long."""
 
 _MACHINE = Pipelined(Dictionary())
 _ERRORS = ("ERR ", "NOPERM ", "REFUSED ")
@@ -140,7 +142,8 @@ class Requests:
     Takes the place of a server's :class:`~multipaxos.runtime.node.requests.Requests`.
 
     The ids that it is given mean nothing outside the proxy. State: by those ids, who waits, and the
-    calls; the sources of coalesced commands; and whether :meth:`hand_over` is scheduled.
+    calls; the sources of coalesced commands; whether :meth:`hand_over` is scheduled; and the
+    request whose *reading* lets others gather, since a request costs as much as ten reads in it.
     """
 
     def __init__(self, name: str, upstream: Upstream, around: Surroundings) -> None:
@@ -151,7 +154,8 @@ class Requests:
         self._calls: dict[RequestID, Call] = {}
         self._sources: list[Coalescer[Any]] = []
         self._coalescer = self.add_source(self._tell_each)
-        self._is_planned = False
+        self._is_planned = self._is_gathering = False
+        self._reading: RequestID | None = None
 
     def add_source(self, tell: Callable[[dict[K, Command], Outcome], None]) -> Coalescer[K]:
         """Return a new place where commands wait for :meth:`hand_over`; *tell* gets outcomes."""
@@ -182,11 +186,14 @@ class Requests:
             self._clock.callLater(0, self.hand_over)
 
     def hand_over(self) -> None:
-        """Send all that was submitted."""
+        """Send all that was submitted, unless it is to gather."""
         self._is_planned = False
         for source in self._sources:
-            if source.waits:
+            if source.waits and self._reading is None:
                 self._join(source, source.pop(len(source.waits)))
+            elif source.waits and not self._is_gathering:
+                self._is_gathering = True
+                self._clock.callLater(GATHER_SECONDS, self._end_gathering)
         self._upstream.send()
 
     def forget(self, request_id: RequestID, _: OnOutcome | None = None) -> None:
@@ -213,15 +220,24 @@ class Requests:
         """Tell the I/O worker that nothing can be read here."""
         return False
 
+    def _end_gathering(self) -> None:
+        self._is_gathering, self._reading = False, None
+        self.hand_over()
+
     def _join(self, source: Coalescer[K], commands: dict[K, Command]) -> None:
         for request_id, command, _ in source.join(commands):
             ended = partial(self._ended_together, source, request_id)
             self._calls[request_id] = self.sessions.submit(Divisible(command), ended)
+            if command[0] == READS:
+                self._reading = request_id
 
     def _ended_together(
         self, source: Coalescer[K], request_id: RequestID, outcome: Outcome
     ) -> None:
         self._calls.pop(request_id, None)
+        if request_id == self._reading:
+            self._reading = None
+            self.hand_over()
         commands, gone = source.under_way.get(request_id, ({}, ()))
         if len(commands) > 1 and must_divide(outcome):
             del source.under_way[request_id]
