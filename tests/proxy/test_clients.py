@@ -353,3 +353,15 @@ def test_a_message_does_not_count_one_who_has_just_left(cluster: Cluster, front:
     cluster.run(0.5)
 
     assert (publisher.read(), leaving.read()[1:]) == ([1, "PONG"], [["unsubscribe", "c", 0]])
+
+
+def test_a_reader_waits_from_the_moment_that_its_last_id_is_known(front: Front) -> None:
+    """So a key of another type is an error only if it was there before."""
+    reader, writer = front.connect("XREAD BLOCK 0 STREAMS s $"), front.connect()
+    writer.ask("SET", "s", "text")
+    assert front.ask("XREAD BLOCK 0 STREAMS s $").startswith("-WRONGTYPE")
+
+    writer.ask_all(("DEL", "s"), ("XADD", "s", "1", "f", "v"))
+    front.run_until(reader.read)
+
+    assert reader.read() == [[["s", [["1-0", ["f", "v"]]]]]]

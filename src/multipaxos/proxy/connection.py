@@ -37,7 +37,6 @@ from multipaxos.runtime.redis.commands.relayed import Changed
 from multipaxos.runtime.redis.commands.transactions import in_order
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.dispatch import WRONG_PASSWORD, Dispatcher
-from multipaxos.runtime.redis.port.execution import execute
 from multipaxos.runtime.redis.port.proposals import Proposals, ReplyTo, replies_to
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.redis.scripting.jobs import Job
@@ -152,7 +151,7 @@ class _Dispatcher(Dispatcher):
         for action in actions:
             queued = queued, ASK_A_SERVER if is_refused(action) else action
         self._intake.become(caller._replace(queued=queued))
-        execute(self._proposals)
+        self._run_transaction()
 
     @override
     def _become(self, action: Become) -> None:

@@ -13,6 +13,7 @@ from typing_extensions import override
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines.commands.waits import looks_for, pinned
 from multipaxos.machines.pipelines import pack
+from multipaxos.machines.state_machine import Failure
 from multipaxos.proxy.upstream import Call, Upstream
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.redis.commands.relayed import Await, Leave
@@ -82,6 +83,8 @@ class Waits:
     def _pin(self, waiter: Waiter, outcome: Outcome) -> None:
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
             waiter.command = pinned(waiter.command, outcome.result)
+            streams = sum(not isinstance(one, Failure) for one in outcome.result)
+            waiter.is_current = streams == len(waiter.wait.keys)
             outcome = Chosen(link=outcome.link, result=None)
         self._popped(waiter, outcome)
 
@@ -90,7 +93,8 @@ class Waits:
 
         def make(number: int) -> Await:
             left = max(SHORTEST_SECONDS, place.ends_at - self._clock.seconds())
-            return Await(number, place.ticket, waiter.command, waiter.wait.seconds and left)
+            seconds = waiter.wait.seconds and left
+            return Await(number, place.ticket, waiter.command, seconds, waiter.is_current)
 
         place.call = self._upstream.add(Call(make, partial(self._waited, waiter), is_wait=True))
 

@@ -80,13 +80,15 @@ class Await(Message):
     Waits in line for a blocking *command*, and takes nothing; 0 *seconds* means for ever.
 
     The result is True when the command is worth trying, or None when the time is up. After a vain
-    try, a call with the same *ticket* keeps the place in the line.
+    try, a call with the same *ticket* keeps the place in the line. One that *is_current* has
+    already found nothing at its keys.
     """
 
     number: int
     ticket: int
     command: Words
     seconds: Annotated[float, Meta(ge=0, le=1e19)]
+    is_current: bool = False
 
 
 class Listen(Message):

@@ -54,6 +54,7 @@ class RelayedWaits:
             partial(self._ended, ticket),
             record=lambda: lambda _: None,
             give_turn=partial(self._give_turn, ticket),
+            is_current=call.is_current,
         )
         size = KEY_BYTES * len(wait.keys) + sum(map(len, command))
         self._places[ticket] = _Place(waiter, size, call.number)
