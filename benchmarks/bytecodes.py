@@ -7,6 +7,7 @@ timer fires and messages arrive in the same order in each run, however busy the 
 
 import argparse
 import os
+import random
 import runpy
 import select
 import shlex
@@ -18,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from hashlib import sha1
 from multiprocessing.connection import Client, Connection, Listener
 from pathlib import Path
 from types import FrameType
@@ -25,21 +27,25 @@ from typing import Any, NamedTuple
 
 import click
 
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from benchmarks.rivals import queue_loads
+
 WARM_UP_ROUNDS = 40
 """Enough for the server to find that the connections are busy."""
 PATIENCE_SECONDS = 60
 TICK_SECONDS = 0.2
-OK = b"+OK\r\n"
 
 
 class Load(NamedTuple):
-    """So many *clients* write at once, in each of so many *rounds*."""
+    """So many *clients* send a *command* at once, by default SET, in each of so many *rounds*."""
 
     title: str
     clients: int
     rounds: int
     is_at_follower: bool = False
     database: int = 0
+    command: Sequence[str] = ()
 
 
 LOADS = {
@@ -47,6 +53,11 @@ LOADS = {
     "follower": Load("a write at a follower", clients=1, rounds=100, is_at_follower=True),
     "many": Load("one of 256 writes together", clients=256, rounds=2),
     "database": Load("the same in database 1", clients=256, rounds=2, database=1),
+} | {
+    name: Load(f"{title}, one of 50", clients=50, rounds=4, command=command)
+    for name, (title, command) in zip(
+        ("set", "lpush", "zadd", "limiter", "job"), queue_loads.LOADS.items(), strict=True
+    )
 }
 
 
@@ -168,8 +179,24 @@ def serve(directory: Path) -> None:
     from multipaxos.runtime.loop.lean_reactor import import_reactor  # noqa: PLC0415
 
     reactor = import_reactor()
+    _count_scripts()
     turns.poller, reactor._poller = reactor._poller, turns  # noqa: SLF001 - it has no hook
     runpy.run_module("multipaxos", run_name="__main__")
+
+
+def _count_scripts() -> None:
+    """Have the threads of scripts counted too. Their server waits for them, however long."""
+    from multipaxos.runtime.redis.scripting import threads  # noqa: PLC0415 - see serve
+
+    run = threads.Threads.run
+
+    def run_counted(self: threads.Threads, batch: Any) -> None:
+        work, count = batch.work, sys.gettrace()
+        batch.work = lambda execute: (sys.settrace(count), work(execute), sys.settrace(None))
+        run(self, batch)
+
+    threads.Threads.run = run_counted  # type: ignore[assignment, method-assign]
+    threads.PATIENCE_SECONDS = threads.BATCH_SECONDS = PATIENCE_SECONDS
 
 
 # -- in the program that drives them ---------------------------------------------------------------
@@ -234,16 +261,19 @@ def cluster(options: Sequence[str], *, has_metrics: bool) -> Iterator[list[Serve
         for endpoint in endpoints:
             with socket.create_connection(endpoint, PATIENCE_SECONDS) as client:
                 client.sendall(_request(0))
-                client.recv(len(OK))
+                client.recv(1024)
         master = find_holder(endpoints)
         uids = sorted(ports, key=lambda uid: ("127.0.0.1", ports[uid]) != master)
         roles = ("master", "follower", "other follower")
         yield [Server(role, ports[uid], told[uid]) for role, uid in zip(roles, uids, strict=True)]
 
 
-def _request(number: int) -> bytes:
+def _request(number: int, command: Sequence[str] = ()) -> bytes:
     from multipaxos.client.wire import pack  # noqa: PLC0415 - see serve
 
+    if command:
+        drawn = (f"{random.randrange(queue_loads.KEYS):012}" for _ in command)
+        return pack(*(word.replace(queue_loads.RANDOM, next(drawn)).encode() for word in command))
     # Like most random bytes, these are no UTF-8. Each write changes its key's value.
     return pack(b"SET", b"key:%d" % number, b"\xff" + os.urandom(63))
 
@@ -253,11 +283,11 @@ def write(
     clients: Sequence[socket.socket],
     *,
     counts: bool = False,
-    request: bytes = b"",
+    command: Sequence[str] = (),
 ) -> list[Turn]:
     """Have each of the *clients* write, and return the turns until no server has work left."""
     for number, client in enumerate(clients):
-        client.sendall(request or _request(number))
+        client.sendall(_request(number, command))
     turns, waiting = [], list(clients)
     deadline = time.monotonic() + PATIENCE_SECONDS
     while time.monotonic() < deadline:
@@ -271,7 +301,7 @@ def write(
             if not waiting:
                 return turns
         for client in select.select(waiting, [], [], 0)[0]:
-            if (reply := client.recv(1024)) != OK:
+            if not (reply := client.recv(1024)).startswith((b"+OK", b":")):
                 raise click.ClickException(f"A wrong reply: {reply!r:.60}")
             waiting.remove(client)
     raise click.ClickException("A write got no answer without a timer.")
@@ -286,10 +316,15 @@ def measure(servers: Sequence[Server], load: Load) -> list[list[Turn]]:
             clients.append(stack.enter_context(socket.create_connection(address)))
             write(servers, [])
         if load.database:
-            write(servers, clients, request=b"SELECT %d\r\n" % load.database)
+            write(servers, clients, command=("SELECT", str(load.database)))
+        command = load.command
+        if "EVAL" in command:
+            write(servers, clients, command=command)
+            digest = sha1(command[1].encode(), usedforsecurity=False).hexdigest()
+            command = "EVALSHA", digest, *command[2:]
         for _ in range(WARM_UP_ROUNDS):
-            write(servers, clients)
-        rounds = [write(servers, clients, counts=True) for _ in range(load.rounds)]
+            write(servers, clients, command=command)
+        rounds = [write(servers, clients, counts=True, command=command) for _ in range(load.rounds)]
     write(servers, [])
     return rounds
 
@@ -345,11 +380,13 @@ def main() -> None:
     parser.add_argument("--calls", action="store_true", help="list the calls of one round instead")
     parser.add_argument("--server-options", type=shlex.split, default=[], metavar="WORDS")
     parser.add_argument("--metrics", action="store_true", help="the servers keep metrics")
+    parser.add_argument("--clients", type=int, help="in place of the load's own number")
     options = parser.parse_args()
     with cluster(options.server_options, has_metrics=options.metrics) as servers:
         if not options.calls:
             click.echo(f"| bytecodes | {' | '.join(COLUMNS)} |\n|{'---|' * (1 + len(COLUMNS))}")
-        for load in [LOADS[options.load]] if options.load else LOADS.values():
+        for usual in [LOADS[options.load]] if options.load else LOADS.values():
+            load = usual._replace(clients=options.clients or usual.clients)
             rounds = measure(servers, load)
             if options.calls:
                 show_calls(rounds[-1])
