@@ -60,7 +60,8 @@ class Draft(Meter):
             entries[key] = entry
         if growth:
             self.growth += growth
-            self.peak = max(self.peak, self.growth)
+            if self.growth > self.peak:  # noqa: PLR1730 - max() takes three times as long
+                self.peak = self.growth
             if growth > self.coding.long_bytes:
                 # A page has no text by this measure: its tree pays for it.
                 self.spend(work_to_keep(text_at(0, entry) or ""))

@@ -32,6 +32,7 @@ from multipaxos.machines.keyspace.pages import (
     has_pages_to_free,
     head_in,
     key_count,
+    root_in,
 )
 from multipaxos.machines.keyspace.quota import (
     ROUTINE_CHARACTERS,
@@ -340,14 +341,16 @@ class Keyspace(PageStore, KeySearch, Selection):
             growth = len(entry) - len(old)
             if len(old) > ROUTINE_CHARACTERS:
                 self.new_era = object()
+        elif type(old) is tuple and type(entry) is tuple and self._is_count(old, entry):
+            growth = len(entry[0]) - len(old[0])
         else:
             if type(entry) is tuple and entry[1] <= self.time:
                 entry = None
             if entry is None and old is None:
                 return
-            head = frees and old and self.coding.heads and head_in(old)
-            if head and head.root and text_at(0, old) is not text_at(0, entry):
-                self._let_go(head.root)
+            root = frees and old and self.coding.heads and root_in(old)
+            if root and text_at(0, old) is not text_at(0, entry):
+                self._let_go(root)
             growth = growth_of(key, old, entry)
             if old is not None or type(entry) is not str:
                 self.new_era = object()
@@ -355,6 +358,16 @@ class Keyspace(PageStore, KeySearch, Selection):
             if notable is not None and is_notable(key, entry) != (key in notable):
                 self.notable = notable.delete(key) if key in notable else notable.set(key, None)
         self._put(key, old, entry, growth)
+
+    def _is_count(self, old: tuple[Any, ...], new: tuple[Any, ...]) -> bool:
+        """Tell whether a number replaces a number under one expiry, as in a rate limiter."""
+        return (
+            len(old[0]) + len(new[0]) < ROUTINE_CHARACTERS
+            and (digits := old[0] + new[0]).isdigit()
+            and digits.isascii()
+            and old[1:] == new[1:]
+            and self.time < new[1]
+        )
 
     def _work_to_convert(self, text: str) -> int:
         # Version 3 may have left escaped values.

@@ -119,6 +119,13 @@ def head_in(entry: Entry, time: int = 0) -> Head | None:
     return Head.parse(text) if text and text.startswith(HEAD) else None
 
 
+def root_in(entry: Entry) -> str:
+    """Return the key of the root page, if *entry* holds a head that has one."""
+    text = text_at(0, entry)
+    # Such a head has no leaf, so few others need to be parsed.
+    return Head.parse(text).root if text and text[-1] == " " and text.startswith(HEAD) else ""
+
+
 def stream_counters(find: Callable[[str], Any], text: str) -> list[str]:
     """Return the fields of a stream's last line, its length first, given its head's *text*."""
     root = Head.parse(text).root

@@ -46,7 +46,7 @@ class Tally:
     What is known of a *state* without looking through it. Each write derives the next from it.
 
     That is its size in *bytes*, and its *notable* keys. A *routine* write adds a value or replaces
-    a short one, and involves no expiry. It passes the *era* on, and any other write begins a new
+    a short one, and changes no expiry. It passes the *era* on, and any other write begins a new
     one. While an era lasts, servers need not look for new expiries, or measure what was replaced.
     *replaced* is a running total of the bytes in replaced pages, which no command names.
     *notable* covers database 0, and each of the *others* that has entries has its share.
@@ -79,12 +79,14 @@ def size_of(state: State) -> int:
         return len(state) if state.isascii() else len(state.encode(errors="surrogatepass"))
     if not isinstance(state, tuple):
         return sum(starmap(_size_of_entry, state.items())) if isinstance(state, Map) else 0
-    match state:
-        case (text, end) | (text, end, _) if (
-            isinstance(text, str) and isinstance(end, int) and isinstance(state[-1], int)
-        ):
-            # An expiry counts for nothing, so that keys can get one when the state is full.
-            return size_of(text)
+    if (
+        len(state) in (2, 3)
+        and isinstance(state[0], str)
+        and isinstance(state[1], int)
+        and isinstance(state[-1], int)
+    ):
+        # An expiry counts for nothing, so that keys can get one when the state is full.
+        return size_of(state[0])
     return ITEM_BYTES * len(state) + sum(map(size_of, state))
 
 
