@@ -18,6 +18,7 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands.relayed import Submit
+from multipaxos.runtime.redis.commands.script_sources import digest_of
 from multipaxos.runtime.redis.io_worker import IoWorker
 
 OWN = b"ann/key"
@@ -76,6 +77,13 @@ def by_the_io_worker(client: Client, words: Words) -> Any:
     return client.replies
 
 
+def script_by_the_io_worker(client: Client, words: Words) -> Any:
+    """Call a script by its digest when the I/O worker has the connection."""
+    _, source, *arguments = script_of([words])
+    client.ask("SCRIPT", "LOAD", source)
+    return by_the_io_worker(client, (b"EVALSHA", digest_of(source).encode(), *arguments))
+
+
 def as_a_proxy(client: Client, words: Words) -> Any:
     """Send it as a proxy would that checks no rights itself."""
     command = tagged(tuple(map(text_of, words)), client.connection.intake.caller.database)
@@ -100,7 +108,11 @@ WAYS: dict[str, Way] = {
     "together": together,
     "as a proxy": as_a_proxy,
     "packed transaction": lambda client, words: with_id(client, packed(READ_OWN, words)),
-    **({"I/O worker": by_the_io_worker} if hasattr(select, "epoll") else {}),
+    **(
+        {"I/O worker": by_the_io_worker, "script by the I/O worker": script_by_the_io_worker}
+        if hasattr(select, "epoll")
+        else {}
+    ),
 }
 WAYS_OF_READS: dict[str, Way] = {
     "stale": lambda client, words: client.ask("MULTIPAXOS", "STALE", *words),

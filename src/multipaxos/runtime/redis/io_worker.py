@@ -1,9 +1,10 @@
 """
 The I/O worker: a short way between busy clients and the protocol.
 
-A connection that sends one simple command after the other is handed to the worker, which reads all
-its sockets in one loop and submits their commands as a batch. At the first byte of anything else,
-it gives the connection back. Nothing here decides anything; a server works without it.
+A connection that sends one simple command or EVALSHA after the other is handed to the worker, which
+reads all its sockets in one loop and submits their commands as a batch. At the first byte of
+anything else, it gives the connection back. So it does if a batch of scripts has done nothing.
+Nothing here decides anything; a server works without it.
 """
 
 import select
@@ -11,6 +12,7 @@ import socket
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import compress, repeat
 from typing import Any
 
@@ -19,15 +21,22 @@ import hiredis
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.commands.publishing import PUBLISHING
 from multipaxos.machines.keyed import COMMANDS, HEAVY
+from multipaxos.machines.pipelines import knows_effects
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.node.logins import Login
+from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import Evaluate
 from multipaxos.runtime.redis.commands.interpreter import plain_command
+from multipaxos.runtime.redis.commands.script_commands import plain_call
 from multipaxos.runtime.redis.port.connection import GIVEN_UP_SECONDS, ClientConnection
 from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.evaluation import error_of, job_of
+from multipaxos.runtime.redis.port.proposals import SCRIPTS
 from multipaxos.runtime.redis.port.recorder import ACTS
 from multipaxos.runtime.redis.port.replies import not_done
+from multipaxos.runtime.redis.scripting.jobs import Job
 
 SOCKETS_TOGETHER = 128
 """So many sockets are read in one turn, so that votes and timers do not wait for long."""
@@ -45,7 +54,11 @@ _pack: Any = hiredis.pack_command
 
 @dataclass(slots=True, eq=False)
 class _Client:
-    """An adopted connection. With *is_leaving*, it is not read, and goes back with its reply."""
+    """
+    An adopted connection. With *is_leaving*, it is not read, and goes back with its reply.
+
+    While it waits for a script, it has the *job* that holds it, and its *request* as it came.
+    """
 
     connection: ClientConnection
     socket: socket.socket
@@ -53,6 +66,8 @@ class _Client:
     login: Login
     database: int
     is_leaving: bool = False
+    job: Job | None = None
+    request: bytes = b""
 
 
 class IoWorker:
@@ -137,6 +152,7 @@ class IoWorker:
     def doRead(self) -> None:
         """Read one command from each client that has sent one, and submit them."""
         commands: dict[_Client, Command] = {}
+        calls: dict[_Client, Evaluate] = {}
         polled, waiting, rules = self._polled, self.waiting, self._port.rules
         for descriptor, _ in self._poll.poll(0, SOCKETS_TOGETHER):
             client = polled.get(descriptor)
@@ -149,18 +165,18 @@ class IoWorker:
                 received = client.socket.recv(READ_BYTES)
             except OSError:
                 received = b""
-            request = _read_alone(received)
-            command = (
-                None
-                if request is None
-                else plain_command(request, rules, client.login.rights, client.database)
-            )
-            if command is None or command[0] in LEFT_TO_CONNECTION:
-                self._give_back(client, unread=received)
-            else:
+            request, rights = _read_alone(received), client.login.rights
+            command = plain_command(request, rules, rights, client.database) if request else None
+            if command and command[0] not in LEFT_TO_CONNECTION:
                 commands[client] = command
+            elif request and (call := plain_call(request, rights, client.database)):
+                calls[client], client.request = call, received
+            else:
+                self._give_back(client, unread=received)
         if commands:
             self._submit(commands)
+        if calls:
+            self._run(calls)
 
     def logPrefix(self) -> str:
         """Return its name in Twisted's log."""
@@ -189,7 +205,44 @@ class IoWorker:
             self._coalescer.waits.update(commands)
             server.requests.hand_over()
 
+    def _run(self, calls: dict[_Client, Evaluate]) -> None:
+        """Have the *calls* of each user run as one job."""
+        server, port = self._server, self._port
+        is_usual = knows_effects(server.replica.machine) and not (
+            server.contact.why_cut_off or port.recorder.is_auditing
+        )
+        groups: dict[tuple[Rights, int], list[_Client]] = {}
+        for client in calls:
+            if is_usual:
+                groups.setdefault((client.login.rights, client.encoding.version), []).append(client)
+            else:
+                self._give_back(client, unread=client.request)
+        for clients in groups.values():
+            caller = clients[0].connection.intake.caller
+            job = job_of([calls[client] for client in clients], caller, port.channels)
+            job.task.is_coalesced = True
+            for client in clients:
+                client.job = job
+            self.waiting.update(dict.fromkeys(clients, server.clock.seconds()))
+            port.scripts.run(job, partial(self._ran, job, clients))
+
+    def _ran(self, job: Job, clients: list[_Client], outcome: Outcome) -> None:
+        replies = job.replies or [error_of(outcome)] * len(clients)
+        found = {one: reply for one, reply in zip(clients, replies, strict=True) if one.job is job}
+        for client in found:
+            client.job = None
+        if job.replies or job.may_have_run(outcome):
+            self._port.requests += len(found)
+            self._reply(dict.fromkeys(found, SCRIPTS), found.values(), type(outcome))
+            return
+        for client in found:
+            del self.waiting[client]
+            self._give_back(client, unread=client.request)
+
     def _withdraw(self, client: _Client) -> Command:
+        if client.job is not None:
+            client.job = None  # It goes on for the others.
+            return SCRIPTS
         command = self._coalescer.leave(client, self._server.requests.withdraw)
         assert command is not None, "a client that waits has a command"
         return command
@@ -220,10 +273,11 @@ class IoWorker:
             if result is True:
                 self._send(client, resp.OK)
                 continue
+            if type(result) is int or isinstance(result, bytes):
+                self._send(client, result if isinstance(result, bytes) else resp.integer(result))
+                continue
             encoding = self._port.rules.encoding_of(command, client.encoding)
-            if isinstance(result, bytes):
-                self._send(client, result)
-            elif _is_short(result):
+            if _is_short(result):
                 self._send(client, encoding.result(result))
             else:
                 # Its connection sends it as fast as the client reads.

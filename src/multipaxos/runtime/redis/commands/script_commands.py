@@ -1,8 +1,10 @@
 """The syntax of EVAL, EVALSHA and SCRIPT. ``port.evaluation`` submits the scripts."""
 
+from math import inf
+
 from multipaxos.machines.declaring.syntax import NO_INTEGER, integer
 from multipaxos.machines.pipelines import knows_transactions
-from multipaxos.runtime.node.rights import ADMIN, LOGIN
+from multipaxos.runtime.node.rights import ADMIN, ALL_RIGHTS, LOGIN, Rights
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Evaluate, RefusedError
 from multipaxos.runtime.redis.commands.command_table import Request, Table, ask, shown
@@ -14,6 +16,7 @@ COMMANDS.serves("SCRIPT EXISTS digest [digest ...]", needs=LOGIN)(ask)
 COMMANDS.serves("SCRIPT FLUSH [ASYNC | SYNC]", needs=ADMIN)(ask)
 
 _ARGUMENTS = "numkeys [key ...] [argument ...]"
+_KEY_COUNTS = {b"%d" % count: count for count in range(100)}
 
 
 @COMMANDS.serves(f"EVAL script {_ARGUMENTS}", f"EVAL_RO script {_ARGUMENTS}", needs=LOGIN)
@@ -26,6 +29,18 @@ def _eval(request: Request) -> Action:
 def _eval_by_digest(request: Request) -> Action:
     _check_machine(request)
     return Evaluate(_call(shown(request.arguments[0]).lower(), request), None)
+
+
+def plain_call(request: list[bytes], rights: Rights, database: int) -> Evaluate | None:
+    """Return the action of an EVALSHA that *rights* allow; None for a closer look."""
+    match request:
+        case [b"EVALSHA" | b"evalsha", digest, count, *arguments] if (
+            digest.isalnum() and _KEY_COUNTS.get(count, inf) <= len(arguments)
+        ):
+            call = Call(digest.decode().lower(), _KEY_COUNTS[count], arguments, database=database)
+            if rights is ALL_RIGHTS or not rights.refusal_of_names(call.names(), reads=True):
+                return Evaluate(call, None)
+    return None
 
 
 def _call(digest: str, request: Request) -> Call:

@@ -116,9 +116,9 @@ class Task(Part):
     is_coalesced: bool = False
 
     def digests(self) -> list[str]:
-        """Return the digests of its scripts."""
-        named = [step.digest for step in self.steps if not isinstance(step, Apply)]
-        return [digest for digest in named if digest != UNKNOWN_DIGEST]
+        """Return the digests of its scripts, each once."""
+        named = {step.digest for step in self.steps if not isinstance(step, Apply)}
+        return sorted(named - {UNKNOWN_DIGEST})
 
     def lacks(self, sources: Container[str]) -> bool:
         """Tell whether it has a script that is not among *sources*."""

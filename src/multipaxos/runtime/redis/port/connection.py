@@ -26,6 +26,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Action,
     Block,
     ConnectionState,
+    Evaluate,
     Propose,
 )
 from multipaxos.runtime.redis.commands.interpreter import Intake
@@ -441,8 +442,11 @@ class ClientConnection(Protocol):
     def _count_simple(self, action: Action) -> None:
         """Count *action* if the I/O worker could have served it: one command, sent by itself."""
         is_simple = (
-            isinstance(action, Propose)
-            and action.encoding is not None
+            (
+                action.encoding is not None
+                if isinstance(action, Propose)
+                else isinstance(action, Evaluate) and action.source is None
+            )
             and not len(self.intake)
             and not self.intake.caller.watched
             and not self.intake.caller.subscriptions

@@ -2,12 +2,13 @@
 
 import time
 
-from multipaxos.machines.commands.publishing import SPUBLISH, is_message, touched_by
+from multipaxos.machines.commands.publishing import PUBLISHING, SPUBLISH, is_message, touched_by
 from multipaxos.machines.declaring.reply_shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import holds, in_database
 from multipaxos.machines.keyed import CLEARING, COMMANDS
 from multipaxos.machines.keyspace.databases import untagged
+from multipaxos.machines.keyspace.work import abandoning
 from multipaxos.machines.pipelines import knows_databases, knows_fingerprints
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import spelled, value_of
@@ -59,6 +60,8 @@ WRONG_NUMBER = Failure("ERR Wrong number of args calling Redis command from scri
 NOT_ALLOWED = Failure("ERR This Redis command is not allowed from script")
 READ_ONLY = Failure("ERR Write commands are not allowed from read-only scripts.")
 
+_SHAPELESS = int, Failure
+
 
 class Executor:
     """
@@ -74,7 +77,7 @@ class Executor:
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
         # These commands need no parser to be completed, and are checked as they run.
         self._as_given = {
-            written: declared
+            written: (name, declared)
             for written, (name, *_) in self._rules.names.items()
             if name not in TABLE
             and not (declared := COMMANDS[name]).syntax.supplied
@@ -91,16 +94,21 @@ class Executor:
         self._run, self._wall_microseconds = run, wall_microseconds()
         self._began, self._look_at = time.thread_time(), time.monotonic() + LOOK_SECONDS
         self._commands = self._characters = 0
-        task, keys = run.task, run.workspace
-        conditions = (asked_of(keys.machine, condition) for condition in task.conditions)
         try:
-            if task.lacks(run.sources):
-                self.stop(Stop.SOURCE)
-            elif all(holds(keys.machine, keys, condition) for condition in conditions):
-                run.replies = [self._reply_to(step) for step in task.steps if not self.must_stop()]
+            # One command may take seconds, in which a stopped script would keep its thread.
+            abandoning(lambda: run.stop is not None).run(self._perform_task)
         except Exception as error:  # noqa: BLE001 - the script's client is told
             self.stop(reason_to_stop(error))
         del self._run  # It holds a state.
+
+    def _perform_task(self) -> None:
+        run = self._run
+        task, keys = run.task, run.workspace
+        conditions = (asked_of(keys.machine, condition) for condition in task.conditions)
+        if task.lacks(run.sources):
+            self.stop(Stop.SOURCE)
+        elif all(holds(keys.machine, keys, condition) for condition in conditions):
+            run.replies = [self._reply_to(step) for step in task.steps if not self.must_stop()]
 
     def _reply_to(self, step: ScriptStep) -> bytes:
         version = self._run.task.resp
@@ -172,17 +180,18 @@ class Executor:
                 return _unless_refused(Failure(str(error))), PLAIN
         result = self._checked(command)
         # Its arguments may be invalid, and then they tell no shape.
-        return result, PLAIN if type(result) is Failure else self._rules.shape_of(command)
+        return result, PLAIN if type(result) in _SHAPELESS else self._rules.shape_of(command)
 
     def _parse(self, words: list[bytes]) -> Command | None:
         """Return the command in *words*; None for a closer look. It may yet be invalid."""
-        rules, declared, whole = self._rules, self._as_given.get(words[0]), b"".join(words)
+        rules, whole = self._rules, b"".join(words)
+        name, declared = self._as_given.get(words[0], ("", None))
         is_plain = whole.isascii() and 0 not in whole and self._run.task.rights is None
         if declared is None or not is_plain or not declared.form.fits(len(words) - 1):
             found = plain_command(words, rules, ALL_RIGHTS, 0)
             is_dated = declared is not None and declared.syntax.is_dated_first
             return self._dated(found) if found and is_dated else found
-        command = (words[0].decode().upper(), *map(bytes.decode, words[1:]))
+        command = (name, *map(bytes.decode, words[1:]))
         if declared.syntax.is_dated_first:
             command = self._dated(command)
         return rules.machine.bounded(command, rules.value_bytes_max) if declared.builds else command
@@ -211,7 +220,7 @@ class Executor:
         is_long = type(result) is tuple and characters_of(result) > MEMORY_BYTES_MAX
         if is_long or keys.growth > MEMORY_BYTES_MAX:
             raise StoppedError(Stop.MEMORY)
-        is_sent = result == 0 and is_message(machine, command)
+        is_sent = command[0] in PUBLISHING and result == 0 and is_message(machine, command)
         return _receivers(run.task, *command[:2]) if is_sent else result
 
     def _dated(self, command: Command) -> Command:

@@ -9,9 +9,9 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.redis.commands.script_tasks import Task
 
-JOBS_TOGETHER = 128
+STEPS_TOGETHER = 128
 BYTES_TOGETHER = 32 * 1024
-"""So many jobs, of this size in all, share the overhead of a request: a session and a keyspace."""
+"""Jobs with so many steps and bytes share the overhead of a request: a session and a keyspace."""
 
 
 @dataclass(slots=True, eq=False)
@@ -50,11 +50,13 @@ def take_together(waiting: deque[Job]) -> list[Job]:
     """Remove and return the first jobs that can share a request; at least one."""
     jobs = [waiting.popleft()]
     first, room = jobs[0].task, 0 if jobs[0].is_alone else BYTES_TOGETHER - jobs[0].size
-    while waiting and len(jobs) < JOBS_TOGETHER:
+    steps = len(first.steps)
+    while waiting:
         job = waiting[0]
-        room -= job.size
+        room, steps = room - job.size, steps + len(job.task.steps)
         if (
             room <= 0
+            or steps > STEPS_TOGETHER
             or job.is_alone
             or (job.task.rights, job.task.resp) != (first.rights, first.resp)
         ):

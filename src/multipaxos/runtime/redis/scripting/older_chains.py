@@ -26,7 +26,7 @@ from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.requests import Submitter
 from multipaxos.runtime.redis.commands.script_tasks import DATA_BYTES_MAX, Stop
-from multipaxos.runtime.redis.scripting.jobs import JOBS_TOGETHER, Job
+from multipaxos.runtime.redis.scripting.jobs import STEPS_TOGETHER, Job
 from multipaxos.runtime.redis.scripting.notes import note, text_of_note
 from multipaxos.runtime.redis.scripting.runner import LOOK_SECONDS
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
@@ -121,7 +121,7 @@ class ConditionalScripts:
 
     def _run(self) -> None:
         replica = self._server.replica
-        count = 1 if self._waiting[0].conflicts >= CONFLICTS_TOGETHER else JOBS_TOGETHER
+        count = 1 if self._waiting[0].conflicts >= CONFLICTS_TOGETHER else STEPS_TOGETHER
         taken = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
         replica.now = self._server.driver.clock.seconds()  # The last event may be long past.
         machine = cast("KeyedMachine", inner(replica.machine).at(replica.time_to_read_at()))

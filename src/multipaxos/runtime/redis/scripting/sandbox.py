@@ -18,6 +18,7 @@ from msgspec import msgpack
 
 from multipaxos.machines.commands.numbers import text_of_double
 from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type, as_map
+from multipaxos.machines.keyspace.work import AbandonedError
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import characters_of
@@ -266,7 +267,8 @@ def reason_for(error: Exception) -> Stop:
     """Return why *error* stops a script, and log it if it is a fault of ours."""
     if isinstance(error, StoppedError | MemoryError):
         return error.reason if isinstance(error, StoppedError) else Stop.MEMORY
-    traceback.print_exception(error)
+    if not isinstance(error, AbandonedError):  # Then it has a reason already.
+        traceback.print_exception(error)
     return Stop.FAULT
 
 

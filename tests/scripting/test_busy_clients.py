@@ -1,0 +1,110 @@
+"""The I/O worker runs the scripts of many clients as one job, and none of them notices."""
+
+import select
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+
+import pytest
+from tests.runtime.clients import request
+from tests.scripting.servers import SLOW, Cluster
+
+from multipaxos.runtime.redis.io_worker import IoWorker
+
+pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="the worker needs Linux")
+
+COUNT = "return redis.call('incr', KEYS[1])"
+
+
+class Busy:
+    """Three *clients* of a follower, whose *worker* has their connections."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self.cluster = cluster = Cluster()
+        cluster.clock.addReader = cluster.clock.removeReader = lambda _: None
+        server = cluster.servers[cluster.follower]
+        server.clock = cluster.clock
+        self.worker = server.port.io_worker = IoWorker(server.port, on_served=None)
+        stack.callback(self.worker.close)
+        self.other, *self.clients = (cluster.connect(server.uid) for _ in range(4))
+        self._sockets = []
+        for client in self.clients:
+            ours, theirs = map(stack.enter_context, socket.socketpair())
+            client.connection.tcp.getHandle = lambda theirs=theirs: theirs
+            self._sockets.append(ours)
+
+    def send(self, *scripts: str, count: str = "1") -> None:
+        """Have each client call its script by the digest."""
+        digests = [self.other.ask("SCRIPT", "LOAD", one) if one else "0" * 40 for one in scripts]
+        for client, ours, digest in zip(self.clients, self._sockets, digests, strict=True):
+            client.replies = []
+            self.worker.take_over(client.connection)
+            ours.sendall(request("EVALSHA", digest, count, "n"))
+        self.worker.doRead()
+
+    def replies(self) -> list[list[object]]:
+        """Return all that each client has got after a while."""
+        self.cluster.run(3)
+        for client, ours in zip(self.clients, self._sockets, strict=True):
+            with suppress(BlockingIOError):
+                client.connection.tcp.write(ours.recv(2**16, socket.MSG_DONTWAIT))
+            client.read()
+        return [client.replies for client in self.clients]
+
+
+@pytest.fixture
+def busy() -> Iterator[Busy]:
+    """Yield the clients, and close their sockets afterwards."""
+    with ExitStack() as stack:
+        yield Busy(stack)
+
+
+def test_scripts_share_a_run_and_keep_their_databases(busy: Busy) -> None:
+    busy.clients[1].ask("SELECT", 1)
+    busy.send(COUNT, COUNT, COUNT)
+    threads = busy.cluster.servers[busy.cluster.master].threads
+    threads.runs = 0
+
+    assert len(busy.worker.waiting) == 3
+    assert busy.replies() == [[1], [1], [2]]
+    assert threads.runs == 1
+
+
+@pytest.mark.parametrize(
+    "script, reply",
+    [
+        ("", "-NOSCRIPT"),
+        ("error('no')", "-ERR"),
+        ("return string.rep('x', 2^30)", "-REFUSED the script needs more"),
+        (f"return 'late' {SLOW.decode()}", "late"),
+    ],
+)
+def test_trouble_with_one_script_runs_no_other_twice(busy: Busy, script: str, reply: str) -> None:
+    busy.send(COUNT, script, COUNT)
+
+    [first], [second], [third] = busy.replies()
+
+    assert second.startswith(reply)
+    assert ({first, third}, busy.other.ask("GET", "n")) == ({1, 2}, "2")
+
+
+def test_an_invalid_call_gets_its_error(busy: Busy) -> None:
+    busy.send(COUNT, COUNT, COUNT, count="2")
+
+    assert busy.replies() == [["-ERR Number of keys can't be greater than number of args"]] * 3
+
+
+def test_a_client_that_leaves_takes_no_reply_from_the_others(busy: Busy) -> None:
+    busy.send(COUNT, COUNT, COUNT)
+
+    busy.worker.drop(busy.clients[1].connection)
+
+    assert busy.replies() == [[1], [], [3]]
+
+
+def test_a_late_outcome_is_no_second_reply(busy: Busy) -> None:
+    busy.send(COUNT, COUNT, COUNT)
+
+    busy.worker.fail_all("cut off")
+
+    assert [[one.split()[0] for one in each] for each in busy.replies()] == [["-UNKNOWN"]] * 3
