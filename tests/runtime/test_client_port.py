@@ -495,18 +495,29 @@ def test_the_idle_timeout_restarts_after_an_answer() -> None:
 
 
 def test_client_that_does_not_read_is_not_served() -> None:
-    """While a client leaves its replies unread, nothing of it is read or served."""
+    """It is still read: redis-py sends a whole pipeline before it reads the first reply."""
     service = Service()
     connection, transport = service.connect()
 
     connection.pauseProducing()
-    assert not transport.is_read()
-    connection.dataReceived(request("PING"))
-    assert transport.take() == b""
+    connection.dataReceived(request("PING") + request("GET") + b" " * REQUEST_BYTES_MAX)
+    assert (transport.take(), transport.is_read()) == (b"", True)
     connection.resumeProducing()
 
     assert transport.take() == b"+PONG\r\n"
-    assert transport.is_read()
+
+
+def test_client_that_only_sends_is_evicted() -> None:
+    """Its requests count towards the memory of all clients."""
+    service = Service()
+    connection, transport = service.connect()
+    connection.port.budget.bytes_max = 100_000
+
+    connection.pauseProducing()
+    connection.dataReceived(request("PING") * 10_000)
+    service.clock.advance(0)
+
+    assert transport.closed == "at once"
 
 
 def test_reading_pauses_when_too_much_input_is_buffered() -> None:

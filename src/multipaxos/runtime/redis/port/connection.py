@@ -391,9 +391,11 @@ class ClientConnection(Protocol):
             return
         # Keep reading while a request is pending, to notice a disconnect. Apply backpressure once
         # the buffer holds more than the largest allowed request.
-        # A waiter is always read, or it could leave unnoticed; the budget bounds its buffer.
-        is_long = len(self.intake) > self.intake.bytes_max and self._dispatcher.waiter is None
-        is_full = self.output.is_full or (is_long and not self.intake.is_in_long_call)
+        is_full = len(self.intake) > self.intake.bytes_max and not self.intake.is_in_long_call
+        if self.output.is_full or self._dispatcher.waiter is not None:
+            # A client may read no reply until it has sent its whole pipeline, and a waiter could
+            # leave unnoticed. The budget bounds their buffers.
+            is_full = not self.intake.caller.is_trusted
         if is_full != self._input_is_stopped:
             self._input_is_stopped = is_full
             if is_full:
