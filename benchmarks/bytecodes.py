@@ -54,7 +54,7 @@ LOADS = {
     "many": Load("one of 256 writes together", clients=256, rounds=2),
     "database": Load("the same in database 1", clients=256, rounds=2, database=1),
 } | {
-    name: Load(f"{title}, one of 50", clients=50, rounds=4, command=command)
+    name: Load(title, clients=50, rounds=4, command=command)
     for name, (title, command) in zip(
         ("set", "lpush", "zadd", "limiter", "job"), queue_loads.LOADS.items(), strict=True
     )
@@ -192,7 +192,13 @@ def _count_scripts() -> None:
 
     def run_counted(self: threads.Threads, batch: Any) -> None:
         work, count = batch.work, sys.gettrace()
-        batch.work = lambda execute: (sys.settrace(count), work(execute), sys.settrace(None))
+
+        def work_counted(execute: object) -> None:
+            sys.settrace(count)
+            work(execute)
+            sys.settrace(None)
+
+        batch.work = work_counted
         run(self, batch)
 
     threads.Threads.run = run_counted  # type: ignore[assignment, method-assign]

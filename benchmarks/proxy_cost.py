@@ -20,9 +20,10 @@ import click
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from benchmarks.queues import LOADS, RANDOM, compare
+from benchmarks.queues import compare
 from benchmarks.rivals import report
 from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.queue_loads import LOADS, RANDOM
 from benchmarks.rivals.system import System
 
 from multipaxos.configuration.address import Address

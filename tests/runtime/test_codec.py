@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -49,7 +50,7 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.composition import MESSAGES
 from multipaxos.runtime import codec
-from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.codec import MalformedDatagramError, parts
 from multipaxos.runtime.codec.envelopes import Encoder, decode_envelope
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 
@@ -605,3 +606,13 @@ def test_a_link_is_encoded_once_until_a_long_one_displaces_it() -> None:
     codec.encode_link(Updates(updates=(set_to("x" * 9 * 2**20),)))
 
     assert codec.encode_link(short) is not text
+
+
+def test_a_long_link_is_decoded_once() -> None:
+    """It may arrive from each peer."""
+    written = parts.encode_link(Updates(updates=(set_to("x" * 1_000_000),))).replace(b"xx", b"yy")
+
+    first, second = (parts.link_from_raw(msgspec.Raw(written)) for _ in range(2))
+
+    assert first is second
+    assert first == Updates(updates=(set_to("y" * 1_000_000),))

@@ -227,7 +227,7 @@ class IoWorker:
             port.scripts.run(job, partial(self._ran, job, clients))
 
     def _ran(self, job: Job, clients: list[_Client], outcome: Outcome) -> None:
-        replies = job.replies or [error_of(outcome)] * len(clients)
+        replies = job.replies or [error_of(outcome) or b""] * len(clients)
         found = {one: reply for one, reply in zip(clients, replies, strict=True) if one.job is job}
         for client in found:
             client.job = None
