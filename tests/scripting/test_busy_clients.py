@@ -60,6 +60,7 @@ def busy() -> Iterator[Busy]:
 
 
 def test_scripts_share_a_run_and_keep_their_databases(busy: Busy) -> None:
+    """One thread runs them all."""
     busy.clients[1].ask("SELECT", 1)
     busy.send(COUNT, COUNT, COUNT)
     threads = busy.cluster.servers[busy.cluster.master].threads
@@ -80,6 +81,7 @@ def test_scripts_share_a_run_and_keep_their_databases(busy: Busy) -> None:
     ],
 )
 def test_trouble_with_one_script_runs_no_other_twice(busy: Busy, script: str, reply: str) -> None:
+    """Each client gets its own reply."""
     busy.send(COUNT, script, COUNT)
 
     [first], [second], [third] = busy.replies()
@@ -89,12 +91,14 @@ def test_trouble_with_one_script_runs_no_other_twice(busy: Busy, script: str, re
 
 
 def test_an_invalid_call_gets_its_error(busy: Busy) -> None:
+    """It goes back to its connection for that."""
     busy.send(COUNT, COUNT, COUNT, count="2")
 
     assert busy.replies() == [["-ERR Number of keys can't be greater than number of args"]] * 3
 
 
 def test_a_client_that_leaves_takes_no_reply_from_the_others(busy: Busy) -> None:
+    """Its script still runs."""
     busy.send(COUNT, COUNT, COUNT)
 
     busy.worker.drop(busy.clients[1].connection)
@@ -103,6 +107,7 @@ def test_a_client_that_leaves_takes_no_reply_from_the_others(busy: Busy) -> None
 
 
 def test_a_late_outcome_is_no_second_reply(busy: Busy) -> None:
+    """The clients were told that it is unknown."""
     busy.send(COUNT, COUNT, COUNT)
 
     busy.worker.fail_all("cut off")
