@@ -1,5 +1,6 @@
 """Workers go on in the reserve of a full store, where producers cannot follow."""
 
+import pickle
 import re
 from random import Random
 from typing import Any
@@ -11,6 +12,7 @@ from multipaxos.machines.execution import apply_within, in_database
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, is_over_quota, tally_of
 from multipaxos.machines.pipelines import pack, pack_conditional
 from multipaxos.machines.state_machine import SIXTH_VERSION, Command, Result
+from multipaxos.machines.texts import value_of
 
 MACHINE = find_machine("dictionary")
 RESERVE = MIB // 8
@@ -67,8 +69,8 @@ def with_tasks(size: int, version: int = MACHINE.version) -> Store:
         ("SET key X", NONE),
         ("XADD jobs 2 a X", NONE),
         ("XADD result 1 a X; EXPIRE result 9", HALF),
-        ("XREADGROUP GROUP g ann STREAMS jobs >", ALL),
-        ("XREADGROUP GROUP g ann NOACK STREAMS jobs >", ALL),
+        ("XREADGROUP GROUP g ann STREAMS jobs >; SETEX seen 9 X", ALL),
+        ("XREADGROUP GROUP g ann NOACK STREAMS jobs >; SETEX seen 9 X", ALL),
         ("XADD jobs MAXLEN 1 2 a X b X", HALF),
         ("RPOPLPUSH queue active; XADD events 1 a X", ALL),
         ("SET key X; SET other X EX 9", NONE),
@@ -79,7 +81,6 @@ def with_tasks(size: int, version: int = MACHINE.version) -> Store:
         ("HSET records g X", HALF),
         ("ZADD index 1 g; HSET records g X", ALL),
         ("ZADD index 1 g; HSET new g X", ALL),
-        ("LMOVE queue new RIGHT LEFT", ALL),
         ("LPOP queue; SADD taken X", ALL),
         ("RPOPLPUSH queue active; SET lock X PX 9", ALL),
         ("ZREM due c; LPUSH queue X", ALL),
@@ -103,6 +104,11 @@ CELERY = '{"headers": {"retries": %d, "root_id": "a", "parent_id": %s}}'
 SIDEKIQ = '{"args":[{"retry_count":1,"created_at":1}],"jid":"a","created_at":%s,"enqueued_at":%s}'
 DRAMATIQ = '{"kwargs":{"retries":1},"options":{%s},"message_timestamp":1800000000000}'
 ENQUEUE = "ZADD dramatiq:__heartbeats__ %d w; HSET dramatiq:q.msgs 1 M; RPUSH dramatiq:q 1"
+DIGEST = "0123456789abcdef" * 2
+STARTED = (
+    "HSET rq:job:old data x; XADD jobs 1 a X; XGROUP CREATE jobs g 0; RPUSH queue a b;"
+    "RPUSH own:q:active 7 repeat:a:9; MSET own:q:7:lock a own:q:repeat:a:9:lock a page:7:lock a"
+)
 
 
 @pytest.mark.parametrize(
@@ -129,6 +135,26 @@ ENQUEUE = "ZADD dramatiq:__heartbeats__ %d w; HSET dramatiq:q.msgs 1 M; RPUSH dr
         ("INCR bull:q:id; HSET bull:q:2 data X; LPUSH bull:q:wait 2", "", 0),
         ("INCR bull:q:id; ZADD bull:q:repeat 9 a; HSET bull:q:repeat:a:9 data X", "", 8),
         ("LREM own:q:active 1 1; ZADD own:q:delayed 9 1; XADD own:q:events 1 a X", "", 8),
+        ("RPUSH own:q:7:logs X", "", 8),
+        ("RPUSH own:q:8:logs X", "", 0),
+        ("HSET own:q:7 progress 5; XADD own:q:events 1 a X", "", 8),
+        ("HSET own:q:repeat:a:9 data X", "", 8),
+        ("SETEX page:7 9 X", "", 0),
+        ("ZADD own:__heartbeats__ 9 w; LPOP queue; SADD own:__acks__.w.q a", "", 8),
+        (ENQUEUE.replace("dramatiq", "own") % 1800000000010, DRAMATIQ % "", 0),
+        ("DEL M; LPUSH M X; PEXPIRE M 9", DIGEST, 7),
+        ("DEL M; LPUSH M X; PEXPIRE M 9", "dramatiq-results:q:a:1", 7),
+        ("DEL M; LPUSH M X; PEXPIRE M 9", "cached", 0),
+        ("SETEX M 9 X", DIGEST, 0),
+        ("ZADD unacked_index_own 1 a; HSET unacked_own a M", CELERY % (0, "null"), 8),
+        ("SET id M", value_of(pickle.dumps({"is_err": False, "return_value": LONG})), 7),
+        ("SET id M EX 9", '{"is_err": false}', 7),
+        ("SET id M", '{"is_error": false}', 0),
+        ("PSETEX own:health-check 9 M", "Jan-01 10:00:00 j_complete=0 j_failed=0", 8),
+        ("SET autoclaim:g:jobs X NX", "", 8),
+        ("XREADGROUP GROUP g ann STREAMS jobs >", "", 8),
+        ("BRPOPLPUSH queue new 0", "", 8),
+        ("LMOVE queue new RIGHT LEFT; LPUSH queue X", "", 0),
     ],
 )
 @pytest.mark.parametrize("quota_mib, reserve_mib, database", [(1, 64, 0), (2048, 2048, 3)])
@@ -143,7 +169,7 @@ def test_a_job_queue_has_room_for_the_tasks_that_it_has_and_none_for_new_ones(
 
     def fits(size: int) -> bool:
         store = Store()
-        store.apply(in_database(MACHINE, ("HSET", "rq:job:old", "data", "x"), database))
+        store.apply(in_database(MACHINE, pack_conditional([], commands_in(STARTED)), database))
         store.tally.bytes = size
         return not is_over_quota(store.apply(request, quota_mib))
 

@@ -7,10 +7,11 @@ general :mod:`.reserve`, and what is recognized by mistake still has a limit.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
 
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts import PACKED, as_escaped
 
 
 class Stage(IntEnum):
@@ -26,30 +27,60 @@ DELAYED_SECONDS = 0.2
 """A message that is this old when it is pushed comes from a schedule."""
 
 _OWN_KEY = re.compile(
-    r"^(rq|arq|saq|bull|dramatiq):|:stalled(-check)?$"
-    r"|_kombu\.binding|unacked(_index|_mutex)?$|\.celery\.pidbox$"
+    r"^(rq|arq|saq|bull|dramatiq):"
+    r"|:(stalled|stalled-check|__heartbeats__|health-check)$"  # Theirs under another prefix.
+    r"|^autoclaim:"  # taskiq's lock.
+    r"|_kombu\.binding|unacked|\.celery\.pidbox$"
     r"|^stat:processed$|^processes$"  # Sidekiq's heartbeat.
 )
 _RESULT_KEY = re.compile("celery-task(set)?-meta-")
+_DRAMATIQ_RESULT_KEY = re.compile("[0-9a-f]{32}$|dramatiq-results:")
+_TASKIQ_RESULT = re.compile(r"\bis_err\b")
+"""The first field, in a pickle or in JSON."""
+_TAKING = {"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH", "XREADGROUP", "XCLAIM", "XAUTOCLAIM"}
 _JOB_KEY = re.compile(r"^rq:job:[^:]+$|^(arq|saq):job:|^bull:[^:]+:repeat:[^:]+$")
 _NUMBER = re.compile(r" ?([0-9]{1,16}(\.[0-9]+)?)")
 _SECONDS_MAX = 10**11
 """A later Unix time is in milliseconds."""
 
 
-def stage_of(commands: Sequence[Command], keys: Sequence[str], created: Iterable[str]) -> Stage:
+def is_of_active_job(key: str, find: Callable[[str], object]) -> bool:
+    """Tell whether *key* holds a job that BullMQ is running, or its log, under any prefix."""
+    job = key.removesuffix(":logs")
+    queue = job.rpartition(":repeat:" if ":repeat:" in job else ":")[0]
+    return bool(find(f"{job}:lock") and find(f"{queue}:active"))
+
+
+def stage_of(
+    commands: Sequence[Command],
+    keys: Sequence[str],
+    created: Iterable[str],
+    *,
+    has_active_job: bool,
+) -> Stage:
     """Return the lowest stage among *commands*, which name *keys* and have *created* some."""
     stages = {*_stages_of_messages(commands)}
     # BullMQ counts each job that it adds. It is the worker that adds the next of a repeated job.
     endings = {key.rpartition(":")[-1] for key in keys if ":" in key}
     if any(map(_JOB_KEY.search, created)) or ("id" in endings and "repeat" not in endings):
         stages.add(Stage.NEW)
-    if any(map(_RESULT_KEY.search, keys)):
+    if any(map(_RESULT_KEY.search, keys)) or _is_result(commands):
         stages.add(Stage.RESULT)
+    if has_active_job or all(command[0] in _TAKING for command in commands):
+        stages.add(Stage.UNDER_WAY)
     # BullMQ's prefix is often changed.
     if any(map(_OWN_KEY.search, keys)) or {"active", "events"} <= endings:
         stages.add(Stage.UNDER_WAY)
     return min(stages, default=Stage.NEW)
+
+
+def _is_result(commands: Sequence[Command]) -> bool:
+    match commands:
+        case [("DEL", key, *_), ("LPUSH", *_), ("PEXPIRE", *_)]:
+            return bool(_DRAMATIQ_RESULT_KEY.match(key))
+        case [("SET", _, value, *_)]:
+            return bool(_TASKIQ_RESULT.search(as_escaped(value[: len(PACKED) + 32])))
+    return False
 
 
 def _stages_of_messages(commands: Iterable[Command]) -> Iterator[Stage]:

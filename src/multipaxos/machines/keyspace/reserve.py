@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from multipaxos.machines.keyspace.databases import entries_of
 from multipaxos.machines.keyspace.entries import Entry, expiry_of, text_at
-from multipaxos.machines.keyspace.job_queues import Stage, stage_of
+from multipaxos.machines.keyspace.job_queues import Stage, is_of_active_job, stage_of
 from multipaxos.machines.keyspace.pages import STREAM, head_in, stream_counters
 from multipaxos.machines.keyspace.quota import MIB, growth_of
 from multipaxos.machines.keyspace.selection import Selection
@@ -41,13 +41,15 @@ def reserve_for(
     before: State, after: Selection, commands: Sequence[Command], keys: Sequence[str], limit: Limit
 ) -> int:
     """Return by how many bytes *commands* may exceed *limit*, given what they did to *keys*."""
-    named, created = [], []
+    named, created, has_active_job = [], [], False
     for key in after.visiting(keys):
         named.append(key)
-        old = text_at(after.time, entries_of(before, after.database).get(key))
-        if old is None and after.stored(key) is not None:
+        find = entries_of(before, after.database).get
+        has_active_job |= is_of_active_job(key, find)
+        if text_at(after.time, find(key)) is None and after.stored(key) is not None:
             created.append(key)
-    for_jobs = limit.jobs_reserve * stage_of(commands, named, created) // Stage.UNDER_WAY
+    stage = stage_of(commands, named, created, has_active_job=has_active_job)
+    for_jobs = limit.jobs_reserve * stage // Stage.UNDER_WAY
     return max(for_jobs, _part_of(limit.bytes // RESERVE_PARTS, before, after, keys))
 
 
