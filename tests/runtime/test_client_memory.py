@@ -1,6 +1,7 @@
 """What a client can make the server hold is bounded: transactions, replies, and their sum."""
 
 import errno
+import tracemalloc
 from pathlib import Path
 
 import hiredis
@@ -12,6 +13,7 @@ from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.redis.commands import resp, transactions
+from multipaxos.runtime.redis.commands.request_reader import RequestReader
 from multipaxos.runtime.redis.port import dispatch
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.replies import info_of
@@ -168,6 +170,23 @@ def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) ->
     assert its_transport.closed == "at once"
     assert other_transport.is_open()
     assert info_of(with_replica(service).port)["Stats"]["evicted_clients"] == 1
+
+
+def test_a_long_backlog_of_requests_is_never_copied_as_a_whole() -> None:
+    """A client may send hundreds of megabytes before it reads, and that copy would be a pause."""
+    reader = RequestReader()
+    stream = b"".join(request("SET", str(number), LARGE) for number in range(300))
+    for begin in range(0, len(stream), 2**16):
+        reader.feed(stream[begin : begin + 2**16])
+    assert len(reader) == len(stream)
+
+    tracemalloc.start()
+    numbers = [int(words[1]) for words in iter(reader.next_request, None)]
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+
+    assert (numbers, len(reader)) == ([*range(300)], 0)
+    assert peak < len(stream) / 4
 
 
 def test_a_closed_connection_releases_its_buffers() -> None:

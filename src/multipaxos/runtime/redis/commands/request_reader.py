@@ -38,6 +38,8 @@ PASSED_BYTES_MAX = 512 * 1024 * 1024
 """A larger request also closes the connection. This is Redis' limit for an argument."""
 
 _HEADER_BYTES_MAX = 32
+_BLOCK_BYTES = 2**20
+"""A backlog is kept in blocks of about this size: one buffer would be copied as it shrinks."""
 _PIECE_BYTES = 4096
 """How much is split into lines at a time."""
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
@@ -95,8 +97,8 @@ class RequestReader:
     Splits a byte stream into requests.
 
     State: *stream*, the bytes received; *begin*, the offset of the next request; *ready*, the
-    requests from there on that are split already, with their lengths; and *headers*, the progress
-    through the next request's headers.
+    requests from there on that are split already, with their lengths; *headers*, the progress
+    through the next request's headers; and the *backlog*, which follows the stream.
     """
 
     def __init__(self, limits: Limits = LIMITS) -> None:
@@ -106,10 +108,12 @@ class RequestReader:
         self._begin = 0
         self._headers = _Headers()
         self._ready: deque[tuple[list[bytes], int]] = deque()
+        self._backlog: list[bytearray] = []
+        self._backlog_bytes = 0
 
     def __len__(self) -> int:
         """Return the number of unconsumed bytes."""
-        return len(self._stream) - self._begin
+        return len(self._stream) - self._begin + self._backlog_bytes
 
     @property
     def is_in_long_call(self) -> bool:
@@ -120,12 +124,19 @@ class RequestReader:
         """Add the bytes that were *received*."""
         del self._stream[: self._begin]
         self._begin = 0
-        self._stream += received
+        if not self._backlog and len(self._stream) < _BLOCK_BYTES:
+            self._stream += received
+            return
+        if not self._backlog or len(self._backlog[-1]) >= _BLOCK_BYTES:
+            self._backlog.append(bytearray())
+        self._backlog[-1] += received
+        self._backlog_bytes += len(received)
 
     def clear(self) -> None:
         """Drop all that was received."""
         self._stream, self._begin, self._headers = bytearray(), 0, _Headers()
         self._ready.clear()
+        self._backlog, self._backlog_bytes = [], 0
 
     def next_request(self) -> list[bytes] | None:
         """
@@ -138,13 +149,22 @@ class RequestReader:
             first, length = self._ready.popleft()
             self._begin += length
             return first
-        while self._begin < len(self._stream):
+        while self._begin < len(self._stream) or (self._backlog and self._take_block()):
             is_array = self._headers.arguments is not None or self._stream[self._begin] == _ARRAY
             request = self._next_array() if is_array else self._next_line()
             # As in Redis, an empty request asks for nothing and gets no reply.
-            if request != []:
+            if request or (request is None and not self._take_block()):
                 return request
         return None
+
+    def _take_block(self) -> bool:
+        """Move a block from the backlog to the stream; return whether that added anything."""
+        block = self._backlog.pop(0) if self._backlog else b""
+        self._backlog_bytes -= len(block)
+        del self._stream[: self._begin]
+        self._begin = 0
+        self._stream += block
+        return bool(block)
 
     # -- arrays ------------------------------------------------------------------------------------
 
@@ -174,7 +194,7 @@ class RequestReader:
         headers, begin = self._headers, self._begin
         end = headers.follow(self._stream, begin, self.limits)
         if headers.excess is not None:
-            self._begin += headers.forget(len(self))
+            self._begin += headers.forget(len(self._stream) - begin)
         if end is None:
             return None
         self._headers = _Headers()
@@ -194,7 +214,7 @@ class RequestReader:
             raise RequestError("Protocol error: this server takes no TLS")
         end = self._stream.find(b"\n", self._begin, self._begin + LINE_BYTES_MAX)
         if end < 0:
-            if len(self) >= LINE_BYTES_MAX:
+            if len(self._stream) - self._begin >= LINE_BYTES_MAX:
                 raise RequestError("Protocol error: too big inline request")
             return None
         line = bytes(self._stream[self._begin : end])
