@@ -79,6 +79,16 @@ def test_commands_that_their_server_abandons_have_no_result() -> None:
     assert type(apply()[1]) is tuple
 
 
+@pytest.mark.parametrize("command", [("DEL", "k"), ("SET", "k", "short"), ("PEXPIRE", "k", "0")])
+def test_removing_long_text_that_is_not_ascii_can_be_abandoned(command: Command) -> None:
+    """It must be encoded to be measured. That is free of charge, but may need the background."""
+    keys = MACHINE.keyspace_of(filled().state, filled())
+    execution.run(MACHINE, keys, ("SET", "k", "é" * 1000))
+
+    with pytest.raises(work.AbandonedError):
+        work.abandoning(lambda: True).run(execution.run, MACHINE, keys, command)
+
+
 def padded(*texts: str) -> Command:
     """Return a transaction that may spend the most. It repeats *texts*, with a number for #."""
     each = (text.replace("#", str(number)) for number in range(120 // len(texts)) for text in texts)

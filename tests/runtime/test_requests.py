@@ -350,6 +350,17 @@ def test_a_long_trial_guards_the_memory_too(memory: int, is_refused: bool) -> No
     assert (write == SHORT_OF_MEMORY, type(read)) == (is_refused, Chosen)
 
 
+def test_a_trial_may_be_abandoned_while_it_finds_the_reserve() -> None:
+    """That measures each named value, even if the command has not."""
+    requests, reactor = hurried()
+    outcomes_of(requests, reactor, f"SET k {'é' * 1000}")
+    requests.headroom = Headroom(2**10, lambda _: 0)
+
+    told = outcomes_of(requests, reactor, "TRANSACTION 3 SETNX k v 3 SET new v")
+
+    assert told == [SHORT_OF_MEMORY]
+
+
 def test_a_costly_read_whose_client_leaves_gives_up_its_turn(threads: list[Thread]) -> None:
     """Its retry does not start it again."""
     requests, reactor = hurried()

@@ -16,6 +16,7 @@ from immutables import Map
 from multipaxos.machines.keyspace.databases import only, others_in
 from multipaxos.machines.keyspace.entries import Entries, Entry, is_held, text_at
 from multipaxos.machines.keyspace.pages import is_page, size_of_page
+from multipaxos.machines.keyspace.work import end_if_abandoned
 from multipaxos.machines.state_machine import Failure, State
 from multipaxos.machines.texts import PACKED
 
@@ -76,7 +77,11 @@ def size_of(state: State) -> int:
     133
     """
     if isinstance(state, str):
-        return len(state) if state.isascii() else len(state.encode(errors="surrogatepass"))
+        if state.isascii():
+            return len(state)
+        if len(state) > ROUTINE_CHARACTERS:
+            end_if_abandoned()  # A deletion records no work, so nothing else would end a long one.
+        return len(state.encode(errors="surrogatepass"))
     if not isinstance(state, tuple):
         return sum(starmap(_size_of_entry, state.items())) if isinstance(state, Map) else 0
     if (

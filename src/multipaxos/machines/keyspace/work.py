@@ -49,6 +49,12 @@ def abandoning(is_abandoned: Callable[[], bool]) -> Context:
     return context
 
 
+def end_if_abandoned() -> None:
+    """Raise AbandonedError if the server has given up on the running commands."""
+    if _IS_ABANDONED.get()():
+        raise AbandonedError
+
+
 class Meter:
     """
     Records the work that was *spent*, and the part that is *charged* to the running *command*.
@@ -94,8 +100,7 @@ class Meter:
     def _look(self) -> None:
         if self.spent > self.work_max:
             raise TooCostlyError
-        if _IS_ABANDONED.get()():
-            raise AbandonedError
+        end_if_abandoned()
         self._look_at = min(self.work_max, self.spent + LOOK_WORK)
 
 

@@ -95,18 +95,18 @@ def trial_of(
         return lambda: Trial(len(commands))
 
     def try_out() -> Trial:
-        keys, finished = machine.keyspace_of(before.state, before), 0
+        keys, finished, reserve = machine.keyspace_of(before.state, before), 0, 0
         keys.work_max = work_max
         with suppress(TooCostlyError, AbandonedError):
             for command in commands:
                 if command[0] not in NAMES or whole.refusal(command) is None:
                     run(machine, keys, command)
+                if limit and finished == len(commands) - 1 and keys.growth > keys.exempt:
+                    # This too may be abandoned, and the last command is then not finished.
+                    named = whole.keys_of_all(commands) or ()
+                    each = [*chain.from_iterable(map(commands_of, commands))]
+                    reserve = reserve_for(before.state, keys, each, named, limit)
                 finished += 1
-        growth, reserve = keys.growth - keys.exempt, 0
-        if limit and finished == len(commands) and growth > 0:
-            named = whole.keys_of_all(commands) or ()
-            each = [*chain.from_iterable(map(commands_of, commands))]
-            reserve = reserve_for(before.state, keys, each, named, limit)
-        return Trial(finished, keys.spent, growth, reserve)
+        return Trial(finished, keys.spent, keys.growth - keys.exempt, reserve)
 
     return try_out
