@@ -9,12 +9,15 @@ from typing import Any
 
 import pytest
 from tests.commands.ways import script_of
-from tests.users.server import Site, running, user
+from tests.proxy.wiring import Front
+from tests.users.server import Client, Site, running, user
 from tests.users.ways import WAYS
 
 from multipaxos.chain.links import Chosen
 from multipaxos.configuration.address import ConfigError
+from multipaxos.runtime.loop import slices
 from multipaxos.runtime.redis.commands.actions import ConnectionState
+from multipaxos.runtime.redis.port import recorder
 
 USERS = {
     "ann": user(write=("",), admin=True, databases=tuple(range(16))),
@@ -58,6 +61,58 @@ def test_repeated_writes_get_a_line_each(site: Site) -> None:
     ann.ask("EVAL", "for i = 1, 2000 do redis.call('RPUSH', 'q', i) end", "0")
 
     assert audited(site, "command", "keys") == [("RPUSH", ["q"])] * 2004
+
+
+LONG_WRITES: dict[str, list[tuple[str, ...]]] = {
+    "transaction": [("MULTI",), *[("INCR", "n")] * 50, ("EXEC",)],
+    "script": [("EVAL", "for i = 1, 50 do redis.call('INCR', 'n') end", "0")],
+}
+
+
+@pytest.mark.parametrize("ending", ["reply", "client leaves", "server stops"])
+@pytest.mark.parametrize("is_proxied", [False, True])
+@pytest.mark.parametrize("kind", LONG_WRITES)
+def test_a_long_write_is_audited_in_slices(
+    site: Site, monkeypatch: pytest.MonkeyPatch, kind: str, is_proxied: bool, ending: str
+) -> None:
+    """Others are served in between. Its reply waits for the last line, and no line is lost."""
+    servers, call_later = {"A": site.server}, site.reactor.callLater
+    ann = Front(servers, site.reactor, site.run_until).connect() if is_proxied else Client(site)
+    ann.ask("AUTH", "ann", "pw")
+    bob, commands = site.log_in("bob"), LONG_WRITES[kind]
+    # Each slice is a single step, and has its own moment.
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(recorder, "AT_ONCE_SECONDS", 0)
+    monkeypatch.setattr(recorder, "BYTES_TOGETHER", 0)
+    monkeypatch.setattr(site.reactor, "callLater", lambda s, *call: call_later(s or 1e-6, *call))
+
+    ann.send(*commands)
+    site.run_until(lambda: audited(site))
+    assert bob.ask("GET", "bob/1") is None
+    assert len(audited(site)) < 50
+    if ending == "reply":
+        site.run_until(lambda: len(ann.read()) > len(commands))
+    elif ending == "client leaves":
+        ann.connection.connectionLost()
+        site.run(1)
+    else:
+        site.server.stop()
+
+    assert audited(site, "command", "keys") == [("INCR", ["n"])] * 50
+
+
+def test_the_log_names_a_client_that_is_dropped_for_its_memory(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    """One that is still sending sees only a broken connection."""
+    site.server.port.budget.bytes_max = 2**19
+
+    site.log_in("bob").send(("SET", "bob/1", "x" * 2**20))
+
+    assert caplog.messages[-1] == (
+        "server A: disconnects a client of user bob at 10.0.0.5:50000: "
+        "all clients together may hold 0.5 MiB, and it holds the most"
+    )
 
 
 def test_what_was_not_run_gets_no_line(site: Site) -> None:

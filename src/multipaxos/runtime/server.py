@@ -148,6 +148,7 @@ class Server(Node):
         self.port.close()
         self.port.channels.census.close()
         self.port.scripts.close()
+        self.port.recorder.close()
         self._http.close()
         self._keepalive.close()
 

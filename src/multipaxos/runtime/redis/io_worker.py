@@ -250,7 +250,9 @@ class IoWorker:
     def _answer(self, commands: dict[_Client, Command], outcome: Outcome) -> None:
         if self._port.recorder.is_auditing:
             callers = (client.connection.intake.caller for client in commands)
-            self._port.recorder.ended(zip(callers, commands.values(), strict=True), outcome)
+            self._port.recorder.ended_together(
+                zip(callers, commands.values(), strict=True), outcome
+            )
         if isinstance(outcome, Chosen):
             self._reply(commands, results_of(outcome, len(commands)), Chosen)
         else:

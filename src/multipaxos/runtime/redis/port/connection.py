@@ -203,6 +203,8 @@ class ClientConnection(Protocol):
 
     def _reply(self, reply: resp.Reply | resp.Pieces, result: Result) -> None:
         """Send the reply to a request that had to wait; a long one keeps its *result* alive."""
+        if self.port.recorder.behind and self.intake.caller.number in self.port.recorder.behind:
+            reply = self.port.recorder.after_lines(self.intake.caller, reply)
         self.output.send(reply)
         if self.output.is_writing:
             self.port.budget.refer(self, result)
@@ -295,6 +297,13 @@ class ClientConnection(Protocol):
         else:
             why = f"the clients are short of memory, and it holds the most: {held}"
         self.port.channels.log_drop([self.subscriber], why)
+        if not (self.subscriber.is_listening or self._is_closing):
+            user, address = self.intake.caller.login.user, self.intake.caller.peer
+            text = (
+                f"disconnects a client of user {user} at {address}: all clients together may hold "
+                f"{self.port.budget.bytes_max / 2**20:.1f} MiB, and it holds the most"
+            )
+            self.port.service.log.alert("client dropped", text, user=user, address=address)
         self._is_closing = True
         self.subscriber.stop()
         self.tcp.pauseProducing()

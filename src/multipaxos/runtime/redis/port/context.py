@@ -63,7 +63,7 @@ class PortContext:
             connections_max=connections_max,
         )
         self.recorder = Recorder(
-            service.log, self.rules.machine, service.uid, service.config.audit_file
+            service.log, self.rules.machine, service.uid, service.config.audit_file, self.clock
         )
         self.scripts = scripts
         # Scheduled separately, so that notifications never wait behind a scan of all keys.
@@ -132,7 +132,7 @@ class PortContext:
                     self.service.slices.begin(steps, lambda found: count(found(), kind, seconds))
             # A job reports its own writes, even if its client has left.
             if self.recorder.is_auditing and not is_job:
-                self.recorder.ended([(caller, command)], outcome)
+                self.recorder.ended(caller, command, outcome)
 
         return ended
 

@@ -20,6 +20,7 @@ from multipaxos.chain.links import (
 )
 from multipaxos.chain.proxy_sessions import OF_PROXY
 from multipaxos.machines.commands.publishing import PUBLISH, SPUBLISH
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import READS, SCRIPT, commands_of, knows_effects
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_of
@@ -253,11 +254,23 @@ class Relay:
             if request.task is not None:
                 self._note_run(request.task, outcome)
             elif port.node.machine.is_read(command):
-                outcome = self._unless_too_long(call, outcome)
+                self._answer(call.number, self._unless_too_long(call, outcome))
+                return
             elif port.channels.census and (PUBLISH in command or SPUBLISH in command):
                 port.channels.queue.add(None for _ in self._answer_with_receivers(call, outcome))
                 return
-        self._answer(call.number, outcome)
+        self._answer_write(call.number, outcome)
+
+    def _answer_write(self, number: int, outcome: Outcome) -> None:
+        recorder, caller = self._port.recorder, self._intake.caller
+        if caller.number in recorder.behind:
+            recorder.in_turn(caller, self._answer_later(number, outcome))
+        else:
+            self._answer(number, outcome)
+
+    def _answer_later(self, number: int, outcome: Outcome) -> Steps[None]:
+        self._answer(number, outcome)
+        yield
 
     def _unless_too_long(self, call: relayed.Submit, read: Chosen) -> Outcome:
         """Drop the result of a *read* that would take too much memory: it can be read again."""
@@ -275,7 +288,8 @@ class Relay:
         return checked(command, rules, rights)
 
     def _answer_with_receivers(self, call: relayed.Submit, outcome: Chosen) -> Iterator[bytes]:
-        self._answer(call.number, (yield from with_receivers(self._port, call.command, outcome)))
+        counted = yield from with_receivers(self._port, call.command, outcome)
+        self._answer_write(call.number, counted)
 
     def _note_run(self, task: Task, outcome: Chosen) -> None:
         if isinstance(outcome.result, tuple):
