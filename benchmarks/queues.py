@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from benchmarks.rivals import report
 from benchmarks.rivals.one_redis import OneRedis
 from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.queue_loads import KEYS, LOADS
+from benchmarks.rivals.queue_loads import BULK_LOADS, FLOORS, KEYS, LOADS
 from benchmarks.rivals.redis_raft import RedisRaft
 from benchmarks.rivals.system import RivalError, System
 
@@ -119,8 +119,8 @@ def measure(kinds: Sequence[type[System]], directory: Path, seconds: float, repe
         headings = ("load", "clients", *(kind.name for kind in kinds), "processor time, µs")
         add(*headings)
         add(*["---"] * len(headings))
-        for title, command in LOADS.items():
-            for clients in CLIENTS:
+        for title, command in (LOADS | FLOORS | BULK_LOADS).items():
+            for clients in (1,) if title in BULK_LOADS else CLIENTS:
                 found = compare(systems, command, clients, seconds=seconds, repeat=repeat)
                 add(title, str(clients), *cells(found))
     return "\n".join(lines)
