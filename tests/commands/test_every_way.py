@@ -393,9 +393,12 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         assert not (changed and (declared.reads or isinstance(result, Failure))), command
         assert keys.notable == notable_in(after), command
         assert size + keys.growth == (size if after is state else size_of(after)), command
-        if keys.new_era is None:
-            assert all(type(state.get(key, "")) is type(new.get(key)) is str for key in changed)
-            assert all(len(state.get(key, "")) <= ROUTINE_CHARACTERS for key in changed), command
+        for key in changed if keys.new_era is None else ():
+            old, entry = state.get(key, ""), new.get(key)
+            if isinstance(old, tuple) and isinstance(entry, tuple) and old[1:] == entry[1:]:
+                old, entry = old[0], entry[0]
+            assert type(old) is type(entry) is str, command
+            assert len(old) <= ROUTINE_CHARACTERS, command
         # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
         has_line = "linekey" in declared.syntax.needed
         assert keys.spent - keys.charged < len(LONG) or has_line or not declared.is_light, command
