@@ -11,6 +11,9 @@ from tests.scripting.servers import Client
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.quota import tally_of
+from multipaxos.machines.keyspace.work import LOOK_WORK
+from multipaxos.machines.state_machine import Command, Result
+from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.redis.commands.script_tasks import Call, Stop, Task
 from multipaxos.runtime.redis.scripting import executor, sandbox, settlement, threads
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
@@ -173,6 +176,26 @@ def test_the_server_goes_on_without_a_slow_script_and_can_stop_it(
     pool.close()
 
     assert (is_done, batch.begun, runs[2].stop) == (False, runs[:1], Stop.THREADS)
+
+
+def test_a_stopped_script_gives_up_a_long_command(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Its thread is free at once. The reason stays, and the operator sees no traceback."""
+    members = [f"{number:0200}" for number in range(2000)]
+    state = tally_of(Dictionary().apply(Dictionary().initial(), ("SADD", "s", *members))[0])
+    run = Run(Task([Call("d", 0, [])], [], 2), {"d": b"redis.pcall('sunionstore', 'copy', 's')"})
+    run.workspace = keys = Workspace(Dictionary(), state)
+
+    def stop_and_apply(command: Command) -> Result:
+        run.stop = Stop.COALESCED
+        return Workspace.apply(keys, command)
+
+    monkeypatch.setattr(keys, "apply", stop_and_apply)
+    executor.Executor(1024).execute(run)
+
+    assert keys.spent > LOOK_WORK
+    assert (keys.writes, run.stop, capsys.readouterr().err) == ([], Stop.COALESCED, "")
 
 
 # ----------------------------------------------------------------------------------------- patterns
