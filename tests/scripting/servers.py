@@ -236,6 +236,16 @@ class Cluster:
             state = replace(state, snapshot=snapshot)
             self.servers[uid] = Server(self, uid, state)
 
+    def skip_links(self, uid: str) -> None:
+        """Let *uid* forward its requests, and then learn of them only from a snapshot."""
+        self.clock.advance(0)
+        self.cut_off = {uid}
+        self.run(2)
+        for other in sorted({*self.uids} - {uid}):
+            self.servers[other].driver.stop()
+            self.servers[other] = Server(self, other, self.servers[other].replica.durable)
+        self.cut_off = set()
+
     def connect(self, uid: str = "A") -> Client:
         """Return a new client of the server *uid*."""
         self._clients.append(Client(self, uid))

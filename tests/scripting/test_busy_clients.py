@@ -8,6 +8,7 @@ from contextlib import ExitStack, suppress
 import pytest
 from tests.runtime.clients import request
 from tests.scripting.servers import SLOW, Cluster
+from tests.scripting.test_lost_replies import LOST
 
 from multipaxos.runtime.redis.io_worker import IoWorker
 
@@ -88,6 +89,16 @@ def test_trouble_with_one_script_runs_no_other_twice(busy: Busy, script: str, re
 
     assert second.startswith(reply)
     assert ({first, third}, busy.other.ask("GET", "n")) == ({1, 2}, "2")
+
+
+def test_a_lost_reply_runs_no_script_again(busy: Busy) -> None:
+    """A session keeps only the short ones."""
+    busy.send(COUNT, "return ('x'):rep(2e4) .. redis.call('incr', KEYS[1])", COUNT)
+
+    busy.cluster.skip_links(busy.cluster.follower)
+
+    assert busy.replies() == [[1], [LOST], [3]]
+    assert busy.other.ask("GET", "n") == "3"
 
 
 def test_an_invalid_call_gets_its_error(busy: Busy) -> None:

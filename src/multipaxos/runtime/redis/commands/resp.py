@@ -75,6 +75,7 @@ def array(replies: Sequence[Reply]) -> Reply:
 
 
 OK = simple("OK")
+LOST = error(f"UNKNOWN {RESULT_LOST}")
 NO_ARRAY = b"*-1\r\n"
 """RESP2's null array: the reply of an aborted EXEC."""
 NOTHING = b"_\r\n"
@@ -130,7 +131,7 @@ class Encoding:
             case None:
                 return self.null
             case Failure(text=text):
-                return error(f"UNKNOWN {RESULT_LOST}" if told == TOO_LARGE else text)
+                return LOST if told == TOO_LARGE else error(text)
             case tuple():
                 return b"*%d\r\n%b" % (len(told), self.items(told))
             case _:

@@ -11,6 +11,7 @@ from multipaxos.machines.pipelines import SCRIPT
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of, value_of
 from multipaxos.runtime.node.rights import Rights
+from multipaxos.runtime.redis.commands.resp import LOST
 
 SECONDS_MAX = 2
 """The processor time of a script. Its commands add to that ..."""
@@ -156,11 +157,11 @@ class Report(NamedTuple):
     """
     The *replies* to a task's steps; None if its conditions failed, or if there is a *refusal*.
 
-    Its *logged* writes are :func:`log_entries`.
+    Its *logged* writes are :func:`log_entries`; None if they are no longer known.
     """
 
     replies: list[bytes] | None
-    logged: list[Command]
+    logged: list[Command] | None
     refusal: str = ""
 
     def words(self) -> Command:
@@ -170,6 +171,10 @@ class Report(NamedTuple):
 
     @classmethod
     def parse(cls, words: Sequence[Any]) -> Self:
-        """Invert :meth:`words`."""
+        """Invert :meth:`words`. If they come from a session, it may have dropped the long ones."""
         refusal, logged, *replies = words
-        return cls([*map(bytes_of, replies)] or None, _LOGS.decode(logged or "[]"), refusal)
+        return cls(
+            [bytes_of(one) if isinstance(one, str) else LOST for one in replies] or None,
+            _LOGS.decode(logged or "[]") if isinstance(logged, str) else None,
+            refusal,
+        )

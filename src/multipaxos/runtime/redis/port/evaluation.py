@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import islice
 
-from multipaxos.chain.links import Chosen, Outcome, Unknown
+from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.register import with_key
 from multipaxos.machines.state_machine import Failure
@@ -68,7 +68,7 @@ def error_of(outcome: Outcome) -> resp.Reply | None:
     """Return the error of a job with this *outcome*; None if the job has its replies."""
     if not isinstance(outcome, Chosen):
         return not_done(outcome)
-    return resp.error(outcome.result.text) if isinstance(outcome.result, Failure) else None
+    return resp.Encoding().result(outcome.result) if isinstance(outcome.result, Failure) else None
 
 
 def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
@@ -78,7 +78,7 @@ def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         error = error_of(outcome)
-        if len(scripts) > 1 and error is not None and not isinstance(outcome, Unknown):
+        if len(scripts) > 1 and error is not None and not job.may_have_run(outcome):
             # One script's excess must not fail the others.
             intake.put_back(scripts)
         elif error is not None:

@@ -295,7 +295,7 @@ class Relay:
         if isinstance(outcome.result, tuple):
             report = Report.parse(outcome.result)
             self._port.scripts.cache.remember(task, report.replies)
-            self._port.recorder.script_wrote(self._intake.caller, report.logged, outcome)
+            self._port.recorder.script_wrote(self._intake.caller, report.logged or (), outcome)
 
     # -- what needs no link ------------------------------------------------------------------------
 

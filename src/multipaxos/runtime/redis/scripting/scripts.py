@@ -134,16 +134,15 @@ class ScriptRequests(ABC):
         self._plan()
 
     def _answer(self, job: Job, outcome: Outcome) -> None:
+        logged: list[Command] | None = None if job.may_have_run(outcome) else []
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
-            report = Report.parse(outcome.result)
-            job.replies = report.replies
-            self.cache.remember(job.task, report.replies)
-            if report.logged:
-                job.on_writes(report.logged, outcome)
-            refusal = report.refusal
+            job.replies, logged, refusal = Report.parse(outcome.result)
+            self.cache.remember(job.task, job.replies)
             outcome = Refused(reason=refusal) if refusal else Chosen(link=outcome.link, result=None)
-        elif job.may_have_run(outcome):
-            job.on_writes(log_entries("EVAL", job.task.keys(), 0), outcome)
+        if logged is None:
+            logged = log_entries("EVAL", job.task.keys(), 0)
+        if logged:
+            job.on_writes(logged, outcome)
         job.finish(outcome)
 
 
