@@ -4,6 +4,7 @@ import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from typing import Any
 
 import pytest
 from tests.runtime.clients import request
@@ -23,7 +24,7 @@ class Busy:
     def __init__(self, stack: ExitStack) -> None:
         self.cluster = cluster = Cluster()
         cluster.clock.addReader = cluster.clock.removeReader = lambda _: None
-        server = cluster.servers[cluster.follower]
+        server: Any = cluster.servers[cluster.follower]
         server.clock = cluster.clock
         self.worker = server.port.io_worker = IoWorker(server.port, on_served=None)
         stack.callback(self.worker.close)
@@ -43,7 +44,7 @@ class Busy:
             ours.sendall(request("EVALSHA", digest, count, "n"))
         self.worker.doRead()
 
-    def replies(self) -> list[list[object]]:
+    def replies(self) -> list[list[Any]]:
         """Return all that each client has got after a while."""
         self.cluster.run(3)
         for client, ours in zip(self.clients, self._sockets, strict=True):

@@ -69,6 +69,7 @@ def test_a_script_with_long_strings_is_asked_more_often() -> None:
     [
         ("return (''):rep(2^31 - 1)", b"$0"),
         ("table.insert({}, -2^31, 1)", b"-ERR"),
+        ("\nunpack({}, 1, 8001)", b"-ERR user_script:2: too many results to unpack"),
         ("local p = ('a?'):rep(3e4) return string.find(('a'):rep(3e4), p)", b"-ERR"),
         ("return cjson.decode('[' .. ('[],'):rep(2^20) .. '1]')", b"-ERR"),
         ("local function f() redis.call('ping') string.gsub('x', 'x', f) end f()", b"-ERR C stack"),

@@ -253,9 +253,10 @@ local function describe(fault)
       break
     end
   end
-  if text:sub(1, 11) == "ERR limits:" and text:sub(-14) == "stack overflow" then
-    -- The script had filled the stack, and the hook was the first to need more.
-    text = "ERR user_script" .. line .. ": stack overflow"
+  local place = text:sub(1, 20):match("^ERR limits:%d+")
+  if place then
+    -- The script's mistake came to light in the hook, or in a function that replaces Lua's own.
+    text = "ERR user_script" .. line .. text:sub(#place + 1)
   end
   return { err = ("%s script: %s, on @user_script%s."):format(text, running.digest, line) }
 end
