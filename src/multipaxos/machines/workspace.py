@@ -63,6 +63,8 @@ class Workspace(Keyspace):
     """
 
     reads_time = sets_expiry = False
+    _named = 0
+    """The keys of so many writes count as seen."""
     _until: float = inf
 
     def __init__(self, machine: KeyedMachine, before: Tally) -> None:
@@ -120,8 +122,11 @@ class Workspace(Keyspace):
         return [tagged(tuple(words), database) for words, database in joined], total
 
     def keys_used(self) -> set[str]:
-        """Return the keys that were read, or that a write has named."""
-        return self._seen.union(*map(self.machine.keys, self.writes))
+        """Return the keys that were read, or that a write has named. A second call is quick."""
+        for write in self.writes[self._named :]:
+            self._seen.update(self.machine.keys(write))
+        self._named = len(self.writes)
+        return self._seen
 
     def would_see_the_same(self, state: State, time: int, added: Added) -> bool:
         """Tell whether the script would read in *state* at *time* what it has, but for the time."""

@@ -53,6 +53,8 @@ class Settlement:
             application = apply_within(
                 self._quota_mib, machine, keys.before, command, keys.time, ran=keys
             )
+        elif run.stop is None:
+            keys.keys_used()  # Or the server's loop would have to look through all the writes.
         self.effects[run] = command, application
         self._room -= sum(map(len, command))
         return application[0] if application and self._room > 0 else None
