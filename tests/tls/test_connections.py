@@ -17,6 +17,7 @@ from multipaxos.client.shell import reason_of
 from multipaxos.client.tls import RenewedContext, context_of
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
+from multipaxos.runtime.redis.commands.request_reader import limits_for
 from multipaxos.runtime.redis.port.connection import IDLE_SECONDS_MAX
 from multipaxos.runtime.tls.certificate import LOOK_SECONDS, ServerCertificate
 from multipaxos.runtime.tls.connections import HANDSHAKE_SECONDS_MAX, TlsConnections
@@ -54,14 +55,27 @@ def test_a_large_answer_arrives_whole(port: Port, context: ssl.SSLContext) -> No
     assert client.ask() == b"$3000000\r\n" + b"x" * 3_000_000 + b"\r\n"
 
 
-def test_reading_pauses_while_a_client_does_not_read(port: Port, context: ssl.SSLContext) -> None:
-    """It resumes when the transport has room again."""
+def test_reading_pauses_when_much_input_waits(port: Port, context: ssl.SSLContext) -> None:
+    """It resumes once the input is served."""
+    client = port.connect(context)
+
+    client.ask(request("GET"))
+    size = limits_for(port.service.value_bytes_max).request_bytes_max
+    client.ask(request("GET", "x" * 1000) * (size // len(request("GET", "x" * 1000)) + 1))
+    assert not client.transport.is_read()
+    port.service.answer(Chosen(link=1, result=None))
+
+    assert client.transport.is_read()
+
+
+def test_serving_pauses_while_a_client_does_not_read(port: Port, context: ssl.SSLContext) -> None:
+    """Reading goes on: the client may send its whole pipeline first."""
     client = port.connect(context)
     client.ask(request("PING"))
     producer = client.transport.producer
 
     producer.pauseProducing()
-    assert not client.transport.is_read()
+    assert client.transport.is_read()
     assert client.ask(request("PING")) == b""
     producer.resumeProducing()
 
