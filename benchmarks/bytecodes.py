@@ -388,6 +388,8 @@ def main() -> None:
     parser.add_argument("--metrics", action="store_true", help="the servers keep metrics")
     parser.add_argument("--clients", type=int, help="in place of the load's own number")
     options = parser.parse_args()
+    if options.clients is not None and options.clients < 1:
+        parser.error("--clients must be at least 1")
     with cluster(options.server_options, has_metrics=options.metrics) as servers:
         if not options.calls:
             click.echo(f"| bytecodes | {' | '.join(COLUMNS)} |\n|{'---|' * (1 + len(COLUMNS))}")
