@@ -101,6 +101,7 @@ def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None
 
 
 CELERY = '{"headers": {"retries": %d, "root_id": "a", "parent_id": %s}}'
+KOMBU = '{"headers": {}, "properties": {"correlation_id": "a", %s"delivery_mode": 1}}'
 SIDEKIQ = '{"args":[{"retry_count":1,"created_at":1}],"jid":"a","created_at":%s,"enqueued_at":%s}'
 DRAMATIQ = '{"kwargs":{"retries":1},"options":{%s},"message_timestamp":1800000000000}'
 ENQUEUE = "ZADD dramatiq:__heartbeats__ %d w; HSET dramatiq:q.msgs 1 M; RPUSH dramatiq:q 1"
@@ -146,6 +147,8 @@ STARTED = (
         ("DEL M; LPUSH M X; PEXPIRE M 9", "dramatiq-results:q:a:1", 7),
         ("DEL M; LPUSH M X; PEXPIRE M 9", "cached", 0),
         ("SETEX M 9 X", DIGEST, 0),
+        ("LPUSH replies M", KOMBU % "", 7),
+        ("LPUSH celery M", KOMBU % '"reply_to": "b", ', 0),
         ("ZADD unacked_index_own 1 a; HSET unacked_own a M", CELERY % (0, "null"), 8),
         ("SET id M", value_of(pickle.dumps({"is_err": False, "return_value": LONG})), 7),
         ("SET id M EX 9", '{"is_err": false}', 7),

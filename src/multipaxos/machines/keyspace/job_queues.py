@@ -34,6 +34,8 @@ _OWN_KEY = re.compile(
     r"|^stat:processed$|^processes$"  # Sidekiq's heartbeat.
 )
 _RESULT_KEY = re.compile("celery-task(set)?-meta-")
+_CELERY_REPLY = re.compile(r'"headers": {}, "properties": {"correlation_id": "[^"]*", "delivery_')
+"""A result of ``rpc://``. A task has headers, or asks for a reply."""
 _DRAMATIQ_RESULT_KEY = re.compile("[0-9a-f]{32}$|dramatiq-results:")
 _TASKIQ_RESULT = re.compile(r"\bis_err\b")
 """The first field, in a pickle or in JSON."""
@@ -78,6 +80,8 @@ def _is_result(commands: Sequence[Command]) -> bool:
     match commands:
         case [("DEL", key, *_), ("LPUSH", *_), ("PEXPIRE", *_)]:
             return bool(_DRAMATIQ_RESULT_KEY.match(key))
+        case [("LPUSH", _, message, *_)]:
+            return bool(_CELERY_REPLY.search(message))
         case [("SET", _, value, *_)]:
             return bool(_TASKIQ_RESULT.search(as_escaped(value[: len(PACKED) + 32])))
     return False
