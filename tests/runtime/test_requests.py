@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from twisted.internet.task import Clock
 
-from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID
+from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID, Update
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
@@ -26,7 +26,7 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop import long_work
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
-from multipaxos.runtime.node.background import LinkThread
+from multipaxos.runtime.node.background import WARY_SECONDS, LinkThread
 from multipaxos.runtime.node.change_log import CHANGES_MAX, ChangeLog
 from multipaxos.runtime.node.requests import (
     SHORT_OF_MEMORY,
@@ -325,6 +325,27 @@ def test_what_takes_long_is_done_in_a_thread(
     told = outcomes_of(requests, reactor, command)
 
     assert ([cast("Chosen", one).result for one in told], len(threads)) == ([result], expected)
+
+
+def test_a_bulk_load_is_not_begun_on_the_loop_again_and_again(threads: list[Thread]) -> None:
+    """After a link that took too long, one with many words is not tried there, for a while."""
+    requests, reactor = serving()
+    driver, tried, delay = requests.driver, list[int](), [1.0]
+    background = LinkThread(driver, ChangeLog(0), reactor, lambda: reactor.seconds() + delay[0])
+    driver.replica.background = background
+    outcomes_of(requests, reactor, f"SADD s {'x' * 200_000}")
+    delay[0] = 0.0
+
+    def attempt(words: int) -> None:
+        update = Update(request_id=RequestID("client", 1), command=("x",) * words, since=0)
+        background.attempt(partial(tried.append, words), [update])
+
+    attempt(2000)
+    attempt(20)
+    driver.event_began += WARY_SECONDS
+    attempt(3000)
+
+    assert (len(threads), tried) == (1, [20, 3000])
 
 
 def test_the_thread_also_finds_the_changes_for_watchers() -> None:

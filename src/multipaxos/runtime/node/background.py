@@ -22,7 +22,9 @@ T = TypeVar("T")
 PATIENCE_SECONDS = 0.1
 """Once an event has taken this long, a costly link begins again in a thread."""
 WARY_SECONDS, WARY_PATIENCE_SECONDS = 5.0, 0.015
-"""For a while after that, events get less time, so that a bulk load is not applied twice."""
+"""For a while after that, events get less time, so that little is applied twice ..."""
+WARY_WORDS = 1024
+"""... and a link with more words, as in a bulk load, begins in the thread."""
 SHORT_CHARACTERS = 128 * 1024
 """A link with more characters is long while each save also writes its share of a checkpoint."""
 _WORD_CHARACTERS = SHORT_CHARACTERS // TRIAL_WORDS
@@ -50,7 +52,7 @@ class LinkThread:
         size = 0
         for update in updates:
             size += sum(map(len, update.command), _WORD_CHARACTERS * len(update.command))
-        if size > SHORT_CHARACTERS and self._are_long(updates, size):
+        if size > _WORD_CHARACTERS * WARY_WORDS and self._are_long(updates, size):
             return None
         try:
             result = self._hurried.run(work)
@@ -78,13 +80,17 @@ class LinkThread:
         words = [len(update.command) for update in updates]
         room = SHORT_CHARACTERS if self._driver.expects_long_save else LONG_BYTES
         characters = size - _WORD_CHARACTERS * sum(words)
-        return characters > room or sum(words) > WORDS_MAX or max(words) > TRIAL_WORDS
+        words_max = WARY_WORDS if self._is_wary() else WORDS_MAX
+        return characters > room or sum(words) > words_max or max(words) > TRIAL_WORDS
 
     def _event_seconds(self) -> float:
         return self._seconds() - self._driver.event_began
 
     def _is_late(self) -> bool:
-        event, seconds = self._driver.event_began, self._event_seconds()
+        seconds = self._event_seconds()
         if seconds > PATIENCE_SECONDS:
-            self._late_event = event
-        return seconds > WARY_PATIENCE_SECONDS and event < self._late_event + WARY_SECONDS
+            self._late_event = self._driver.event_began
+        return seconds > WARY_PATIENCE_SECONDS and self._is_wary()
+
+    def _is_wary(self) -> bool:
+        return self._driver.event_began < self._late_event + WARY_SECONDS
