@@ -8,11 +8,12 @@ is checked, as always; and each run is repeated with the trace on, to see what t
 
 import argparse
 import os
-import resource
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
+from compileall import compile_dir
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -76,21 +77,29 @@ def rows(*, repeat: int, share: float) -> list[tuple[str, ...]]:
     return found
 
 
-def processor_seconds(source: Path) -> float:
-    """Return the processor time of the COMPARED command, with the packages in *source*."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run(  # noqa: S603 - this same program
-        [sys.executable, "-m", "multipaxos", *COMPARED],
-        env={**os.environ, "PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},
-        stdout=subprocess.DEVNULL,
-        check=True,
-    )
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+def processor_seconds(sources: Sequence[Path]) -> list[float]:
+    """
+    Return the processor time of the COMPARED command with the packages in each of the *sources*.
+
+    The runs share one core, so a machine whose speed drifts slows them alike.
+    """
+    os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+    words = [sys.executable, "-m", "multipaxos", *COMPARED]
+    silent = [(os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0)]
+    pids = [
+        os.posix_spawn(
+            words[0], words, {**os.environ, "PYTHONPATH": str(source)}, file_actions=silent
+        )
+        for source in sources
+    ]
+    ends = [os.wait4(pid, 0) for pid in pids]
+    if failed := max(status for _, status, _ in ends):
+        raise subprocess.CalledProcessError(failed, words)
+    return [usage.ru_utime + usage.ru_stime for _, _, usage in ends]
 
 
 def compare(commit: str, *, repeat: int) -> str:
-    """Time this checkout and *commit* in turns, and return the ratio of their best times."""
+    """Time this checkout beside *commit*, and return the median ratio."""
     archive = subprocess.run(  # noqa: S603 - the user's own git
         ["git", "archive", commit, "src"],  # noqa: S607
         cwd=ROOT,
@@ -100,9 +109,10 @@ def compare(commit: str, *, repeat: int) -> str:
     with tempfile.TemporaryDirectory() as directory:
         subprocess.run(["tar", "x"], cwd=directory, input=archive.stdout, check=True)  # noqa: S607
         sources = (ROOT / "src", Path(directory, "src"))
-        # One more turn, because the first one compiles the sources.
-        turns = [[processor_seconds(source) for source in sources] for _ in range(repeat + 1)]
-    here, there = map(min, zip(*turns, strict=True))
+        for source in sources:
+            compile_dir(source, quiet=1)
+        turns = [processor_seconds(sources) for _ in range(repeat)]
+    here, there = sorted(turns, key=lambda turn: turn[0] / turn[1])[repeat // 2]
     return f"{here:.2f} s here, {there:.2f} s at {commit}: {here / there:.2f} times as long"
 
 
