@@ -338,6 +338,11 @@ def measure(servers: Sequence[Server], load: Load) -> list[list[Turn]]:
 # -- the tables ------------------------------------------------------------------------------------
 
 COLUMNS = ("master", "follower", "other follower", "all", "before the answer")
+ROWS: dict[str, Callable[[Call], str]] = {
+    "folder": lambda call: call.file.partition("/")[0],
+    "file": lambda call: call.file,
+    "function": lambda call: f"{call.file} {call.function}",
+}
 
 
 def totals(rounds: Sequence[list[Turn]], row_of: Callable[[Call], str]) -> dict[str, Counter[str]]:
@@ -360,11 +365,11 @@ def files_at_master(rounds: Sequence[list[Turn]]) -> int:
 
 
 def show(load: Load, rounds: Sequence[list[Turn]], by: str | None) -> None:
-    """Print the row of *load*, and below it one for each file or function."""
+    """Print the row of *load*, and below it one for each folder, file or function."""
     title = f"**{load.title}**: {files_at_master(rounds)} files at the master"
     rows = totals(rounds, lambda _: title)
     if by is not None:
-        rows |= totals(rounds, lambda call: call.file + f" {call.function}" * (by == "function"))
+        rows |= totals(rounds, ROWS[by])
     for name, cells in sorted(rows.items(), key=lambda row: -row[1]["all"]):
         counts = (f"{cells[column] / (load.clients * load.rounds):,.0f}" for column in COLUMNS)
         click.echo(f"| {name} | {' | '.join(counts)} |")
@@ -382,7 +387,7 @@ def main() -> None:
     """Count the loads of the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("load", nargs="?", choices=LOADS, help="default: all")
-    parser.add_argument("--by", choices=("file", "function"), help="break the count down")
+    parser.add_argument("--by", choices=ROWS, help="break the count down")
     parser.add_argument("--calls", action="store_true", help="list the calls of one round instead")
     parser.add_argument("--server-options", type=shlex.split, default=[], metavar="WORDS")
     parser.add_argument("--metrics", action="store_true", help="the servers keep metrics")
