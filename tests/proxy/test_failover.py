@@ -344,3 +344,35 @@ def test_a_stopping_proxy_answers_what_is_under_way(cluster: Cluster, front: Fro
 
     assert (writer.read(), waiter.read()) == ([1], [])
     assert not any(one.transport.is_open() for one in (writer, waiter))
+
+
+def test_it_does_not_hurry_back_to_a_master_that_fell_silent(
+    cluster: Cluster, front: Front
+) -> None:
+    """A route that loses only long packets passes each new connection, and stalls it again."""
+    client = front.connect()
+    front.mute.add(cluster.master)
+    client.ask("INCR", "n")
+
+    front.mute.clear()
+    cluster.run(5)
+    meanwhile = front.used
+    cluster.run(6)
+
+    assert meanwhile != cluster.master == front.used
+
+
+def test_it_returns_to_that_master_at_once_if_the_follower_is_cut_off(
+    cluster: Cluster, front: Front
+) -> None:
+    """The pause is again under two seconds."""
+    client = front.connect()
+    front.mute.add(cluster.master)
+    client.ask("INCR", "n")
+    front.mute.clear()
+    began = cluster.reactor.seconds()
+
+    fail(cluster, front, "cut off")
+
+    assert client.ask("INCR", "n") == 2
+    assert cluster.reactor.seconds() - began < 2

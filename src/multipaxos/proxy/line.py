@@ -99,7 +99,7 @@ class Line:
 
     State: the *wire*; the server's *status*, *chain* and *link*, or why there are none; whether the
     login *is_refused*; by when an answer is due, and the bytes sent since the last question; when
-    to ask or dial next; and until when the server is *shunned*.
+    to ask or dial next; and until when the server is *shunned*, or the proxy is *wary* of it.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class Line:
         self.is_refused = False
         self.waits = 0
         """How many waits were sent since the last status."""
-        self.shunned_until = self._next_at = -inf
+        self.shunned_until = self.wary_until = self._next_at = -inf
         self._due_at, self._sent_bytes, self._patience = inf, 0, PATIENCE_SECONDS
         self._receiver = Receiver(self)
 

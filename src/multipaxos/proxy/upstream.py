@@ -17,6 +17,8 @@ from multipaxos.runtime.redis.commands.relayed import NOT_UPGRADED, SUBMITTED_MA
 TICK_SECONDS = 0.1
 SHUN_SECONDS = 1.0
 """For so long, any other server is preferred to one that could not help."""
+WARY_SECONDS = 10.0
+"""For so long, a master that fell silent is not preferred: its route may lose only long packets."""
 RESUMED_SECONDS = 1.0
 """A wait that a server has kept for this long gets a new deadline when it is next stuck."""
 BYTES_UNDER_WAY = 4 * 2**20
@@ -226,13 +228,16 @@ class Upstream:
         self._on_change()
 
     def _rank(self, line: Line) -> tuple[int, ...]:
-        status, is_shunned = line.status, self._clock.seconds() < line.shunned_until
+        status, now = line.status, self._clock.seconds()
         assert status is not None, "it can be used"
-        reign = line.link if status.is_master else -1  # A frozen master's last status stays.
-        return not is_shunned, reign, status.has_master, line.wire is self._wire
+        is_preferred = status.is_master and now >= line.wary_until
+        reign = line.link if is_preferred else -1  # A frozen master's last status stays.
+        return now >= line.shunned_until, reign, status.has_master, line.wire is self._wire
 
     def _switch(self, line: Line) -> None:
         if self.current is not None and self.current is not line and self.current.status:
+            if self.current.is_silent:
+                self.current.wary_until = self._clock.seconds() + WARY_SECONDS
             self.current.close("the proxy has just left it")
         self.current, self._wire = line, line.wire
         sent = [call for call in self.calls.values() if call.open]
