@@ -1,0 +1,37 @@
+"""How much a transaction may do, as the manual's page on the quota states it."""
+
+import pytest
+from immutables import Map
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import TOO_COSTLY, Pipelined
+from multipaxos.machines.pipelines import pack_transaction
+
+MACHINE = Pipelined(Dictionary())
+
+
+@pytest.mark.parametrize(
+    "kibibytes, appends, is_refused",
+    [(0, 140, False), (0, 160, True), (128, 280, False)],
+)
+def test_each_64_kib_pay_for_about_150_appends_to_a_long_text(
+    kibibytes: int, appends: int, is_refused: bool
+) -> None:
+    """A transaction that makes more changes nothing."""
+    state = Map(text="x" * 2_000_000)
+    commands = [("SET", "padding", "x" * 1024 * kibibytes), *[("APPEND", "text", "y")] * appends]
+
+    after, result = MACHINE.apply(state, pack_transaction({}, commands))
+
+    assert (result == TOO_COSTLY, after == state) == (is_refused, is_refused)
+
+
+@pytest.mark.parametrize("walks, is_refused", [(10, False), (13, True)])
+def test_a_short_transaction_may_visit_130_000_keys(walks: int, is_refused: bool) -> None:
+    """Here it visits a tenth as many, repeatedly."""
+    state = Map({f"key:{number}": "" for number in range(13_000)})
+    commands = [("DEL", "nothing"), *[("KEYS", "*")] * walks]
+
+    _, result = MACHINE.apply(state, pack_transaction({}, commands))
+
+    assert (result == TOO_COSTLY) == is_refused
