@@ -178,12 +178,18 @@ def _strike_from_set_up(targets: Targets, uid: str) -> None:
 
 
 def ask_chain(targets: Targets, ask: Callable[[Value], T], *, is_read: bool = False) -> T:
-    """*ask* about members or rules; if a change is refused, explain --force and what it risks."""
+    """
+    *ask* about members or rules; if a change is refused, explain --force and what it risks.
+
+    Prefers a server that serves: one that is cut off has old news, and takes the others for dead.
+    """
     deadline = time.monotonic() + targets.timeout_seconds
+    turns_left = len(targets.servers)
     while True:
         with asking(targets, is_read=is_read) as value:
             try:
-                return ask(value)
+                if turns_left <= 0 or _serves(value):
+                    return ask(value)
             except RefusedError as error:
                 for reason, hint in HINTS.items():
                     if str(error).startswith(reason):
@@ -197,10 +203,15 @@ def ask_chain(targets: Targets, ask: Callable[[Value], T], *, is_read: bool = Fa
                     if value.status()["chain"]:
                         raise
                     raise NoResultError("unreachable", "No server with a state answers.") from error
-        # This server has no state yet, like one that is about to be added: ask the next.
+        # This server does not serve, or has no state yet, like one that is about to be added.
+        turns_left -= 1
         first, *others = targets.servers.items()
         targets = replace(targets, servers=dict([*others, first]))
         time.sleep(POLL_SECONDS)
+
+
+def _serves(value: Value) -> bool:
+    return value.status().get("phase") == "serving"
 
 
 def _await_vote(targets: Targets, uid: str, wait_seconds: float) -> None:
@@ -254,8 +265,10 @@ def _wait_for(
     addresses = [member.client for member in voters if member.client is not None]
     while addresses and time.monotonic() < deadline:
         with suppress(ClientError), targets.only(",".join(addresses)).connect() as value:
-            while (found := look(value)) is None and time.monotonic() < deadline:
+            while _serves(value) and time.monotonic() < deadline:
+                if (found := look(value)) is not None:
+                    return found
                 time.sleep(POLL_SECONDS)
-            return found
+        addresses.append(addresses.pop(0))
         time.sleep(POLL_SECONDS)
     return None
