@@ -367,7 +367,6 @@ def copy_until_broken(source: Any, target: Any, sends: int, outage_seconds: floa
     with closing(migration):
         migration.begin(None)
         migration.copy()
-        migration.tidy()
 
 
 def test_an_interruption_anywhere_leaves_only_whole_keys(

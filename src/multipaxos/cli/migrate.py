@@ -109,7 +109,6 @@ def _migrate(migration: Migration, report: "Report") -> None:
     _check(migration, report)
     with report.of("copying"):
         migration.copy()
-    migration.tidy()
     with report.of("comparing"):
         tally = migration.compare()
     if tally.problems:

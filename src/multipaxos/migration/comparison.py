@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 
 from multipaxos.migration.parts import Elements, String
-from multipaxos.migration.reading import MISSING, Entry, end_of, strings_at
+from multipaxos.migration.reading import MISSING, Entry, ends_of, strings_at
 from multipaxos.migration.store import Store
 from multipaxos.system.clock import boot_seconds
 
@@ -22,6 +22,8 @@ class Found(Enum):
 
 def compare(batch: Sequence[Entry], source: Store, target: Store) -> list[Found]:
     """Return what *target* has at each key of *batch*."""
+    if not batch:
+        return []
     if batch[0].whole is None:
         return [_compare_long(batch[0], source, target)]
     keys = [entry.key for entry in batch]
@@ -31,10 +33,11 @@ def compare(batch: Sequence[Entry], source: Store, target: Store) -> list[Found]
     ):
         return [Found.NOTHING] * len(batch)
     lefts = target.times_left(keys)
+    ends = ends_of(lefts)
     equal = {*_equal_strings(batch, target), *_equal_collections(batch, target)}
     return [
-        _judge(entry, left, has_value=entry.key in equal)
-        for entry, left in zip(batch, lefts, strict=True)
+        _judge(entry, left, end, has_value=entry.key in equal)
+        for entry, left, end in zip(batch, lefts, ends, strict=True)
     ]
 
 
@@ -65,7 +68,8 @@ def _equal_collections(batch: Sequence[Entry], target: Store) -> Iterator[bytes]
 def _compare_long(entry: Entry, source: Store, target: Store) -> Found:
     assert entry.counter is not None, "keys of unknown types are not compared"
     key = entry.key
-    found = _judge(entry, target.ask(b"PTTL", key), has_value=True)
+    left = target.ask(b"PTTL", key)
+    found = _judge(entry, left, *ends_of([left]), has_value=True)
     if found is not Found.THE_SAME:
         return found
     if [*target.replies([(entry.counter, key)])] != [source.ask(entry.counter, key)]:
@@ -74,11 +78,10 @@ def _compare_long(entry: Entry, source: Store, target: Store) -> Found:
     return Found.THE_SAME if all(shown) else Found.ANOTHER
 
 
-def _judge(entry: Entry, left: int, *, has_value: bool) -> Found:
-    """Judge a key of the target by whether it *has the value*, and by its reply to PTTL, *left*."""
+def _judge(entry: Entry, left: int, ends_at: float | None, *, has_value: bool) -> Found:
+    """Judge a key of the target by whether it *has the value*, its time *left*, and its end."""
     if left == MISSING:
         return Found.NOTHING
-    ends_at = end_of(left)
     if ends_at is None or entry.ends_at is None:
         ends_alike = ends_at == entry.ends_at
     else:

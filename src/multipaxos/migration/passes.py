@@ -7,7 +7,7 @@ which is all that it takes to outlast a failover or an interruption.
 
 import re
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -17,14 +17,14 @@ from typing import NamedTuple, TypeAlias, TypeVar
 from multipaxos.migration.comparison import Found, compare, is_ending
 from multipaxos.migration.parts import Hash
 from multipaxos.migration.reading import Entry, batches_of
-from multipaxos.migration.room import Room, bytes_of_key, bytes_of_part
+from multipaxos.migration.room import Room, bytes_of_keys, bytes_of_part
 from multipaxos.migration.store import MigrationError, OutageError, Store
 from multipaxos.migration.writing import STAGES, clear_stages, write
 from multipaxos.system.clock import boot_seconds
 
 T = TypeVar("T")
 
-SCANNED_TOGETHER = b"1000"
+SCANNED_TOGETHER = b"4000"
 PAUSE_SECONDS = 0.2
 VOLATILE = "keys_with_volatile_items"
 """Valkey's count of the hashes whose fields expire. Redis calls it subexpiry."""
@@ -42,14 +42,13 @@ class Tally:
 
 
 class Verdict(NamedTuple):
-    """What a pass says of a *key*: its *problem*, or else the *size* that it would add."""
+    """What a pass says of a batch: the *problems* by key, and the *size* that the others add."""
 
-    key: bytes
-    problem: str | None = None
+    problems: dict[bytes, str]
     size: int = 0
 
 
-Step: TypeAlias = Callable[[Sequence[Entry]], Iterator[Verdict]]
+Step: TypeAlias = Callable[[Sequence[Entry]], Verdict]
 """What a pass does with a batch."""
 
 
@@ -59,6 +58,7 @@ class Migration:
 
     State: which *databases* go where, the target's *room*, and whether fields of the source's
     hashes may expire. All are learned at the start. A thread does the *reading* in advance.
+    *outages* counts the steps that had to be repeated.
     """
 
     def __init__(
@@ -84,6 +84,7 @@ class Migration:
         self.databases: dict[int, int] = {}
         self.room: Room
         self._fields_expire = False
+        self._outages = 0
         self._reading: Generator[list[Entry] | bytes] | None = None
 
     def begin(self, only: tuple[int, int] | None) -> int:
@@ -128,7 +129,10 @@ class Migration:
 
     def copy(self) -> None:
         """Copy each key that the target can hold, and lacks."""
+        outages = self._outages
         self._pass(self._copy)
+        if self._outages > outages:  # Otherwise nothing is left, and the search visits all keys.
+            self.tidy()
 
     def compare(self) -> Tally:
         """Name the keys that the target does not have as the source has them."""
@@ -141,55 +145,57 @@ class Migration:
 
     # -- the steps ---------------------------------------------------------------------------------
 
-    def _check(self, batch: Sequence[Entry]) -> Iterator[Verdict]:
-        verdicts = self._measure(batch)
-        yield from (verdict for verdict in verdicts.values() if verdict.problem)
-        for entry, found in self._found([one for one in batch if not verdicts[one.key].problem]):
-            if found is Found.THE_SAME:
-                yield Verdict(entry.key)
-            elif found is Found.ANOTHER and not self._replaces:
-                yield Verdict(entry.key, DIFFERS)
-            else:
-                yield verdicts[entry.key]
+    def _check(self, batch: Sequence[Entry]) -> Verdict:
+        problems, size = self._measure(batch)
+        fitting, added = _without(problems, batch), []
+        for entry, found in self._found(fitting):
+            if found is Found.NOTHING or (found is Found.ANOTHER and self._replaces):
+                added.append(entry)
+            elif found is Found.ANOTHER:
+                problems[entry.key] = DIFFERS
+        return Verdict(problems, size if len(added) == len(fitting) else self._measure(added).size)
 
-    def _copy(self, batch: Sequence[Entry]) -> Iterator[Verdict]:
-        if fitting := [entry for entry in batch if self._fits(entry)]:
+    def _copy(self, batch: Sequence[Entry]) -> Verdict:
+        problems = {} if self._is_plain(batch) else self._measure(batch).problems
+        if fitting := _without(problems, batch):
             write(fitting, self._source, self._target, replaces=self._replaces)
-        return (Verdict(entry.key) for entry in batch)
+        return Verdict({})
 
-    def _compare(self, batch: Sequence[Entry]) -> Iterator[Verdict]:
-        obstacles = {entry.key: self.room.obstacle(entry) for entry in batch}
-        yield from (Verdict(key, obstacle) for key, obstacle in obstacles.items() if obstacle)
-        for entry, found in self._found([one for one in batch if not obstacles[one.key]]):
-            if found is Found.THE_SAME or is_ending(entry):
-                yield Verdict(entry.key)
-            else:
-                problem = self._measure([entry])[entry.key].problem
-                yield Verdict(entry.key, problem or (LACKS if found is Found.NOTHING else DIFFERS))
+    def _compare(self, batch: Sequence[Entry]) -> Verdict:
+        doubtful = () if self._is_plain(batch) else batch
+        problems = {one.key: what for one in doubtful if (what := self.room.obstacle(one))}
+        for entry, found in self._found(_without(problems, batch)):
+            if found is not Found.THE_SAME and not is_ending(entry):
+                problems[entry.key] = LACKS if found is Found.NOTHING else DIFFERS
+                problems |= self._measure([entry]).problems
+        return Verdict(problems)
 
     def _found(self, batch: Sequence[Entry]) -> Iterator[tuple[Entry, Found]]:
-        return zip(batch, compare(batch, self._source, self._target) if batch else (), strict=True)
+        return zip(batch, compare(batch, self._source, self._target), strict=True)
 
-    def _fits(self, entry: Entry) -> bool:
-        if entry.whole is None or self._fields_expire:
-            return self._measure_one(entry).problem is None
-        return not (self.room.obstacle(entry) or self.room.obstacle_in(entry, entry.whole))
+    def _is_plain(self, batch: Sequence[Entry]) -> bool:
+        return not self._fields_expire and self.room.takes_all(batch)
 
-    def _measure(self, batch: Sequence[Entry]) -> dict[bytes, Verdict]:
-        """Return for each key why the target cannot hold it, or else its size there."""
-        return {entry.key: self._measure_one(entry) for entry in batch}
+    def _measure(self, batch: Sequence[Entry]) -> Verdict:
+        """Return why the target cannot hold some keys, and the size of the others there."""
+        if self._is_plain(batch):
+            size = sum(bytes_of_part(one.whole) for one in batch if one.whole is not None)
+            return Verdict({}, size + bytes_of_keys([entry.key for entry in batch]))
+        verdicts = [*map(self._measure_one, batch)]
+        problems = {key: what for one in verdicts for key, what in one.problems.items()}
+        return Verdict(problems, sum(one.size for one in verdicts))
 
     def _measure_one(self, entry: Entry) -> Verdict:
         if obstacle := self.room.obstacle(entry):
-            return Verdict(entry.key, obstacle)
-        size = bytes_of_key(entry.key)
+            return Verdict({entry.key: obstacle})
+        size = bytes_of_keys([entry.key])
         for part in entry.parts(self._source):
             if obstacle := self.room.obstacle_in(entry, part):
-                return Verdict(entry.key, obstacle)
+                return Verdict({entry.key: obstacle})
             if self._fields_expire and isinstance(part, Hash) and self._expires(entry.key, part):
-                return Verdict(entry.key, "some of its fields expire")
+                return Verdict({entry.key: "some of its fields expire"})
             size += bytes_of_part(part)
-        return Verdict(entry.key, size=size)
+        return Verdict({}, size)
 
     def _expires(self, key: bytes, part: Hash) -> bool:
         fields = part.texts[::2]
@@ -204,26 +210,27 @@ class Migration:
             cursor = None
             while cursor != b"0":
                 scan = partial(self._scan, database, cursor or b"0", step)
-                cursor, verdicts = self._persist(scan)
-                for verdict in verdicts:
-                    tally.keys += 1
-                    tally.size += verdict.size
-                    if verdict.problem is not None:
-                        tally.problems += 1
-                        self._on_problem(database, verdict.key, verdict.problem)
+                cursor, keys, verdicts = self._persist(scan)
+                tally.keys += keys
+                for problems, size in verdicts:
+                    tally.size += size
+                    tally.problems += len(problems)
+                    for key, problem in problems.items():
+                        self._on_problem(database, key, problem)
                 self._on_progress(tally.keys)
             self._stop_reading()
         return tally
 
-    def _scan(self, database: int, cursor: bytes, step: Step) -> tuple[bytes, list[Verdict]]:
-        """Take the *step* for the keys at *cursor*; return the next cursor, and the verdicts."""
+    def _scan(self, database: int, cursor: bytes, step: Step) -> tuple[bytes, int, list[Verdict]]:
+        """Take the *step* for the keys at *cursor*; return the next, their number, and verdicts."""
         self._source.select(database)
         self._target.select(self.databases[database])
         self._reading = self._reading or _ahead(self._read(database, cursor))
-        verdicts: list[Verdict] = []
+        keys, verdicts = 0, []
         while isinstance(found := next(self._reading), list):
-            verdicts += step(found)
-        return found, verdicts
+            keys += len(found)
+            verdicts.append(step(found))
+        return found, keys, verdicts
 
     def _read(self, database: int, cursor: bytes) -> Iterator[list[Entry] | bytes]:
         """Yield the batches at *cursor*, then the next cursor, and so on."""
@@ -248,11 +255,16 @@ class Migration:
             try:
                 return action()
             except OutageError:
+                self._outages += 1
                 deadline = deadline or boot_seconds() + self._outage_seconds
                 if boot_seconds() >= deadline:
                     raise
             self.close()  # Replies may be outstanding on each.
             time.sleep(PAUSE_SECONDS)
+
+
+def _without(keys: Container[bytes], batch: Sequence[Entry]) -> list[Entry]:
+    return [entry for entry in batch if entry.key not in keys]
 
 
 def _ahead(items: Iterator[T]) -> Generator[T]:

@@ -1,19 +1,22 @@
 """Reads the source's keys in batches. A short value comes whole, and a long one part by part."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
 from multipaxos.migration import streams
 from multipaxos.migration.parts import COLLECTIONS, FIRST_ELEMENTS, PART_BYTES, Part, String
-from multipaxos.migration.store import Store, is_error
+from multipaxos.migration.store import Store, groups_of, is_error
 from multipaxos.system.clock import boot_seconds
 
 STRING = b"string"
 BATCH_BYTES = 4 * PART_BYTES
-KEYS_TOGETHER = 1500
+KEYS_TOGETHER = 5000
+"""For a cluster, a link costs as much as hundreds of keys. So many fit into one request."""
 STRINGS_TOGETHER = 50
 """So many of the largest values fit into a cluster's reply."""
+STRINGS_ASKED_MAX = 500
+"""A server holds all replies of a round trip, and long strings may follow short ones."""
 MISSING, FOR_EVER = -2, -1
 """What PTTL says of a key without an end."""
 
@@ -48,15 +51,26 @@ class Entry:
         return COLLECTIONS[self.type].all_of(source, self.key)
 
 
-def end_of(milliseconds: int) -> float | None:
-    """Return when a key ends that has so many *milliseconds* left now, by PTTL."""
-    return None if milliseconds == FOR_EVER else boot_seconds() + milliseconds / 1000
+def ends_of(lefts: Iterable[int]) -> list[float | None]:
+    """Return when each key ends that has so many milliseconds left now, by PTTL."""
+    now = boot_seconds()
+    return [None if left == FOR_EVER else now + left / 1000 for left in lefts]
 
 
 def strings_at(store: Store, keys: Sequence[bytes]) -> Iterator[bytes | None]:
-    """Yield the string at each of *keys*, or None. Few of them are in memory at a time."""
-    for start in range(0, len(keys), STRINGS_TOGETHER):
-        yield from store.ask(b"MGET", *keys[start : start + STRINGS_TOGETHER])
+    """
+    Yield the string at each of *keys*, or None. Few of them are in memory at a time.
+
+    The shorter they turn out, the more are asked for in one round trip.
+    """
+    start, count = 0, STRINGS_TOGETHER
+    while some := keys[start : start + count]:
+        size = 1
+        for reply in store.replies((b"MGET", *few) for few in groups_of(some, STRINGS_TOGETHER)):
+            size += sum(map(len, filter(None, store.checked(reply, b"MGET"))))
+            yield from reply
+        start += count
+        count = min(STRINGS_ASKED_MAX, max(STRINGS_TOGETHER, BATCH_BYTES * count // size))
 
 
 def batches_of(source: Store, keys: Sequence[bytes]) -> Iterator[list[Entry]]:
@@ -68,8 +82,7 @@ def batches_of(source: Store, keys: Sequence[bytes]) -> Iterator[list[Entry]]:
     batch: list[Entry] = []
     size = 0
     count = max(1, min(KEYS_TOGETHER, BATCH_BYTES // (1 + max(map(len, keys), default=0))))
-    groups = (keys[at : at + count] for at in range(0, len(keys), count))
-    for entry in chain.from_iterable(_entries(source, some) for some in groups):
+    for entry in chain.from_iterable(_entries(source, some) for some in groups_of(keys, count)):
         if batch and (entry.whole is None or size > BATCH_BYTES or len(batch) == KEYS_TOGETHER):
             yield batch
             batch, size = [], 0
@@ -87,7 +100,7 @@ def _entries(source: Store, keys: Sequence[bytes]) -> Iterator[Entry]:
     ends: dict[bytes, float | None] = {}
     # Most keys are strings, so MGET takes the place of TYPE.
     lefts = source.times_left(keys)
-    all_ends = [*map(end_of, lefts)]
+    all_ends = ends_of(lefts)
     for key, left, end, value in zip(keys, lefts, all_ends, strings_at(source, keys), strict=True):
         if left == MISSING:
             continue

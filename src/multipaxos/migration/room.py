@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Self
 
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
@@ -50,6 +51,20 @@ class Room:
             has_streams=not (is_error(length) and "unknown command" in str(length)),
         )
 
+    def takes_all(self, batch: Sequence[Entry]) -> bool:
+        """Tell at a glance that *batch* has no obstacle. If not, each key needs a closer look."""
+        parts = [entry.whole for entry in batch if entry.whole is not None]
+        if not parts:
+            return False
+        texts = [part.texts for part in parts]
+        longest, most = max(map(len, chain.from_iterable(texts))), max(map(len, texts))
+        last_end = max(entry.ends_at or 0 for entry in batch)
+        return (
+            _is_small(longest * most, most, min(self.value_bytes_max, ELEMENT_BYTES_MAX))
+            and max(len(entry.key) for entry in batch) <= KEY_CHARACTERS_MAX
+            and last_end <= TIME_MAX // SECOND
+        )
+
     def obstacle(self, entry: Entry) -> str | None:
         """Return why the target cannot hold *entry*, whatever its value."""
         if entry.type != STRING and entry.counter is None:
@@ -72,7 +87,7 @@ class Room:
         limit = self.value_bytes_max
         if self.is_cluster and entry.type != STRING:
             limit = min(limit, ELEMENT_BYTES_MAX)
-        if ESCAPE_BYTES_MAX * (part.size + 1) <= limit and len(part.texts) < ARGUMENTS_MAX // 2:
+        if _is_small(part.size, len(part.texts), limit):
             return None
         size = max(map(_size_in_cluster if self.is_cluster else len, part.texts))
         if size > limit:
@@ -90,9 +105,14 @@ class Room:
         return len(command) <= ARGUMENTS_MAX and len(pack(command)) <= bytes_max
 
 
-def bytes_of_key(key: bytes) -> int:
-    """Return what a cluster's quota counts for *key* itself. Redis needs less."""
-    return ENTRY_BYTES + _stored_bytes([key])
+def _is_small(size: int, texts: int, limit: int) -> bool:
+    """Tell whether so many *texts* with *size* bytes in all are within *limit*, in any spelling."""
+    return ESCAPE_BYTES_MAX * (size + 1) <= limit and texts < ARGUMENTS_MAX // 2
+
+
+def bytes_of_keys(keys: Sequence[bytes]) -> int:
+    """Return what a cluster's quota counts for *keys* themselves. Redis needs less."""
+    return ENTRY_BYTES * len(keys) + _stored_bytes(keys)
 
 
 def bytes_of_part(part: Part) -> int:

@@ -4,7 +4,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, TypeAlias
+from itertools import chain
+from typing import Any, TypeAlias, TypeVar
 
 import hiredis
 
@@ -14,6 +15,7 @@ from multipaxos.client.servers import Endpoint, shown
 from multipaxos.client.shell import INCOMPLETE, finish
 from multipaxos.errors import MultipaxosError
 
+T = TypeVar("T")
 Command: TypeAlias = tuple[bytes, ...]
 
 CONNECT_SECONDS_MAX = 5.0
@@ -24,6 +26,8 @@ What is sent before its replies are read.
 
 That bounds the replies that a server holds for us, and neither side blocks while the other writes.
 """
+TIMES_TOGETHER = 90
+"""A cluster reads a request of under a hundred words several times quicker."""
 PASSING = ("CLUSTERDOWN", "UNKNOWN", "REFUSED busy", "LOADING", "BUSY ", "MASTERDOWN", "READONLY")
 """How the errors begin that another attempt, or another server, may not meet."""
 
@@ -102,8 +106,8 @@ class Store:
         """Return what PTTL says of each of *keys*."""
         if not self.takes_many:
             return self.ask_each([(b"PTTL", key) for key in keys])
-        lefts: list[int] = self.ask(b"MPTTL", *keys)
-        return lefts
+        replies = self.ask_each([(b"MPTTL", *some) for some in groups_of(keys, TIMES_TOGETHER)])
+        return [*chain.from_iterable(replies)]
 
     def info(self) -> dict[str, str]:
         """Return the fields of INFO."""
@@ -162,6 +166,11 @@ class Store:
     @property
     def _name(self) -> str:
         return f"the {self.role} at {shown(self._endpoints[0])}"
+
+
+def groups_of(items: Sequence[T], count: int) -> Iterator[Sequence[T]]:
+    """Yield *items* in groups of at most *count*."""
+    return (items[at : at + count] for at in range(0, len(items), count))
 
 
 def is_error(reply: object) -> bool:

@@ -16,13 +16,15 @@ from multipaxos.machines.pipelines import TRANSACTION, WATCHED
 from multipaxos.migration.comparison import Found, compare
 from multipaxos.migration.parts import PART_BYTES
 from multipaxos.migration.reading import STRING, Entry
-from multipaxos.migration.store import Command, OutageError, Store
+from multipaxos.migration.store import Command, OutageError, Store, groups_of
 from multipaxos.system.clock import boot_seconds
 
 STAGES = b"multipaxos:migrating:"
 """Begins the name of a key under which a long value is put together."""
 WORDS_TOGETHER = 4096
 """A cluster's transaction is sent once it has so many words."""
+WATCHED_TOGETHER = 1500
+"""Redis compares each key that a client watches with all the others."""
 
 
 def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
@@ -31,11 +33,15 @@ def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: boo
         _write_long(batch[0], source, target, replaces=replaces)
         return
     if target.takes_many:
-        found = compare(batch, source, target)
-        _add_to_cluster(_those(batch, found, Found.NOTHING), target)
-        batch = _those(batch, found, Found.ANOTHER) if replaces else []
-    if batch:
-        _write_watched(batch, source, target, replaces=replaces)
+        # A string is set only if it is missing. So unless some were copied before, do not ask.
+        is_new = not (replaces or target.ask(b"EXISTS", batch[0].key))
+        unasked = [entry for entry in batch if is_new and entry.type == STRING]
+        asked = [entry for entry in batch if not (is_new and entry.type == STRING)]
+        found = compare(asked, source, target)
+        _add_to_cluster([*unasked, *_those(asked, found, Found.NOTHING)], target)
+        batch = _those(asked, found, Found.ANOTHER) if replaces else []
+    for some in groups_of(batch, WATCHED_TOGETHER):
+        _write_watched(some, source, target, replaces=replaces)
 
 
 def _those(batch: Sequence[Entry], found: Sequence[Found], *wanted: Found) -> list[Entry]:
@@ -57,9 +63,11 @@ def _write_long(entry: Entry, source: Store, target: Store, *, replaces: bool) -
     (found,) = compare([entry], source, target)
     if found is Found.NOTHING or (replaces and found is Found.ANOTHER):
         # Watch only afterwards: a cluster takes a watching client's commands one by one.
-        commands = _staged(entry, source, target)
+        stage = new_stage()
+        commands = _staged(entry, stage, source, target)
         target.ask(b"WATCH", entry.key)
         _commit(commands if replaces or not target.ask(b"EXISTS", entry.key) else [], target)
+        target.ask(b"DEL", stage)  # It is still there if it was of no use.
 
 
 def _commit(commands: Sequence[Command], target: Store) -> None:
@@ -111,10 +119,9 @@ def clear_stages(target: Store) -> None:
         target.ask_each([(b"DEL", stage) for stage in stages])
 
 
-def _staged(entry: Entry, source: Store, target: Store) -> list[Command]:
+def _staged(entry: Entry, stage: bytes, source: Store, target: Store) -> list[Command]:
     """Put a long value together; return the command that names it, unless the source changed."""
     assert entry.counter is not None, "keys of unknown types are not written"
-    stage = new_stage()
     for part in entry.parts(source):
         target.ask_each(part.writes(stage))
     is_whole = target.ask(entry.counter, stage) == source.ask(entry.counter, entry.key)
