@@ -105,6 +105,12 @@ KOMBU = '{"headers": {}, "properties": {"correlation_id": "a", %s"delivery_mode"
 SIDEKIQ = '{"args":[{"retry_count":1,"created_at":1}],"jid":"a","created_at":%s,"enqueued_at":%s}'
 DRAMATIQ = '{"kwargs":{"retries":1},"options":{%s},"message_timestamp":1800000000000}'
 ENQUEUE = "ZADD dramatiq:__heartbeats__ %d w; HSET dramatiq:q.msgs 1 M; RPUSH dramatiq:q 1"
+HUEY = (
+    b"\x80\x05\x95k\0\0\0\0\0\0\0\x8c\rhuey.registry\x94\x8c\x07Message\x94\x93\x94("
+    b"\x8c\x02id\x94\x8c\x08app.task\x94%bK\0K\0N\x8c\x08datetime\x94"
+)
+"""The start of a pickled task, whose first argument is a time."""
+HUEY_NOW, HUEY_LATER = HUEY % b"N", HUEY % b"\x8c\x08datetime\x94"
 DIGEST = "0123456789abcdef" * 2
 STARTED = (
     "HSET rq:job:old data x; XADD jobs 1 a X; XGROUP CREATE jobs g 0; RPUSH queue a b;"
@@ -154,6 +160,12 @@ STARTED = (
         ("SET id M EX 9", '{"is_err": false}', 7),
         ("SET id M", '{"is_error": false}', 0),
         ("PSETEX own:health-check 9 M", "Jan-01 10:00:00 j_complete=0 j_failed=0", 8),
+        ("LPUSH huey.redis.app M", value_of(HUEY_NOW), 0),
+        ("LPUSH huey.redis.app M", value_of(HUEY_LATER), 4),
+        ("ZADD huey.redis.app 0 M", value_of(bytes(8) + HUEY_LATER), 4),
+        ("ZADD huey.schedule.app 9 M", value_of(HUEY_LATER), 8),
+        ("HSET huey.results.app id X", "", 7),
+        ("SET huey.r.app.id X EX 9", "", 7),
         ("SET autoclaim:g:jobs X NX", "", 8),
         ("XREADGROUP GROUP g ann STREAMS jobs >", "", 8),
         ("BRPOPLPUSH queue new 0", "", 8),

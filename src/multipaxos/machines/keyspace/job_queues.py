@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
 
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts import PACKED, as_escaped
+from multipaxos.machines.texts import PACKED, as_escaped, spelled
 
 
 class Stage(IntEnum):
@@ -32,13 +32,17 @@ _OWN_KEY = re.compile(
     r"|^autoclaim:"  # taskiq's lock.
     r"|_kombu\.binding|unacked|\.celery\.pidbox$"
     r"|^stat:processed$|^processes$"  # Sidekiq's heartbeat.
+    r"|^huey\.schedule\."  # Only a worker adds to it.
 )
-_RESULT_KEY = re.compile("celery-task(set)?-meta-")
+_RESULT_KEY = re.compile(r"celery-task(set)?-meta-|^huey\.(r|results)\.")
 _CELERY_REPLY = re.compile(r'"headers": {}, "properties": {"correlation_id": "[^"]*", "delivery_')
 """A result of ``rpc://``. A task has headers, or asks for a reply."""
 _DRAMATIQ_RESULT_KEY = re.compile("[0-9a-f]{32}$|dramatiq-results:")
 _TASKIQ_RESULT = re.compile(r"\bis_err\b")
 """The first field, in a pickle or in JSON."""
+_HUEY_QUEUE = "huey.redis."
+_HUEY_WITH_TIME = re.compile(r"Message\x94\x93\x94\((\x8c[^\x94]+\x94){2}\x8c\x08datetime")
+"""A pickled task whose id and name are followed by the time at which it is due."""
 _TAKING = {"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH", "XREADGROUP", "XCLAIM", "XAUTOCLAIM"}
 _JOB_KEY = re.compile(r"^rq:job:[^:]+$|^(arq|saq):job:|^bull:[^:]+:repeat:[^:]+$")
 _NUMBER = re.compile(r" ?([0-9]{1,16}(\.[0-9]+)?)")
@@ -97,6 +101,10 @@ def _stages_of_messages(commands: Iterable[Command]) -> Iterator[Stage]:
                 is_old = _is_delayed(_field("message_timestamp", message), dramatiq_time)
                 has_failed = _field("retries", message.rpartition('"options":')[-1])
                 yield Stage.UNDER_WAY if is_old or has_failed else Stage.NEW
+            case ("LPUSH", key, message, *_) if key.startswith(_HUEY_QUEUE):
+                yield _of_huey(message)
+            case ("ZADD", key, _, message, *_) if key.startswith(_HUEY_QUEUE):
+                yield _of_huey(message)
             case ("LPUSH" | "RPUSH" | "ZADD" as name, _, *words):
                 for word in words:
                     if '"jid":' in word:
@@ -115,6 +123,12 @@ def _of_celery(message: str) -> Stage:
     if _field("retries", message) or '"redelivered": true' in message:
         return Stage.UNDER_WAY
     return Stage.SENT_BY_TASK if '"parent_id": "' in message else Stage.NEW
+
+
+def _of_huey(message: str) -> Stage:
+    # Only the time of day could tell the scheduler's push from a producer's, so both get half.
+    has_time = _HUEY_WITH_TIME.search(spelled(message[: len(PACKED) + 512]))
+    return Stage.SENT_BY_TASK if has_time else Stage.NEW
 
 
 def _is_delayed(*times: float) -> bool:
