@@ -20,7 +20,7 @@ from typing_extensions import override
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
-from multipaxos.migration import parts, passes, streams, writing
+from multipaxos.migration import parts, passes, reading, streams, writing
 from multipaxos.migration.comparison import compare
 from multipaxos.migration.passes import Migration
 from multipaxos.migration.store import OutageError, Store
@@ -241,6 +241,18 @@ def test_many_long_names_and_short_collections_fit_their_requests(redis: Any, ou
     there, again = migrate(redis, ours), migrate(ours, redis, "--check")
 
     assert (there.exit_code, again.exit_code, ours.dbsize()) == (0, 0, 1200), there.output
+
+
+def test_the_largest_batch_fits_its_requests(
+    redis: Any, ours: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A scan of a large cluster returns more keys than it was asked for."""
+    keys = reading.KEYS_TOGETHER + 1
+    monkeypatch.setattr(passes, "SCANNED_TOGETHER", b"%d" % (2 * keys))
+    redis.mset(dict.fromkeys(range(keys), "x" * (reading.BATCH_BYTES // keys - 12)))
+
+    assert migrate(redis, ours).exit_code == 0
+    assert ours.dbsize() == keys
 
 
 def test_one_database_goes_to_the_one_that_is_named(redis: Any, ours: Any) -> None:
