@@ -2,12 +2,14 @@
 
 import tracemalloc
 from contextlib import suppress
+from math import inf
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.runtime.clients import request
 
+from multipaxos.runtime.redis.commands import request_reader
 from multipaxos.runtime.redis.commands.request_reader import (
     ARGUMENT_BYTES_MAX,
     ARGUMENTS_MAX,
@@ -89,6 +91,31 @@ def test_requests_are_read_however_they_are_cut(
 
     assert found == expected
     assert len(reader) == 0
+
+
+@given(
+    runs=st.lists(st.tuples(VALUES, st.integers(1, 400)), min_size=1, max_size=5),
+    garbage=GARBAGE,
+    place=st.integers(0, 20_000),
+    cuts=st.lists(st.integers(1, 5000)),
+    bytes_max=st.sampled_from([10, 5000, 9000, ARGUMENT_BYTES_MAX]),
+)
+def test_runs_of_short_arguments_are_read_as_their_headers_say(
+    runs: list[tuple[bytes, int]], garbage: bytes, place: int, cuts: list[int], bytes_max: int
+) -> None:
+    """Splitting gives what walking does: the same request, the same error, or the same limit."""
+    whole = request(*(value for value, count in runs for _ in range(count))) + request(b"PING")
+    limits = Limits(
+        arguments_max=ARGUMENTS_MAX, argument_bytes_max=bytes_max, request_bytes_max=2 * bytes_max
+    )
+
+    for stream in (whole, whole[:place] + garbage + whole[place:]):
+        split = read_all(RequestReader(limits), *pieces(stream, cuts))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(request_reader, "_RUN_MIN", inf)
+            walked = read_all(RequestReader(limits), *pieces(stream, cuts))
+
+        assert split == walked
 
 
 @given(garbage=GARBAGE, cuts=CUTS)

@@ -26,8 +26,8 @@ What is sent before its replies are read.
 
 That bounds the replies that a server holds for us, and neither side blocks while the other writes.
 """
-TIMES_TOGETHER = 90
-"""A cluster reads a request of under a hundred words several times quicker."""
+TIMES_TOGETHER = 1000
+"""A cluster would take a request with several times as many keys for a costly one."""
 PASSING = ("CLUSTERDOWN", "UNKNOWN", "REFUSED busy", "LOADING", "BUSY ", "MASTERDOWN", "READONLY")
 """How the errors begin that another attempt, or another server, may not meet."""
 

@@ -4,6 +4,7 @@ Parses a connection's bytes into requests: arrays of bulk strings, and inline co
 A request is read by walking its headers, which gives Redis' error messages and reserves no memory
 for an announced length. Short requests are first tried in a way that is several times quicker: they
 are split at their line endings, and count if packing them again gives exactly the bytes received.
+So are the runs of short arguments in a long request.
 
 An oversized request is skipped: we walk its headers and keep none of it. The client gets an error,
 and the connection stays open.
@@ -42,6 +43,8 @@ _BLOCK_BYTES = 2**20
 """A backlog is kept in blocks of about this size: one buffer would be copied as it shrinks."""
 _PIECE_BYTES = 4096
 """How much is split into lines at a time."""
+_RUN_MIN = 16
+"""To walk fewer headers is as quick as to split them."""
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
 """How many lines a request has, by its first one, unless an argument contains a line ending."""
 
@@ -200,8 +203,11 @@ class RequestReader:
         self._headers = _Headers()
         if headers.excess is not None:
             raise TooLargeError(headers.excess)
+        request: list[bytes] = []
         with memoryview(self._stream) as stream:
-            request = [bytes(stream[begin + start : begin + stop]) for start, stop in headers.spans]
+            for start, stop, is_run in headers.spans:
+                span = bytes(stream[begin + start : begin + stop])
+                request += span.split(b"\r\n")[1::2] if is_run else (span,)
         # Release the bytes now: the client may send nothing more for minutes.
         del self._stream[:end]
         self._begin = 0
@@ -231,25 +237,35 @@ class _Headers:
     Walks one request's headers as its bytes arrive, skipping the payloads.
 
     State: the announced number of *arguments*, None until known; how many have been passed; the
-    offset of the next header from the first byte that is not *forgotten*; and either the *spans* of
-    the arguments so far, or the *excess*, which describes the exceeded limit.
+    offset of the next header from the first byte that is not *forgotten*; whether it is worth
+    *splitting* further; and either the *spans* so far, each an argument or a run of them with their
+    headers, or the *excess*, which describes the exceeded limit.
     """
 
     arguments: int | None = None
     excess: str | None = None
-    spans: list[tuple[int, int]] = field(default_factory=list)
+    spans: list[tuple[int, int, bool]] = field(default_factory=list)
     is_long_call: bool = False
     _passed: int = 0
     _place: int = 0
     _forgotten: int = 0
+    _is_splitting: bool = True
 
     def follow(self, stream: bytearray, begin: int, limits: Limits) -> int | None:
         """Return the end of the request that starts at *begin*, or None while it is incomplete."""
         if self.arguments is None and not self._begin(stream, begin, limits):
             return None
+        assert self.arguments is not None, "it has begun"
         while begin + self._place <= len(stream):
-            if self._passed == self.arguments:
+            left = self.arguments - self._passed
+            if not left:
                 return begin + self._place
+            if (
+                self._is_splitting
+                and left >= _RUN_MIN
+                and self._pass_run(stream, begin, left, limits)
+            ):
+                continue
             header = _read_header(stream, begin + self._place, b"$")
             if header is None:
                 return None
@@ -265,8 +281,27 @@ class _Headers:
             if self._forgotten + self._place > bytes_max:
                 self._compare(self._forgotten + self._place, "bytes or more", bytes_max, limits)
             if self.excess is None:
-                self.spans.append((place - begin, place - begin + length))
+                self.spans.append((place - begin, place - begin + length, False))
         return None
+
+    def _pass_run(self, stream: bytearray, begin: int, left: int, limits: Limits) -> bool:
+        """Pass up to *left* arguments at once, if they are short, complete and beyond doubt."""
+        start, stop = self._place, self._place + min(_PIECE_BYTES, limits.argument_bytes_max)
+        if self.excess is not None or stop > limits.request_bytes_max:
+            return False
+        piece = bytes(stream[begin + start : begin + stop])
+        arguments = piece.split(b"\r\n", 2 * left)[1:-1:2]
+        if len(arguments) < _RUN_MIN:
+            self._is_splitting = len(piece) < stop - start  # The rest may yet arrive.
+            return False
+        packed = _pack(tuple(arguments)).partition(b"\r\n")[2]
+        if not piece.startswith(packed):
+            self._is_splitting = False
+            return False
+        self._passed += len(arguments)
+        self._place += len(packed)
+        self.spans.append((start, self._place, True))
+        return True
 
     def _begin(self, stream: bytearray, begin: int, limits: Limits) -> bool:
         """Take the number of arguments; return false if more must arrive first."""
