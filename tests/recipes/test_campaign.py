@@ -19,7 +19,7 @@ FIRST_SEEDS = {
     "flushed-lock": 13,
     "forgotten-anchor": 3,
     "poll-without-renewal": 2,
-    "read-covers-its-link": 8,
+    "read-covers-its-link": 23,
 }
 """Where the search for a mistake begins, if not at 0. This only saves time."""
 RUNS_MAX = 100
