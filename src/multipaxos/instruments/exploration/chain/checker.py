@@ -11,6 +11,7 @@ show the same facts, and most verdicts come from a cache.
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cache
 from operator import itemgetter
 from typing import TypeAlias, TypeVar
 
@@ -122,6 +123,7 @@ class CachedChecker:
         self._verdicts: dict[object, CheckResult] = {}
         self._facts = Numbering[Fact]()
         self._about: dict[int, int] = {}
+        self.bits_about = cache(self._bits_about)
         self._in_mail: list[list[int]] = [[] for _ in servers]
         """For each server, the facts in each message to it."""
 
@@ -135,7 +137,7 @@ class CachedChecker:
             shown.append(local.shown)
         return shown
 
-    def bits_about(self, links: Iterable[int]) -> int:
+    def _bits_about(self, links: tuple[int, ...]) -> int:
         """Return the bit set of all known facts about *links*."""
         bits = 0
         for link in links:
@@ -214,7 +216,10 @@ class CachedChecker:
         bits = 0
         for fact in facts:
             bit = 1 << self._facts[fact]
-            self._about[fact.link] = self._about.get(fact.link, 0) | bit
+            about = self._about.get(fact.link, 0)
+            if not about & bit:
+                self._about[fact.link] = about | bit
+                self.bits_about.cache_clear()
             bits |= bit
         return bits
 

@@ -7,6 +7,7 @@ event's effect depends only on the process, so it is computed once and cached.
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from functools import cache
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.effects import Outbox
@@ -80,6 +81,7 @@ class ChainServer:
         self._live: list[int] = [0] * (self.bounds.links + 2)
         self._told: dict[object, tuple[int, Outboxes]] = {}
         """The number and the outboxes of each kind of step that the checkers can tell apart."""
+        self.receive = cache(self._receive)
 
     def local(self, process: int, inbox: int) -> int:
         """Return the number of the state with *process* and what still matters of *inbox*."""
@@ -98,13 +100,10 @@ class ChainServer:
         assert step is not None, "nothing is proposed at the start"
         return self.local(step.process, 0), step
 
-    def receive(self, local: int, mail: int) -> int:
+    def _receive(self, local: int, mail: int) -> int:
         """Return the number of the state *local* with *mail* in its inbox."""
         before = self.locals[local]
-        number = before.received.get(mail)
-        if number is None:
-            number = before.received[mail] = self.local(before.process, before.inbox | mail)
-        return number
+        return self.local(before.process, before.inbox | mail)
 
     # -- what can happen ---------------------------------------------------------------------------
 

@@ -86,8 +86,8 @@ class Local:
 
     *believes* is the timer of the lease under which it would answer reads alone, or 0. The other
     fields are caches. *outcomes* are the results of its events, and *targets* the local states that
-    they lead to. *echo* holds the replies that change nothing, *received* the state after more mail
-    has arrived, and *shown* the votes that others can see (see :mod:`.checker`).
+    they lead to. *echo* holds the replies that change nothing, and *shown* the votes that others
+    can see (see :mod:`.checker`).
     """
 
     process: int
@@ -96,5 +96,4 @@ class Local:
     outcomes: tuple[Outcome, ...] | None = None
     targets: tuple[int, ...] = ()
     echo: Mail | None = None
-    received: dict[int, int] = field(default_factory=dict)
     shown: int | None = None
