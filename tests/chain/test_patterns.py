@@ -1,5 +1,6 @@
 """Patterns for keys, as Redis has them."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -8,6 +9,7 @@ from multipaxos.machines.texts.patterns import literal, matcher
 TEXTS = st.text("ab*?[]\\^-", max_size=8)
 
 
+@pytest.mark.uncounted
 @given(TEXTS, TEXTS)
 def test_a_literal_pattern_matches_its_text_alone(text: str, other: str) -> None:
     """Whatever signs it has."""

@@ -43,6 +43,7 @@ def test_any_bytes_round_trip_through_text(data: bytes) -> None:
     assert text.encode().decode() == text
 
 
+@pytest.mark.uncounted
 @given(DATA, DATA)
 def test_different_bytes_give_different_texts(one: bytes, other: bytes) -> None:
     """So whoever compares texts compares what was sent."""

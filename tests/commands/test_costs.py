@@ -147,6 +147,7 @@ def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
     assert isinstance(execution.run(MACHINE, keys, ("RPOPLPUSH", "a", "b")), str)
 
 
+@pytest.mark.uncounted
 def test_a_command_stores_as_many_long_elements_as_in_version_6() -> None:
     """That takes a while, but in the background."""
     adds = (("ZADD", "z", "1", str(number) * 2_000_000) for number in range(10))

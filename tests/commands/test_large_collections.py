@@ -164,6 +164,7 @@ def test_a_renamed_or_copied_collection_keeps_its_expiry() -> None:
     assert_no_page_is_lost(state)
 
 
+@pytest.mark.uncounted
 def test_the_fingerprint_shows_each_change() -> None:
     """That includes one which keeps the number of elements and of bytes, but not a copy's pages."""
     _, (before, _, same, _, after) = run(
@@ -267,6 +268,7 @@ def test_storages_keep_collections(
     assert run(save.state.snapshot.value, "HGET set 7", "HGET hash 7")[1] == ("y", "x")
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("last", ["SET a 1", "FLUSHDB"])
 @pytest.mark.parametrize("saves_more", [0, 3, 20])
 def test_sqlite_writes_many_pages_in_steps(

@@ -52,6 +52,7 @@ def filled(count: int) -> Entries:
 # --------------------------------------------------------------------------------------------- size
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "line",
     [

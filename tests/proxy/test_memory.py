@@ -178,6 +178,7 @@ def test_a_reply_that_has_given_way_is_not_made_again(
     assert (client.read(), cluster.ask("LLEN q")) == ([f"-UNKNOWN {RESULT_LOST}"] * 2, 2)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
 def test_replies_survive_a_snapshot_in_parts_and_a_restart(
     tmp_path: Path, storage: str, monkeypatch: pytest.MonkeyPatch
@@ -216,6 +217,7 @@ def test_the_oldest_session_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
     assert ([*later.sessions], later.forgotten_before, refusal) == (["c"], 3, TOO_LONG_TO_KEEP)
 
 
+@pytest.mark.uncounted
 def test_many_clients_share_few_sessions_and_leave_nothing(cluster: Cluster, front: Front) -> None:
     """Neither at the proxy nor at the server."""
     commands = ("CLIENT SETNAME w", "MULTI", "INCR n", "EXEC")

@@ -13,6 +13,7 @@ from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.redis.scripting.added_keys import added_keys
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("size", [0, 1, 16, 17, 500, 5000])
 def test_exactly_the_new_keys_are_found(size: int) -> None:
     """Whatever shape the tree has, and although values look like keys."""

@@ -73,6 +73,7 @@ def test_scripts_share_a_run_and_keep_their_databases(busy: Busy) -> None:
     assert threads.runs == 1
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "script, reply",
     [

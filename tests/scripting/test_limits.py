@@ -43,6 +43,7 @@ RUNAWAYS = (
 )
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("script", RUNAWAYS)
 def test_a_runaway_script_is_stopped(script: str) -> None:
     """Whatever it catches, and inside Lua's libraries too."""
@@ -64,6 +65,7 @@ def test_a_script_with_long_strings_is_asked_more_often() -> None:
     assert (small.reason, large.reason) == (None, Stop.TIME)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "script, reply",
     [
@@ -227,6 +229,7 @@ return found
 """
 
 
+@pytest.mark.uncounted
 def test_the_matcher_that_can_be_stopped_finds_what_lua_does() -> None:
     """A long class that matches nothing makes a pattern too long for Lua's own matcher."""
     rng = Random(1)

@@ -30,6 +30,7 @@ def replies_after_gap(cluster: Cluster, *pipelines: Sequence[Sequence[object]]) 
     return [reply for client in clients for reply in client.replies]
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "pipelines, replies, count",
     [

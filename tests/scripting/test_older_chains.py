@@ -39,6 +39,7 @@ def test_servers_take_turns_at_a_hot_key(version: int) -> None:
     assert len(counts) > 6 * 20 + 20
 
 
+@pytest.mark.uncounted
 def test_no_count_is_given_twice_while_masters_come_and_go() -> None:
     """Each server in turn is cut off."""
     cluster, rng = held_at(6), Random(1)
@@ -53,6 +54,7 @@ def test_no_count_is_given_twice_while_masters_come_and_go() -> None:
     assert stop_all(cluster, clients) == list(range(1, 37))
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("script, reply", [(GET, "1"), ("return #redis.call('keys', '*')", 1)])
 def test_a_script_at_a_stale_server_sees_the_newest_write(script: str, reply: object) -> None:
     """Even one that only reads must not trust its server's own copy."""

@@ -71,6 +71,7 @@ def test_an_absolute_expiry_is_kept_exactly(client: Client) -> None:
     assert client.ask("PEXPIRETIME", "k") == 4000000000123
 
 
+@pytest.mark.uncounted
 def test_writing_back_a_time_to_live_does_not_prolong_a_key(cluster: Cluster) -> None:
     """Otherwise each call would add the time that its link takes."""
     client = cluster.connect(cluster.follower)
@@ -257,6 +258,7 @@ def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) ->
     assert shares[3:] == pytest.approx(shares[:3], abs=2)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("hop_seconds", [0.0002, 0.02])
 def test_a_script_runs_once_and_its_writes_once_at_each_server(
     hop_seconds: float, monkeypatch: pytest.MonkeyPatch

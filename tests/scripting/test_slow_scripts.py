@@ -62,6 +62,7 @@ def test_a_slow_script_on_a_hot_key_gets_through(
     assert all(max(client.replies) > slow.replies[0] for client in clients)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "look, change, reply",
     [
@@ -111,6 +112,7 @@ def test_a_slow_script_does_not_wait_for_a_removal_that_it_keeps_out(cluster: Cl
     assert reply in range(890, 900) or reply.startswith("-REFUSED other clients")
 
 
+@pytest.mark.uncounted
 def test_slow_scripts_follow_each_other_and_outlive_their_master(cluster: Cluster) -> None:
     """The next master runs those that the old one had begun."""
     clients = [cluster.connect(cluster.follower) for _ in range(3)]
@@ -126,6 +128,7 @@ def test_slow_scripts_follow_each_other_and_outlive_their_master(cluster: Cluste
 # ----------------------------------------------------------------------------------------- backlogs
 
 
+@pytest.mark.uncounted
 def test_a_script_takes_more_elements_than_a_command_may(client: Client) -> None:
     """The scheduler of huey takes all due tasks like this. All servers remove them."""
     script = """
@@ -165,6 +168,7 @@ def test_a_long_array_is_a_table_like_any_other(client: Client, use: str, reply:
     assert client.ask("EVAL", script, 0, *range(1, 1501)) == reply
 
 
+@pytest.mark.uncounted
 def test_a_script_may_have_more_arguments_than_a_command(client: Client) -> None:
     """A worker of Dramatiq gives its messages back in one call."""
     words = ["x" * 200] * 17_000
@@ -199,6 +203,7 @@ def test_joined_writes_have_the_effect_of_single_ones(
         assert client.ask_all(["FLUSHDB"], ["EVAL", script, 0], *look)[2:] == wanted, commands
 
 
+@pytest.mark.uncounted
 def test_many_writes_to_few_collections_travel_as_few(cluster: Cluster) -> None:
     """Dramatiq gives messages back like this."""
     script = "for n = 1, 600 do redis.call('srem', 's', n) redis.call('rpush', 'q', n) end"

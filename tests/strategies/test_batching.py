@@ -154,6 +154,7 @@ def test_a_bid_for_mastership_is_not_mixed_with_updates() -> None:
     assert list(hand.value.queue) == [request()]
 
 
+@pytest.mark.uncounted
 def test_a_hundred_clients_of_a_master_need_few_links() -> None:
     """While one link is under way the next one fills; every update is in one of them."""
     cluster, master = running_with_master()

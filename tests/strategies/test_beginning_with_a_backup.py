@@ -131,6 +131,7 @@ def test_a_backup_does_not_replace_an_existing_chain() -> None:
     assert result_of(read) == "newest"
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(6))
 def test_crashes_and_message_loss_during_a_restore_leave_one_chain(seed: int) -> None:
     """The founder dies at any time, and messages are lost: all have its backup in the end."""

@@ -398,6 +398,7 @@ def private_names(*layers: type) -> set[str]:
     return set(re.findall(r"(?:self\.|def )(_[a-z]\w*)", sources))
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("strategy", Express.__bases__, ids=lambda mixin: mixin.strategy.name)
 def test_the_fast_path_uses_nothing_private_of_another_strategy(strategy: type) -> None:
     """A strategy says by ``is_steady`` when the fast path is closed, and keeps its own state."""

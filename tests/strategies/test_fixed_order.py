@@ -82,6 +82,7 @@ def test_founding_works_with_a_fixed_order() -> None:
     assert cluster.run_until(lambda: call.answered, limit_seconds=5.0)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(5))
 def test_five_clients_at_once_cause_no_duel(seed: int) -> None:
     """Without an order, servers that propose at the same time refuse each other."""

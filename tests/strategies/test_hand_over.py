@@ -22,6 +22,7 @@ def is_master(cluster: SimulatedCluster, uid: PeerID) -> bool:
     return cluster.run_until(lambda: cluster.trusting() == [uid], limit_seconds=BRIEF_SECONDS)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
 def test_the_named_server_is_master_within_a_few_round_trips(seed: int) -> None:
     """It stays master afterwards."""
@@ -158,6 +159,7 @@ def test_only_the_master_hands_over() -> None:
     assert not is_master(cluster, third)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
 def test_a_master_that_stops_leaves_a_successor_in_office(seed: int) -> None:
     """It picks a server that answers."""
@@ -173,6 +175,7 @@ def test_a_master_that_stops_leaves_a_successor_in_office(seed: int) -> None:
     assert cluster.run_until(lambda: write.answered, limit_seconds=BRIEF_SECONDS)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("elects", [True, False], ids=["with masters", "without"])
 def test_a_plain_server_can_be_named(*, elects: bool) -> None:
     """One that never bids proposes for the others until they elect a master again."""

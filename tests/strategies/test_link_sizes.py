@@ -41,6 +41,7 @@ def test_the_size_limits_are_consistent() -> None:
     assert COMMAND_BYTES_MAX + 2**20 <= LINK_BYTES_MAX <= MESSAGE_BYTES_MAX - 2**20
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize(
     "words",
     [("x" * TINY,), ("\0" * 400,), ("€" * 700,), ("",) * 700],

@@ -244,6 +244,7 @@ def test_the_window_stays_closed_between_close_servers() -> None:
     assert "AcceptEarly" not in messages(cluster)
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("delay, opens", [(0.002, False), (0.02, True)])
 def test_a_longer_route_opens_the_window_but_busy_servers_do_not(
     delay: float, *, opens: bool
@@ -349,6 +350,7 @@ def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
     assert not messages(cluster).keys() & {"Probe", "AcceptEarly"}
 
 
+@pytest.mark.uncounted
 def test_a_follower_reads_in_one_round_trip_and_writes_in_two() -> None:
     """A read waits only for links in flight that name its key."""
     cluster, master = distant()
@@ -368,6 +370,7 @@ def test_a_follower_reads_in_one_round_trip_and_writes_in_two() -> None:
     assert result_of(contested) == "10"
 
 
+@pytest.mark.uncounted
 def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
     """A follower may already have acknowledged a write to one of them."""
     cluster, master = distant()
@@ -494,6 +497,7 @@ def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
     assert len(links) == 32 if size == 1 else len(links) <= 8
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("round_trip, grows", [(0.04, True), (0.2, False)])
 def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
     round_trip: float, *, grows: bool
@@ -580,6 +584,7 @@ def test_a_recovery_drops_early_votes_behind_a_gap() -> None:
     assert (hand.state.snapshot.value, hand.state.early_votes) == (None, ())
 
 
+@pytest.mark.uncounted
 def test_a_master_hands_over_once_its_window_is_empty() -> None:
     """No write is lost or applied twice, and no lease is waited out."""
     cluster, master = distant()

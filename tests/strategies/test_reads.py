@@ -285,6 +285,7 @@ def test_a_read_at_another_server_is_answered_by_the_master() -> None:
     assert messages(cluster, since=since) == {"Forward": 1, "Answered": 1}
 
 
+@pytest.mark.uncounted
 def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None:
     """The lease ended meanwhile, another master wrote: the old value must not be given away."""
     cluster, master = running_with_master()

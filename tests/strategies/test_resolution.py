@@ -174,6 +174,7 @@ def test_nothing_is_retransmitted_without_a_round() -> None:
     assert sent(hand.timeout(Timer.RETRANSMIT)) == []
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(3))
 def test_requests_survive_a_lossy_network(seed: int) -> None:
     """Half of all messages are lost: every request is answered all the same."""

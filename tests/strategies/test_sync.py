@@ -272,6 +272,7 @@ def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
     assert messages(cluster, since=2.0)["CatchUp"] >= 1
 
 
+@pytest.mark.uncounted
 @pytest.mark.parametrize("missing", ALONE)
 def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str) -> None:
     """Others help in ways that it does not use itself."""
