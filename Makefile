@@ -61,14 +61,14 @@ test: check  ## install into .venv and run everything that CI runs
 check: test-venv  ## run all checks below; the first failures show within seconds
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target bytecode format-check lint layers
 	@mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED)
-	@# The tests of real servers and of the browser mostly wait, so they run beside a job for each core.
-	@# The shortest come last, so that no core is idle for long at the end.
+	@# The tests of real servers often wait, so they run beside a job for each core.
+	@# The longest come first and the shortest last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
-		$(MAKE) --no-print-directory --jobs=5 --output-sync=target \
-		live-1 live-2 browser attacks others simulated coverage teaching-1 teaching-2 types
+		$(MAKE) --no-print-directory --jobs=4 --output-sync=target \
+		live-2 live-1 others simulated browser coverage attacks teaching-2 teaching-1 types
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
-# Otherwise the five jobs that start together would each compile the project, Twisted and pytest.
+# Otherwise the four jobs that start together would each compile the project, Twisted and pytest.
 bytecode: test-venv
 	@$(BIN)/pytest --collect-only --quiet tests/live/test_redis.py tests/simulation/test_plan.py >/dev/null || :
 
