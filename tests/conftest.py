@@ -5,8 +5,10 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -29,6 +31,7 @@ IN_MEMORY = "/dev/shm"  # noqa: S108 - pytest makes a private directory there
 FREE_BYTES_MIN = 2 * 2**30
 OBJECTS_PER_COLLECTION = 1_000_000
 """A test keeps nearly all that it creates until it ends, so a collection within it is wasted."""
+TRACER = pytest.StashKey[Any]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -86,16 +89,37 @@ def pytest_runtest_logfinish() -> None:
     gc.set_threshold(OBJECTS_PER_COLLECTION)  # A server in this process may have set its own.
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Let no tracer, such as that of `make coverage`, slow down a test that is marked so."""
-    tracer = sys.gettrace()
-    if item.get_closest_marker("uncounted") is not None:
-        sys.settrace(None)
+@contextmanager
+def _tracing(tracer: Any) -> Iterator[None]:
+    before = sys.gettrace()
+    sys.settrace(tracer)
     try:
-        return (yield)
+        yield
     finally:
-        sys.settrace(tracer)
+        sys.settrace(before)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
+    """Let no tracer, such as that of `make coverage`, slow down pytest's work between tests."""
+    session.config.stash[TRACER] = sys.gettrace()
+    with _tracing(None):
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, object, object]:
+    """Trace each fixture."""
+    with _tracing(request.config.stash[TRACER]):
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, object]:
+    """Trace each test, unless it is marked ``uncounted``."""
+    is_counted = pyfuncitem.get_closest_marker("uncounted") is None
+    with _tracing(pyfuncitem.config.stash[TRACER] if is_counted else None):
+        return (yield)
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
