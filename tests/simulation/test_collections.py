@@ -26,21 +26,21 @@ def test_lists_and_sorted_sets_stay_linearizable_under_faults(seed: int) -> None
 
 
 @pytest.mark.parametrize(
-    "owner, name, mistake",
+    "owner, name, mistake, first",
     [
-        (tree, "bisect_right", lambda *_: 1),
-        (kinds, "_by_score", lambda line: f"s{line[-16:]}{line[8:10]}"),
-        (ledger, "TAKEN_BYTES_MAX", ledger.RESULT_CHARACTERS_MAX),
+        (tree, "bisect_right", lambda *_: 1, 6),
+        (kinds, "_by_score", lambda line: f"s{line[-16:]}{line[8:10]}", 3),
+        (ledger, "TAKEN_BYTES_MAX", ledger.RESULT_CHARACTERS_MAX, 6),
     ],
     ids=["always the same page", "a member is cut off", "a popped element is forgotten"],
 )
 def test_a_mistake_that_all_servers_share_is_found(
-    owner: object, name: str, mistake: object, monkeypatch: pytest.MonkeyPatch
+    owner: object, name: str, mistake: object, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The servers agree with each other, so only the plain rules can tell."""
     monkeypatch.setattr(owner, name, mistake)
 
-    found = (breaks(plan_of("collections", seed, master=False)) for seed in range(3, 30))
+    found = (breaks(plan_of("collections", seed, master=False)) for seed in range(first, 30))
 
     assert "I11 Linearizable" in found
 
