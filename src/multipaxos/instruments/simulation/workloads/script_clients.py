@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from typing_extensions import override
 
+from multipaxos.chain.ledger import RESULT_CHARACTERS_MAX, TAKEN_BYTES_MAX
 from multipaxos.chain.links import Chosen, RequestID
 from multipaxos.instruments.simulation.cluster import ClientCall, SimulatedCluster, SimulatedServer
 from multipaxos.instruments.simulation.servers.calls import SimulatedRequests
@@ -27,6 +28,7 @@ from multipaxos.machines.execution import in_database
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.state_machine import Command, Result
+from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.redis.commands.script_sources import SourceCache
 from multipaxos.runtime.redis.commands.script_tasks import Apply, Report, Task, request_for
 from multipaxos.runtime.redis.scripting.runner import ScriptRunner
@@ -36,6 +38,8 @@ WINDOW_SECONDS = 0.05
 """A master with several links in flight may lose this much time until the last is decided."""
 WORK_SECONDS = (0.0, 0.0, 0.0, 0.002, 0.0, 0.0, 0.0, 0.08)
 """How long each run takes. One that takes any time is slow."""
+REPLY_BYTES = (0, 0, 2 * RESULT_CHARACTERS_MAX, 0, 0, 0, 2 * TAKEN_BYTES_MAX)
+"""How long each reply is at least. Sessions keep long results differently, or not at all."""
 
 _Steps: TypeAlias = Iterator[Request | float]
 """What a client waits for: an answer, or a number of seconds."""
@@ -84,11 +88,12 @@ def client_maker(cluster: SimulatedCluster, database: int) -> Callable[..., "Scr
     executions: list[Execution] = []
 
     def perform(run: Run) -> list[bytes]:
-        """Reply with the script's place among all executions."""
+        """Reply with the script's place among all executions; some replies are padded."""
         step: Any = run.task.steps[0]
         seen = play(step.command, lambda one: run.workspace.apply(tagged(one, database)))
         executions.append(Execution(seen, run.workspace.time))
-        return [b"%d" % (len(executions) - 1)]
+        place = len(executions) - 1
+        return [(b"%d" % place).ljust(REPLY_BYTES[place % len(REPLY_BYTES)])]
 
     cluster.equip = lambda requests: SimulatedThreads(requests, perform)
     return partial(ScriptClient, executions=executions, database=database)
@@ -167,7 +172,8 @@ class _Beginning:
     def unit_of(self, call: ClientCall, executions: list[Execution]) -> Unit | None:
         """Return the unit of *call*; None if it was not applied, or shows nothing."""
         is_told = isinstance(call.outcome, Chosen)
-        done: Any = call.outcome if is_told else self._model.done.get(call.request_id)
+        is_known = is_told and not _has_lost_reply(call)
+        done: Any = call.outcome if is_known else self._model.done.get(call.request_id)
         if done is None:
             return None
         if call.command[0] != pipelines.SCRIPT:
@@ -187,6 +193,13 @@ class _Beginning:
             # A slow script's own time is ahead of its link if the proposer has lost some.
             clock_to=max(self._model.prefix(done.link + 1).time, time) / SECOND,
         )
+
+
+def _has_lost_reply(call: ClientCall) -> bool:
+    """Tell whether *call* was answered from a session, which had dropped its script's reply."""
+    result = getattr(call.outcome, "result", None)
+    parts = result if isinstance(result, tuple) else (result,)
+    return call.command[0] == pipelines.SCRIPT and TOO_LARGE in parts
 
 
 def _time_at(server: SimulatedServer) -> int:
