@@ -87,6 +87,24 @@ def test_a_slow_script_sees_what_has_changed_before_its_link(
     assert slow.replies == [reply]
 
 
+@pytest.mark.parametrize("change_at, reply", [(0.0, 7), (0.17, 7), (0.5, 0)])
+def test_a_slow_script_on_many_keys_is_compared_in_steps(
+    cluster: Cluster, change_at: float, reply: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It runs again if a key changes before those steps, or during them."""
+    monkeypatch.setattr(servers, "SLOW_SECONDS", 0.1)
+    monkeypatch.setattr(workspace, "KEYS_AT_ONCE", 1)
+    slow, other = cluster.connect(), cluster.connect()
+    script = "for i = 1, 30 do redis.call('get', i) end return 0 + (redis.call('get', 'k') or 0)"
+    slow.send(["EVAL", f"{script} -- slow", 0])
+
+    cluster.run(0.03 + change_at)
+    other.ask("SET", "k", 7)
+
+    cluster.run_until(lambda: bool(slow.replies))
+    assert slow.replies == [reply]
+
+
 def test_a_slow_script_is_refused_if_each_run_is_outdated(cluster: Cluster) -> None:
     """No key can be held against new ones."""
     slow, writer = cluster.connect(), cluster.connect()

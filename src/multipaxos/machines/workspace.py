@@ -1,7 +1,7 @@
 """The keyspace of a script, which records what it reads and writes."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, islice
 from math import inf
 from typing import TypeAlias
 
@@ -16,6 +16,7 @@ from multipaxos.machines.keyspace.entries import Entries, Entry, Expiry, Span, b
 from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import Tally
+from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import (
     AT,
     REPLY,
@@ -40,11 +41,13 @@ WRITE_WORK = 5000
 """What any write takes, beside the work that it records."""
 JOINED_SHARE = 8
 """A write takes at most this fraction of its work, once it is joined to another."""
+KEYS_AT_ONCE = 4000
+"""So many of the keys that a script has used are compared in one step."""
 
 NOT_UPGRADED = "ERR a script cannot look at all keys until all servers are upgraded"
 
-Added: TypeAlias = Callable[[Entries, Entries], Iterable[str]]
-"""Returns the keys of the second that the first lacks."""
+Changed: TypeAlias = Callable[[Entries, Entries], Iterable[str]]
+"""Returns at least the keys whose entries differ. It is quick if few do."""
 
 
 def effects_of(result: Command, writes: Sequence[Command]) -> Command:
@@ -58,14 +61,17 @@ class Workspace(Keyspace):
 
     State, beside that of a keyspace: the *writes*, each with the work that it took, or None if it
     failed; the keys that were *seen*, and the *views*, which are reads of more than a value;
-    whether the script *reads_time*, and whether it *sets_expiry*; and the time *until* which its
-    writes would do the same.
+    whether the script *reads_time*, and whether it *sets_expiry*; the times *since* and *until*
+    which it would do the same; and a state that its keys were *compared* with, and those that
+    differed.
     """
 
     reads_time = sets_expiry = False
     _named = 0
     """The keys of so many writes count as seen."""
+    _since: float = -inf
     _until: float = inf
+    _compared: tuple[Entries, list[str]] | None = None
 
     def __init__(self, machine: KeyedMachine, before: Tally) -> None:
         """Begin at the time of *machine*."""
@@ -128,24 +134,53 @@ class Workspace(Keyspace):
         self._named = len(self.writes)
         return self._seen
 
-    def would_see_the_same(self, state: State, time: int, added: Added) -> bool:
+    def compare_with(self, state: State) -> Steps[None]:
+        """Make :meth:`would_see_the_same` quick for states that are close to *state*."""
+        if len(self.keys_used()) <= KEYS_AT_ONCE:
+            return
+        then, now = flat(by_key(self.before.state)), flat(by_key(state))
+        keys, differing = iter(self.keys_used()), list[str]()
+        while some := [*islice(keys, KEYS_AT_ONCE)]:
+            for key in some:
+                if (entry := then.get(key)) != now.get(key):
+                    differing.append(key)
+                if type(entry) is tuple and self.time < entry[1]:
+                    self._until = min(self._until, entry[1])
+                elif type(entry) is tuple:
+                    self._since = max(self._since, entry[1])
+            yield
+        self._compared = by_key(state), differing
+
+    def would_see_the_same(self, state: State, time: int, changed: Changed) -> bool:
         """Tell whether the script would read in *state* at *time* what it has, but for the time."""
-        if time >= self._until:
+        if not self._since <= time < self._until:
             return False
         then, now = flat(by_key(self.before.state)), flat(by_key(state))
         return all(
             (entry := now.get(key)) == then.get(key)
             and text_at(time, entry) is text_at(self.time, entry)
-            for key in self.keys_used()
-        ) and all(self._is_the_same(view, state, time, added) for view in self.views)
+            for key in self._keys_in_doubt(by_key(state), changed)
+        ) and all(self._is_the_same(view, state, time, changed) for view in self.views)
 
-    def _is_the_same(self, view: Command, state: State, time: int, added: Added) -> bool:
+    def _keys_in_doubt(self, state: Entries, changed: Changed) -> Iterator[str]:
+        """Yield the used keys that may differ in *state*."""
+        if self._compared is None:
+            yield from self.keys_used()
+            return
+        compared, differing = self._compared
+        yield from differing
+        for database, tag in enumerate(TAGS):
+            keys = changed(entries_of(compared, database), entries_of(state, database))
+            yield from self._seen.intersection(map(tag.__add__, keys))
+
+    def _is_the_same(self, view: Command, state: State, time: int, changed: Changed) -> bool:
         later, (read, database) = self.machine.at(time), untagged(view)
         if read[0] != "KEYS":
             return later.apply(state, view)[1] == self.found_by(view)
         # The keys that matched were seen one by one, so only new ones are left to check.
         then, now = entries_of(self.before.state, database), entries_of(state, database)
-        return later.apply(Map({key: now[key] for key in added(then, now)}), read)[1] == ()
+        added = {key: now[key] for key in changed(then, now) if key in now and key not in then}
+        return later.apply(Map(added), read)[1] == ()
 
     def found_by(self, read: Command) -> Result:
         """Return the result of *read* before the script."""

@@ -1,6 +1,6 @@
 """Runs scripts for the links that this server proposes; see :mod:`multipaxos.chain.evaluation`."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import cast
 
@@ -21,7 +21,7 @@ from multipaxos.runtime.redis.commands.script_tasks import (
     Stop,
     task_in,
 )
-from multipaxos.runtime.redis.scripting.added_keys import added_keys
+from multipaxos.runtime.redis.scripting.changed_keys import changed_keys
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
 from multipaxos.runtime.redis.scripting.settlement import Settlement, refused, writes_any
 from multipaxos.runtime.redis.scripting.threads import Threads
@@ -41,15 +41,17 @@ class Slow:
     """
     A *script* for which its link did not wait. Its *run* *began* then, and has a *settlement*.
 
-    It is proposed once it is *ready*, which it has been since then. If its run is outdated by then,
-    the keys that it used are *held* for it, and the next run begins at the *link* after those in
-    flight. Its time is then *ahead* of the chain's, by a multiple of what the last run *took*.
+    After a *comparison* of its keys with a recent state, it is *ready* since then, and is proposed.
+    If its run is outdated by then, the keys that it used are *held* for it, and the next run begins
+    at the *link* after those in flight. Its time is then *ahead* of the chain's, by a multiple of
+    what the last run *took*.
     """
 
     script: Update
     run: Run | None
     settlement: Settlement
     began: float
+    comparison: Iterator[None] | None = None
     took: int | None = None
     ready: float | None = None
     outdated: int = 0
@@ -164,15 +166,21 @@ class ScriptRunner:
                 batch, slow.settlement = self._batch(
                     [slow.script], replica.snapshot, time, frozenset()
                 )
-                slow.run, slow.began, slow.took = batch.begun[0], now, None
+                slow.run, slow.began, slow.took, slow.comparison = batch.begun[0], now, None, None
                 self._threads.run(batch, waits=False)
         elif not run.is_done and now > slow.began + WAIT_SECONDS_MAX:
             run.stop, slow.ready = Stop.TIME, now
-        elif run.is_done and slow.ready is None:
+        elif run.is_done and slow.ready is None and self._is_compared(slow, run):
             slow.took = slow.took or max(0, time - run.workspace.time + slow.ahead)
             # The time to read at stands still before an expiry, whose removal may wait for room.
             is_overdue = SECOND * (now - slow.began) >= 2 * slow.ahead
             slow.ready = now if run.stop or is_overdue or time >= run.workspace.time else None
+
+    def _is_compared(self, slow: Slow, run: Run) -> bool:
+        """Compare some more keys of the finished *run*; tell whether that is done."""
+        if slow.comparison is None:
+            slow.comparison = run.workspace.compare_with(self._server.replica.snapshot.value)
+        return run.stop is not None or next(slow.comparison, True) is True
 
     def _conclude(self, slow: Slow, before: Snapshot, time: int) -> list[Evaluated]:
         """Return the effects of *slow* if they hold in this link, or else have it run again."""
@@ -193,7 +201,7 @@ class ScriptRunner:
         """Tell whether the run in *keys* is outdated in this link; if so, prepare the next."""
         waited = self._server.driver.clock.seconds() - (slow.ready or 0.0)
         is_timely = 0 <= (time - keys.time) / SECOND <= waited + LATE_SECONDS
-        if not keys.would_see_the_same(before.value, time, added_keys):
+        if not keys.would_see_the_same(before.value, time, changed_keys):
             slow.held |= keys.keys_used()
         elif is_timely or not keys.reads_time:
             return False

@@ -1,4 +1,4 @@
-"""Finds the keys that a state has gained, without visiting all of them."""
+"""Finds the keys in which two states differ, without visiting all of them."""
 
 from gc import get_referents
 from typing import Any
@@ -10,19 +10,19 @@ from multipaxos.machines.keyspace.entries import Entries
 _IS_COMPILED = Map.__module__ == "immutables._map"
 
 
-def added_keys(old: Entries, new: Entries) -> list[str]:
+def changed_keys(old: Entries, new: Entries) -> set[str]:
     """
-    Return the keys of *new* that *old* lacks.
+    Return the keys whose entries in *old* and *new* may differ, or that only one of them has.
 
     A Map is a tree, which shares all unchanged branches with the one that it was made from. Those
     are skipped. Only the garbage collector's interface shows the branches.
     """
-    before: list[Any] = [old]
+    before: list[Any] = [old] if _IS_COMPILED else [*old]
     after: list[Any] = [new] if _IS_COMPILED else [*new]
     texts: list[str] = []
-    while after:
-        texts += [one for one in after if type(one) is str]
+    while before or after:
+        texts += [one for one in (*before, *after) if type(one) is str]
         shared = {*map(id, before)}.intersection(map(id, after))
         before = get_referents(*(one for one in before if id(one) not in shared))
         after = get_referents(*(one for one in after if id(one) not in shared))
-    return [text for text in texts if text in new and text not in old]
+    return {text for text in texts if old.get(text) is not new.get(text)}
