@@ -15,7 +15,7 @@ from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.driver import SLOW_SECONDS, Driver
+from multipaxos.runtime.driver import PATIENCE_SECONDS, SLOW_SECONDS, Driver
 from multipaxos.runtime.ports import Worker
 from multipaxos.runtime.storage.history import replay
 from multipaxos.speed.express import Express
@@ -139,6 +139,27 @@ def test_reads_wait_for_a_link_that_may_change_their_result(
 
     assert master.read_at_once(reads).keys() == answered
     assert follower.read_at_once(reads) == {}
+
+
+@pytest.mark.parametrize("is_expected", [False, True])
+def test_a_save_that_is_expected_to_be_long_holds_up_nobody(*, is_expected: bool) -> None:
+    """After a second, the whole server waits for any other."""
+    cluster, uid = running_with_master()
+    server = cluster.servers[others(cluster, uid)[0]]
+    server.disk.save_seconds = 2 * SLOW_SECONDS
+    cluster.submit(uid, ("SET", "a", "1"))
+    cluster.run_for(0.1)
+    driver, ended = server.driver, list[float]()
+    assert driver is not None
+    driver.host = replace(driver.host, on_saved=ended.append)
+    server.disk.save_seconds = 3 * PATIENCE_SECONDS
+    if is_expected:
+        driver.expect_long_save()
+
+    cluster.submit(uid, ("SET", "a", "2"))
+    cluster.run_for(2 * PATIENCE_SECONDS)
+
+    assert (not ended) is is_expected
 
 
 def test_reads_wait_for_the_removal_of_an_expired_key() -> None:

@@ -35,7 +35,7 @@ If a background save takes longer, the whole server waits for it.
 That bounds the backlog, and a server whose disk hangs does not look healthy.
 """
 LONG_PATIENCE_SECONDS = 10.0
-"""The same for the save that ends a large catch-up. It is enough for about a gigabyte."""
+"""The same for a long link, a checkpoint or a large catch-up. It is enough for about a gigabyte."""
 
 ASKS = 4
 """How often a silent peer is asked about the disk before the protocol starts without its answer."""
@@ -438,7 +438,8 @@ class Driver:
     def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
         assert outbox.save is not None
         finish = partial(self._finish_save, outbox)
-        patience = LONG_PATIENCE_SECONDS if outbox.is_save_long else PATIENCE_SECONDS
+        is_long = outbox.is_save_long or self.expects_long_save
+        patience = LONG_PATIENCE_SECONDS if is_long else PATIENCE_SECONDS
         self._background = outbox
         self.clock.call_at(self.clock.seconds() + patience, lambda _: finish(), _SAVE)
         worker.begin(partial(self._timed_save, outbox.save), finish)
