@@ -170,6 +170,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.redis.commands.script_tasks.SECONDS_WITH_COMMANDS_MAX> s with its "
             "commands, of which it may call <runtime.redis.commands.script_tasks.COMMANDS_MAX>."
         ),
+        "Its time by the clock: <runtime.redis.commands.script_tasks.WAIT_SECONDS_MAX> s.",
         (
             "Lua's memory with its garbage, and the state's growth: "
             "<runtime.redis.commands.script_tasks.MEMORY_BYTES_MAX> bytes each."
