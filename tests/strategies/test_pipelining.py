@@ -351,7 +351,7 @@ def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
 
 
 @pytest.mark.uncounted
-def test_a_follower_reads_in_one_round_trip_and_writes_in_two() -> None:
+def test_a_follower_reads_and_writes_in_one_round_trip() -> None:
     """A read waits only for links in flight that name its key."""
     cluster, master = distant()
     stream(cluster, master, 10)
@@ -365,7 +365,7 @@ def test_a_follower_reads_in_one_round_trip_and_writes_in_two() -> None:
 
     assert slowest([here]) == 0
     assert slowest([there]) == pytest.approx(ROUND_TRIP)
-    assert slowest([written]) < 2.1 * ROUND_TRIP
+    assert slowest([written]) < 1.1 * ROUND_TRIP
     assert slowest([contested]) < ROUND_TRIP
     assert result_of(contested) == "10"
 
