@@ -36,7 +36,7 @@ class Stop(Enum):
 
     TIME = (
         f"the script ran for more than {SECONDS_MAX} seconds, or for more than "
-        f"{SECONDS_WITH_COMMANDS_MAX} with its commands"
+        f"{SECONDS_WITH_COMMANDS_MAX} with its commands, or for {WAIT_SECONDS_MAX} by the clock"
     )
     COMMANDS = f"the script calls more than {COMMANDS_MAX} commands"
     MEMORY = f"the script needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory"
