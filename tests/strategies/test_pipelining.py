@@ -370,6 +370,21 @@ def test_a_follower_reads_and_writes_in_one_round_trip() -> None:
     assert result_of(contested) == "10"
 
 
+def test_the_masters_time_never_goes_back_while_links_are_in_flight() -> None:
+    """It counts from the proposal of the link that was decided, not from that of a later one."""
+    cluster, master = distant()
+    replica, times = cluster.servers[master].replica, []
+
+    for _ in range(20):
+        cluster.submit(master, ("INCR", "n"))
+        cluster.run_for(ROUND_TRIP / 4)
+        times.append(replica.time_to_read_at())
+
+    assert len(replica.links_in_flight()) > 1
+    assert times == sorted(times)
+    assert times[-1] - times[0] > 4 * ROUND_TRIP * 10**6
+
+
 @pytest.mark.uncounted
 def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
     """A follower may already have acknowledged a write to one of them."""

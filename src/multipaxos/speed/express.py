@@ -393,7 +393,7 @@ class Express(
     def _propose(self, number: ProposalID) -> None:
         """Ask all to accept a link with the updates that wait, and accept it."""
         assert self.is_untouched, "OneValuePerNumber: the master's number is used once"
-        passed = self.time_proposal(follows_updates=False)
+        passed = self.time_proposal(after=())
         updates = self.next_batch(self.queue.values())
         tag = self.draw_tag() if self.has_open_window else ""
         link = Updates(updates=updates, passed=passed if self.machine.keeps_time else 0, tag=tag)

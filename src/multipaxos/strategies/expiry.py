@@ -1,7 +1,7 @@
 """Expiry: links record elapsed time, so that a key expires at the same link on all servers."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from math import inf
 from typing import Any
 
@@ -52,8 +52,9 @@ class Expiring(BaseReplicatedValue):
     State:
 
     - *_started_at*: when this server started.
-    - *_last_at*, *_accepted_at*, *_proposed_at*: when it first saw the last decided updates, the
-      link that it accepted, and the one that it proposes.
+    - *_last_at*, *_accepted_at*: when it first saw the last decided updates, and the link that it
+      accepted.
+    - *_proposed_at*: when it made each link that it proposes, by number.
     - *_ends*: the expiry time of each key.
     - *_tied*: the anchor of each key that expires with another. *_anchors* may hold stale ones.
     - *_awaited*: the expiry time that the timer is set for.
@@ -64,7 +65,8 @@ class Expiring(BaseReplicatedValue):
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._started_at = self._accepted_at = self._proposed_at = 0.0
+        self._started_at = self._accepted_at = 0.0
+        self._proposed_at: dict[int, float] = {}
         self._last_at = inf  # Scripts may read the time before the start; none has passed then.
         self._ends = Deadlines()
         self._tied: dict[str, str] = {}
@@ -98,8 +100,7 @@ class Expiring(BaseReplicatedValue):
         link = super().next_link()
         if not isinstance(link, Updates):
             return link
-        follows_updates = any(isinstance(before, Updates) for before in self.links_in_flight())
-        passed = self.time_proposal(follows_updates=follows_updates)
+        passed = self.time_proposal(after=self.links_in_flight())
         # Servers of the first release, which know no charter, know no time either.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
         return Updates(updates=link.updates, passed=passed, tag=link.tag) if knows_time else link
@@ -110,11 +111,14 @@ class Expiring(BaseReplicatedValue):
             self.time_vote()
         super().receive_accept(message)
 
-    def time_proposal(self, *, follows_updates: bool) -> int:
-        """Note that updates are proposed now, perhaps behind others; return the time to record."""
-        passed = self._passed(self._proposed_at if follows_updates else None)
-        self._proposed_at = self.now
-        return passed
+    def time_proposal(self, *, after: Sequence[Link]) -> int:
+        """Note that updates are proposed now, *after* some links; return the time to record."""
+        since = self._last_at
+        for number, link in enumerate(after, self.instance):
+            if isinstance(link, Updates):
+                since = self._proposed_at.get(number, self.now)
+        self._proposed_at[self.instance + len(after)] = self.now
+        return self._passed(since)
 
     def time_vote(self) -> None:
         """Note that this server sees the link that it accepts for the first time."""
@@ -122,19 +126,21 @@ class Expiring(BaseReplicatedValue):
 
     def follow_accepted_updates(self, *, are_own: bool) -> None:
         """Count time from the accepted updates, which were just applied, and track their keys."""
-        self._last_at = self._proposed_at if are_own else self._accepted_at
+        proposed_at = self._proposed_at.pop(self.instance - 1, self.now)
+        self._last_at = proposed_at if are_own else self._accepted_at
         if self.snapshot.retimed != ():
             self._follow_ends()
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # instance_began comes too late: new members may make this server propose before it.
+        proposed_at = self._proposed_at.pop(self.instance, self.now)
         if learned is None:
-            self._last_at = self._proposed_at = self.now
+            self._last_at, self._proposed_at = self.now, {}
         elif isinstance(learned, Updates):
             # Counting from a later instant is safe: it only loses time.
             if learned == self.paxos.wish:
-                self._last_at = self._proposed_at
+                self._last_at = proposed_at
             elif learned == self.paxos.state.accepted_value:
                 self._last_at = self._accepted_at
             else:

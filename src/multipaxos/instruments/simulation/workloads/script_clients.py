@@ -34,8 +34,6 @@ from multipaxos.runtime.redis.commands.script_tasks import Apply, Report, Task, 
 from multipaxos.runtime.redis.scripting.runner import ScriptRunner
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
 
-WINDOW_SECONDS = 0.05
-"""A master with several links in flight may lose this much time until the last is decided."""
 WORK_SECONDS = (0.0, 0.0, 0.0, 0.002, 0.0, 0.0, 0.0, 0.08)
 """How long each run takes. One that takes any time is slow."""
 REPLY_BYTES = (0, 0, 2 * RESULT_CHARACTERS_MAX, 0, 0, 0, 2 * TAKEN_BYTES_MAX)
@@ -154,7 +152,7 @@ class _Beginning:
         self._model = model = cluster.invariants.applied.model
         self._link, self._clock = model.length, model.prefixes[-1].time / SECOND
         self._masters = [
-            (server, server.driver, _time_at(server) / SECOND - WINDOW_SECONDS)
+            (server, server.driver, _time_at(server) / SECOND)
             for server in cluster.live()
             if server.trusts_lease
         ]

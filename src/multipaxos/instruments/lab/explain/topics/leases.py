@@ -99,7 +99,7 @@ RULES = (
         invariant=NOTHING_ENDS_EARLY,
         paper="Leases (Gray and Cheriton), 2",
         function="multipaxos.strategies.expiry:Expiring.time_proposal",
-        mark="passed = self._passed",
+        mark="return self._passed",
     ),
 )
 
