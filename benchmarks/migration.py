@@ -8,7 +8,6 @@ in three databases. It needs Linux and redis-server.
 import argparse
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -19,7 +18,7 @@ from pathlib import Path
 
 from benchmarks.million import CONSOLE, UIDS, Connected, Million
 
-from multipaxos.instruments.cli.processes import end_all, free_ports, wait_until
+from multipaxos.instruments.cli.processes import end_all, wait_until
 
 FILL = """
 local adds = {{'rpush', 'a', 'b', 'c'}, {'sadd', 'a', 'b', 'c'},
@@ -35,9 +34,8 @@ end
 
 
 @contextmanager
-def running_redis(directory: Path) -> Iterator[tuple[int, int]]:
-    """Run an empty Redis, and yield its port and its process id."""
-    (port,) = free_ports(1, socket.SOCK_STREAM)
+def running_redis(directory: Path, port: int) -> Iterator[int]:
+    """Run an empty Redis at *port*, and yield its process id."""
     words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", ""]
 
     def answers() -> bool:
@@ -48,7 +46,7 @@ def running_redis(directory: Path) -> Iterator[tuple[int, int]]:
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, cwd=directory) as process:  # noqa: S603
         try:
             wait_until(answers, seconds=30)
-            yield port, process.pid
+            yield process.pid
         finally:
             process.kill()
 
@@ -79,14 +77,15 @@ def main() -> None:
     """Measure, and print as it goes."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=10**6, help="number of keys")
-    parser.add_argument("--port", type=int, default=26_020, help="the first of nine ports")
+    parser.add_argument("--port", type=int, default=26_020, help="the first of ten ports")
     parser.set_defaults(python=sys.executable, storage="log")
     options = parser.parse_args()
     if shutil.which("redis-server") is None:
         parser.error("redis-server is missing: apt-get install redis-server")
+    port = options.port + 9
     with (
         tempfile.TemporaryDirectory(prefix="migration-") as directory,
-        running_redis(Path(directory)) as (port, pid),
+        running_redis(Path(directory), port) as pid,
     ):
         cluster, redis = Million(options, Path(directory)), Connected(("127.0.0.1", port))
         try:
