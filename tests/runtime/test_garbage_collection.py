@@ -27,6 +27,7 @@ class Process:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.keys, self.blocks = LARGE_KEYS, 3 * LARGE_KEYS
+        self.is_applying = False
         self.collected: list[int] = []
         self.thresholds: list[tuple[int, ...]] = []
         monkeypatch.setattr(gc, "freeze", lambda: None)
@@ -34,7 +35,7 @@ class Process:
         monkeypatch.setattr(gc, "set_threshold", lambda *each: self.thresholds.append(each))
         monkeypatch.setattr(sys, "getallocatedblocks", lambda: self.blocks)
         self._clock = Clock()
-        Collector(self._clock, lambda: self.keys).start()
+        Collector(self._clock, lambda: self.keys, lambda: self.is_applying).start()
 
     def run(self) -> list[int]:
         """Run for two reviews; return the generations that were collected."""
@@ -66,6 +67,23 @@ def test_old_garbage_is_collected_before_it_outgrows_the_state(process: Process)
 
     assert process.run().count(ALL) == 1
     assert ALL not in process.run()
+
+
+def test_deleting_keys_causes_no_full_collection(process: Process) -> None:
+    """What a server keeps beside them then counts for more."""
+    process.keys, process.blocks = 10 * LARGE_KEYS, 30 * LARGE_KEYS
+    process.run()
+
+    process.keys, process.blocks = LARGE_KEYS, 10 * LARGE_KEYS
+
+    assert ALL not in process.run()
+
+
+def test_what_a_long_link_builds_is_scanned_in_small_pieces(process: Process) -> None:
+    """Its keys are not in the state yet, so their memory is no sign of garbage."""
+    process.keys, process.blocks, process.is_applying = 0, 100 * LARGE_KEYS, True
+
+    assert process.run() == [YOUNG] * 100
 
 
 def test_a_small_state_uses_the_default_collector(process: Process) -> None:

@@ -151,7 +151,8 @@ class _Process:
         if self._server is not None and not self._is_ended:
             say_ready = partial(self.console.print, Text("ready", style="bold"))
             self.reactor.callWhenRunning(self._server.when_open, say_ready)
-            Collector(self.reactor, self._count_keys).start()
+            replica = self._server.replica
+            Collector(self.reactor, self._count_keys, lambda: replica.is_applying).start()
             self.reactor.run(installSignalHandlers=False)
 
     def _count_keys(self) -> int:

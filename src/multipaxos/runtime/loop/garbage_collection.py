@@ -24,7 +24,9 @@ THRESHOLDS_WHILE_LARGE = (50_000, 4, 2**30)
 YOUNG_SECONDS = 0.1
 """How often the young objects of a large state are collected."""
 REVIEW_SECONDS = 5.0
-"""How often memory is counted, and how often a small state is checked for growth."""
+"""How often memory is counted."""
+SMALL_SECONDS = 0.5
+"""How often a small state is checked for growth."""
 GROWTH = 2
 """A full collection is due when memory per key has grown by this factor."""
 FREE_AFTER_SECONDS = 1.0
@@ -49,15 +51,17 @@ class Collector:
     """
     While the state is large, collects young objects often, and old ones only if garbage piles up.
 
-    State: the *fewest* memory blocks per key since the last full collection, and when to count them
-    again.
+    State: the *fewest* memory blocks per key, and the *most* keys, since the last full collection;
+    and when to count them again.
     """
 
-    def __init__(self, clock: Scheduler, keys: Callable[[], int]) -> None:
-        """Watch a state with this many *keys*."""
+    def __init__(
+        self, clock: Scheduler, keys: Callable[[], int], is_applying: Callable[[], bool]
+    ) -> None:
+        """Watch a state with this many *keys*. One that *is_applying* a long link may grow fast."""
         self._clock = clock
-        self._keys = keys
-        self._fewest = inf
+        self._keys, self._is_applying = keys, is_applying
+        self._fewest, self._most = inf, 0
         self._review_at = -inf
 
     def start(self) -> None:
@@ -67,20 +71,21 @@ class Collector:
         self._look()
 
     def _look(self) -> None:
-        keys = self._keys()
-        if keys < LARGE_KEYS:
-            self._clock.callLater(REVIEW_SECONDS, self._look)
+        keys, is_applying = self._keys(), self._is_applying()
+        if keys < LARGE_KEYS and not is_applying:
+            self._clock.callLater(SMALL_SECONDS, self._look)
             gc.set_threshold(*THRESHOLDS)
             return
         self._clock.callLater(YOUNG_SECONDS, self._look)
         gc.set_threshold(*THRESHOLDS_WHILE_LARGE)
         gc.collect(1)
-        if self._clock.seconds() >= self._review_at:
+        if self._clock.seconds() >= self._review_at and not is_applying:
             self._review_at = self._clock.seconds() + REVIEW_SECONDS
-            self._review(sys.getallocatedblocks() / keys)
+            self._review(sys.getallocatedblocks(), keys)
 
-    def _review(self, blocks_per_key: float) -> None:
-        self._fewest = min(self._fewest, blocks_per_key)
-        if blocks_per_key > GROWTH * self._fewest:
+    def _review(self, blocks: int, keys: int) -> None:
+        self._fewest, self._most = min(self._fewest, blocks / keys), max(self._most, keys)
+        # Deleting keys also raises the memory per key, but that is no sign of garbage.
+        if blocks > GROWTH * self._fewest * self._most:
             gc.collect(2)
-            self._fewest = inf
+            self._fewest, self._most = inf, 0
