@@ -155,7 +155,7 @@ def test_servers_know_all_expiries_although_they_skip_routine_links(seed: int) -
         for server in cluster.live():
             replica: Any = server.replica
             found = {key: end for end, key in replica.machine.ends(replica.snapshot.value)}
-            assert replica._ends.databases[0].by_key | replica._tied == found  # noqa: SLF001
+            assert replica._ends.databases[0].by_key | replica._ends.tied == found  # noqa: SLF001
 
 
 def test_links_record_the_time_while_keys_can_expire() -> None:
@@ -274,18 +274,20 @@ def test_pages_are_freed_after_a_restart_too(monkeypatch: pytest.MonkeyPatch) ->
 def test_many_keys_are_removed_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """One link after the other, without a pause; and former ends are forgotten."""
     monkeypatch.setattr(expiry, "REMOVED_TOGETHER", 2)
-    monkeypatch.setattr(deadlines, "FORMER_ENDS_MAX", 3)
+    monkeypatch.setattr(deadlines, "RUN_MAX", 2)
     cluster = running()
     for number in range(5):
         ask(cluster, "A", f"SET k{number} 1 PX 1000")
     known_ends = []
     for seconds in range(2, 12):
         ask(cluster, "A", f"EXPIRE k0 {seconds}")
-        known_ends.append(len(vars(cluster.servers["A"].replica)["_ends"].databases[0].heap))
+        known_ends.append(
+            sum(map(len, vars(cluster.servers["A"].replica)["_ends"].databases[0].runs))
+        )
 
     cluster.run_for(1.2)
 
-    assert max(known_ends) == 2 * 5 + 3
+    assert max(known_ends) == 5
     assert [len(command) - 1 for command in removals(cluster)] == [2, 2]
     assert list(cluster.servers["A"].replica.snapshot.value) == ["k0"]
 

@@ -1,67 +1,134 @@
-"""The expiry times of keys, in order. Each database has its own, which FLUSHDB drops at once."""
+"""When keys expire. Each database has its own times, which FLUSHDB drops at once."""
 
+from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
-from heapq import heapify, heappop, heappush
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice, takewhile
+from operator import itemgetter
+from typing import Self
 
-from multipaxos.machines.keyspace.databases import split_name
+from immutables import Map
 
-FORMER_ENDS_MAX = 1000
-"""A heap is rebuilt when it has this many more stale entries than live ones."""
+from multipaxos.machines.keyspace.databases import Flushed, split_name
+from multipaxos.machines.keyspace.flat import flat
+from multipaxos.machines.state_machine import End, State, StateMachine
+
+RUN_MAX = 1024
+"""A longer run is split, so that no change takes time in proportion to all keys."""
+
+_last = itemgetter(-1)
 
 
 @dataclass(slots=True)
 class _Ends:
-    """The expiry times *by_key* in one database. The *heap* may also hold stale ones."""
+    """The expiry times *by_key* in one database, and in sorted *runs*, of which none is empty."""
 
     by_key: dict[str, int] = field(default_factory=dict)
-    heap: list[tuple[int, str]] = field(default_factory=list)
+    runs: list[list[tuple[int, str]]] = field(default_factory=list)
 
-    def first(self) -> tuple[int, str] | None:
-        if len(self.heap) > 2 * len(self.by_key) + FORMER_ENDS_MAX:
-            self.heap = [(end, key) for key, end in self.by_key.items()]
-            heapify(self.heap)
-        while self.heap and self.by_key.get(self.heap[0][1]) != self.heap[0][0]:
-            heappop(self.heap)
-        return self.heap[0] if self.heap else None
+    def add(self, key: str, end: int) -> None:
+        self.by_key[key], item, runs = end, (end, key), self.runs
+        if not runs:
+            runs.append([item])
+            return
+        place = len(runs) - 1 if item > runs[-1][0] else bisect_left(runs, item, key=_last)
+        insort(run := runs[place], item)
+        if len(run) > RUN_MAX:
+            runs[place : place + 1] = run[: RUN_MAX // 2], run[RUN_MAX // 2 :]
+
+    def discard(self, key: str) -> None:
+        if key in self.by_key:
+            item = self.by_key.pop(key), key
+            run = self.runs[place := bisect_left(self.runs, item, key=_last)]
+            del run[bisect_left(run, item)]
+            if not run:
+                del self.runs[place]
+
+    def until(self, time: int) -> Iterator[tuple[int, str]]:
+        return takewhile(lambda item: item[0] <= time, chain.from_iterable(self.runs))
 
 
 @dataclass(slots=True)
 class Deadlines:
-    """State: the times in all *databases*; and the *first* of them, if any, with its key."""
+    """
+    An index of the keys that expire, by their stored names.
+
+    State: the times in all *databases*; the *first* of them, if any, with its key; and the anchor
+    of each key that is *tied* to another. *anchors* may hold stale ones.
+    """
 
     databases: defaultdict[int, _Ends] = field(default_factory=lambda: defaultdict(_Ends))
     first: int | None = None
     first_key: str = ""
+    tied: dict[str, str] = field(default_factory=dict)
+    anchors: set[str] = field(default_factory=set)
 
-    def note(self, keys: Iterable[str], times: Mapping[str, int]) -> None:
-        """Record *times* by stored name, and that no other of *keys* has one."""
-        for key in keys:
-            if key not in times:
-                self.databases[split_name(key)[0]].by_key.pop(key, None)
-        for key, end in times.items():
-            ends = self.databases[split_name(key)[0]]
-            if ends.by_key.get(key) != end:
-                ends.by_key[key] = end
-                heappush(ends.heap, (end, key))
-        firsts = filter(None, map(_Ends.first, self.databases.values()))
-        self.first, self.first_key = min(firsts, default=(None, ""))
+    @classmethod
+    def of(cls, machine: StateMachine, state: State) -> Self:
+        """Return the index of a whole *state*."""
+        index = cls()
+        times = index._note_ties(machine.ends(state))
+        index._note((), dict(sorted(times.items(), key=_last)))  # In order, it is much quicker.
+        return index
 
-    def drop(self, databases: Iterable[int]) -> None:
-        """Forget all times in these *databases*."""
-        for database in databases:
-            self.databases.pop(database, None)
-        self.note((), {})
+    def copy(self) -> Self:
+        """Return an index that can follow a link while this one is still read."""
+        databases = defaultdict[int, _Ends](_Ends)
+        for number, ends in self.databases.items():
+            databases[number] = _Ends(ends.by_key.copy(), [run.copy() for run in ends.runs])
+        return replace(self, databases=databases, tied={**self.tied}, anchors={*self.anchors})
+
+    def follow(self, machine: StateMachine, state: State, keys: Collection[str] | Flushed) -> None:
+        """Follow a link that has led to *state*, and may have changed the expiry of *keys*."""
+        if isinstance(keys, Flushed):
+            for database in keys.databases:
+                self.databases.pop(database, None)
+            untied = [key for key in self.tied if split_name(key)[0] in keys.databases]
+            keys = (*keys.names, *untied)
+        ends = machine.ends(state, keys)
+        if self.anchors and (orphans := self._untie(state, keys)):
+            ends = (*ends, *machine.ends(state, orphans))
+        if ends or self.first is not None:
+            self._note(keys, self._note_ties(ends))
 
     def due(self, time: int, at_most: int) -> list[str]:
         """Return the first keys that have expired by *time*. Only a link removes them."""
-        due = []
-        for ends in self.databases.values():
-            over: list[tuple[int, str]] = []
-            while len(over) < at_most and (first := ends.first()) and first[0] <= time:
-                over.append(heappop(ends.heap))
-            for item in over:
-                heappush(ends.heap, item)
-            due += over
+        due = [one for ends in self.databases.values() for one in islice(ends.until(time), at_most)]
         return [key for _, key in sorted(due)[:at_most]]
+
+    def _untie(self, state: State, keys: Collection[str]) -> list[str]:
+        """Forget the ties of *keys*. Forget and return those to any of them that *state* lacks."""
+        for key in keys:
+            self.tied.pop(key, None)
+        left = flat(state) if isinstance(state, Map) else ()
+        gone = {key for key in keys if key in self.anchors and key not in left}
+        self.anchors -= gone
+        orphans = [key for key, anchor in self.tied.items() if anchor in gone] if gone else []
+        for key in orphans:
+            del self.tied[key]
+        return orphans
+
+    def _note_ties(self, ends: Iterable[End]) -> dict[str, int]:
+        """Record the ties among *ends*, and return the times."""
+        times = {}
+        for end, key in ends:
+            if isinstance(end, str):
+                self.tied[key] = end
+                self.anchors.add(end)
+            else:
+                times[key] = end
+        return times
+
+    def _note(self, keys: Iterable[str], times: dict[str, int]) -> None:
+        """Record *times*, and that no other of *keys* has one."""
+        for key in keys:
+            if key not in times:
+                self.databases[split_name(key)[0]].discard(key)
+        for key, end in times.items():
+            ends = self.databases[split_name(key)[0]]
+            if ends.by_key.get(key) != end:
+                ends.discard(key)
+                ends.add(key, end)
+        firsts = [ends.runs[0][0] for ends in self.databases.values() if ends.runs]
+        self.first, self.first_key = min(firsts, default=(None, ""))

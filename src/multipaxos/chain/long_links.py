@@ -62,6 +62,10 @@ class LongLinks(ScriptEvaluation):
             self._work_out(link)
         return not self._applying
 
+    def with_indexes(self, work: Work) -> Work:
+        """Add to a long link's *work* what a strategy derives from its effect, if anything."""
+        return work
+
     def keep_for_later(self, envelope: Envelope) -> None:
         """Receive *envelope* again when the work in the background has ended."""
         self._kept_messages = (*self._kept_messages, envelope)[:KEPT_MESSAGES_MAX]
@@ -88,7 +92,7 @@ class LongLinks(ScriptEvaluation):
                 self._foreseen = self.paxos, link, effect
             else:
                 self._applying = self.paxos, link, self.now
-                background.begin(work, self.link_applied)
+                background.begin(self.with_indexes(work), self.link_applied)
 
     def _effect_of(self, link: Link) -> Effect:
         """Return what *link* does, which this instance has chosen."""

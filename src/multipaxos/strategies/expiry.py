@@ -1,26 +1,28 @@
 """Expiry: links record elapsed time, so that a key expires at the same link on all servers."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Sequence
 from math import inf
 from typing import Any
 
-from immutables import Map
 from typing_extensions import override
 
 from composable_paxos import Accept, PeerID
 from multipaxos.chain.deadlines import Deadlines
 from multipaxos.chain.effects import Timer
+from multipaxos.chain.evaluation import Work
+from multipaxos.chain.ledger import Effect
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.keyspace.databases import Flushed, has_garbage, split_name
 from multipaxos.machines.keyspace.entries import SECOND
-from multipaxos.machines.keyspace.flat import flat
-from multipaxos.machines.state_machine import EXPIRED, End
+from multipaxos.machines.state_machine import EXPIRED
 
 REMOVED_TOGETHER = 500
 """The most keys that one link removes, so that it does not delay other updates."""
+FOLLOWED_AT_ONCE = 8192
+"""If a long link may change the expiry of more keys, they are tracked in the background."""
 SILENCE_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
@@ -56,7 +58,7 @@ class Expiring(BaseReplicatedValue):
       accepted.
     - *_proposed_at*: when it made each link that it proposes, by number.
     - *_ends*: the expiry time of each key.
-    - *_tied*: the anchor of each key that expires with another. *_anchors* may hold stale ones.
+    - *_ends_ahead*: the snapshot after a long link, and the expiry times in it.
     - *_awaited*: the expiry time that the timer is set for.
     - *_removal*: the newest request to remove keys.
     """
@@ -69,8 +71,7 @@ class Expiring(BaseReplicatedValue):
         self._proposed_at: dict[int, float] = {}
         self._last_at = inf  # Scripts may read the time before the start; none has passed then.
         self._ends = Deadlines()
-        self._tied: dict[str, str] = {}
-        self._anchors: set[str] = set()
+        self._ends_ahead: tuple[Snapshot, Deadlines] | None = None
         self._awaited: int | None = None
         self._removal: RequestID | None = None
 
@@ -84,7 +85,7 @@ class Expiring(BaseReplicatedValue):
     def expiring_keys(self) -> Counter[int]:
         """How many keys of each database have an expiry, or are tied to another."""
         ending = Counter({number: len(one.by_key) for number, one in self._ends.databases.items()})
-        return ending + Counter(split_name(key)[0] for key in self._tied)
+        return ending + Counter(split_name(key)[0] for key in self._ends.tied)
 
     # -- the chain's time --------------------------------------------------------------------------
 
@@ -216,57 +217,43 @@ class Expiring(BaseReplicatedValue):
             self.propose_next()
 
     def _find_ends(self) -> None:
-        self._ends, self._tied, self._anchors = Deadlines(), {}, set()
+        self._ends, self._ends_ahead = Deadlines(), None
         if self.machine.keeps_time:
-            self._note_ends((), self.machine.ends(self.snapshot.value))
+            self._ends = Deadlines.of(self.machine, self.snapshot.value)
+            self._adjust_timer()
 
     def _follow_ends(self) -> None:
-        """Track the expiry of the newest link's keys. A value without a key never expires."""
-        keys = self.snapshot.retimed
+        """Track the expiry of the newest link's keys."""
+        keys, ahead, self._ends_ahead = self.snapshot.retimed, self._ends_ahead, None
         if keys == () or not self.machine.keeps_time:
             return
-        state, has_ends = self.snapshot.value, self._ends.first is not None
-        if not (has_ends or isinstance(state, Map)):
-            return
-        if isinstance(keys, Flushed):
-            self._ends.drop(keys.databases)
-            untied = [key for key in self._tied if split_name(key)[0] in keys.databases]
-            keys = (*keys.names, *untied)
         if keys is None:
-            self._find_ends()
-        elif (ends := self.machine.ends(state, keys)) or has_ends or self._tied:
-            self._note_ends(keys, ends)
-        elif has_garbage(state):
-            self._await_end()
+            self._ends = Deadlines.of(self.machine, self.snapshot.value)
+        elif ahead and ahead[0] is self.snapshot:
+            self._ends = ahead[1]
+        else:
+            self._ends.follow(self.machine, self.snapshot.value, keys)
+        self._adjust_timer()
 
-    def _note_ties(self, keys: Collection[str], ends: Iterable[End]) -> dict[str, int]:
-        """Record the ties in *ends*; return their times, and those of keys whose anchor is gone."""
-        if self._anchors:
-            for key in keys:
-                self._tied.pop(key, None)
-            if gone := {key for key in keys if key in self._anchors and self._is_gone(key)}:
-                self._anchors -= gone
-                orphans = [key for key, anchor in self._tied.items() if anchor in gone]
-                for key in orphans:
-                    del self._tied[key]
-                ends = (*ends, *self.machine.ends(self.snapshot.value, orphans))
-        times = {}
-        for end, key in ends:
-            if isinstance(end, str):
-                self._tied[key] = end
-                self._anchors.add(end)
-            else:
-                times[key] = end
-        return times
+    @override
+    def with_indexes(self, work: Work) -> Work:
+        """Follow many keys in a copy of the index, which no other link can change meanwhile."""
+        apply, ends, machine = super().with_indexes(work), self._ends, self.machine
 
-    def _note_ends(self, keys: Collection[str], ends: Iterable[End]) -> None:
-        """Record that of *keys* only those in *ends* expire, and adjust the timer."""
-        self._ends.note(keys, self._note_ties(keys, ends))
+        def apply_and_follow() -> Effect:
+            effect = apply()
+            after, keys = effect.snapshot, effect.snapshot.retimed or ()
+            if len(keys.names if isinstance(keys, Flushed) else keys) > FOLLOWED_AT_ONCE:
+                ahead = ends.copy()
+                ahead.follow(machine, after.value, keys)
+                self._ends_ahead = after, ahead
+            return effect
+
+        return apply_and_follow
+
+    def _adjust_timer(self) -> None:
         if self._ends.first != self._awaited or has_garbage(self.snapshot.value):
             self._await_end()
-
-    def _is_gone(self, key: str) -> bool:
-        return not isinstance(self.snapshot.value, Map) or key not in flat(self.snapshot.value)
 
     def _await_end(self) -> None:
         """Set the timer for the next expiry."""
