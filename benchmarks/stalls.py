@@ -6,8 +6,8 @@ The server has 2 GiB. Its state has a million keys, half of which expire, values
 for each declaration, and some for the port's own commands. Each is sent with the most arguments,
 also through the proxy to another database, and repeated in a pipeline, a transaction and a script.
 Then come crowds of clients. Last, three servers get the longest requests. Meanwhile one client
-watches all keys, and another sends PING. A stall is a server's processor time between two PONGs.
-The exit code is 1 if one is longer than 0.25 s, or if a server ends.
+watches all keys, one reads, and one sends PING. A stall is the time until its PONG, or the server's
+processor time if that is less. The exit code is 1 if one is over 0.25 s, or if a server ends.
 """
 
 import argparse
@@ -31,6 +31,7 @@ from tests.commands.costly import KEYS, SMALL, Scale, costliest_of, fillings, se
 from tests.commands.drawing import Words, key_of
 
 from multipaxos import connect
+from multipaxos.configuration.cluster_key import make_key, written
 from multipaxos.configuration.config import Config, load_config
 from multipaxos.instruments.cli.processes import (
     PROGRAM,
@@ -97,6 +98,9 @@ UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binar
 """So many of these commands precede a server's first watch."""
 PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
 """With this, a transaction may work for seconds."""
+LONGEST_COMMANDS = 230
+"""A transaction of so many commands with the most arguments nearly fills the clients' memory."""
+WAYS = ("master", "follower", "proxy")
 LAST = (b"FLUSHDB",)
 CROWDS = (
     (2000, "SUBSCRIBE a", "PUBLISH a x"),
@@ -184,19 +188,23 @@ def listed_rows() -> Iterator[Row]:
 
 
 def longest_rows() -> Iterator[Row]:
-    """Yield the requests of about 20 MB or a million words, by each way into a cluster."""
-    texts = {"x": b"x" * LIMITS.size, "😀": "😀x".encode() * (LIMITS.size // 5)}
-    requests: list[list[Words]] = [
-        in_transaction((b"SET", b"other%d" % (at % 50_000), b"x") for at in range(300_000)),
-        in_transaction([(b"EXISTS", *[b"ab"] * (ARGUMENTS_MAX - 1))] * 60),
-        *(
-            in_transaction((b"SET", b"other%d" % at, text) for at in range(10))
-            for text in texts.values()
-        ),
-        in_transaction((b"SET", b"other%d" % at + b"\xff" * 500, b"x") for at in range(4000)),
-        [(b"EVAL", BULK_SCRIPT, b"1", b"other", b"x" * 2000)],
+    """Yield the longest requests that a server with 2 GiB takes, by each way into a cluster."""
+    size, words = LIMITS.size, ARGUMENTS_MAX - 2
+    texts = b"x" * size, "😀".encode().ljust(size, b"x"), b'",' * (size // 3), b"\xff" * 1_500_000
+    keys = [b"k%d" % at for at in range(LONGEST_COMMANDS * words)]
+    some_keys = [keys[at : at + words] for at in range(0, len(keys), words)]
+    transactions: list[Iterable[Words]] = [
+        *([(b"SET", b"k%d" % at, text) for at in range(37)] for text in texts),
+        ((b"SETEX", key, b"%d" % (9999 + at % 977), b"x") for at, key in enumerate(keys[:300_000])),
+        [(b"EXISTS", *[b"ab"] * words)] * LONGEST_COMMANDS,
+        ((b"DEL", *some) for some in some_keys),
+        ((b"MSET", *some) for some in some_keys),
+        ((b"SET", key + b"\xff" * 500, b"x") for key in keys[:20_000]),
+        [(b"EVAL", b"return 1", b"0", texts[0])] * 28,
+        [(b"EVAL", b"return 2", b"0")] * 280_000,
     ]
-    for commands, way in product(requests, ("master", "follower", "proxy")):
+    bulk: list[Words] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 6500)]
+    for commands, way in product([*map(in_transaction, transactions), bulk], WAYS):
         yield Row(way, commands)
 
 
@@ -208,18 +216,27 @@ class Pinger:
         self.address = "127.0.0.1", port
         self._clock = ~pid << 3 | 2  # What clock_getcpuclockid returns.
         self._socket = socket.create_connection(self.address)
-        self._asked_at = 0.0
+        self._reader = socket.create_connection(self.address)
+        self._reader.sendall(b"WATCH unchanged\r\n")
+        self._asked_at = 0.0, 0.0
 
     def ask(self) -> None:
-        """Send PING."""
-        self._asked_at = time.clock_gettime(self._clock)
+        """Send PING, and on another connection the next read."""
+        with suppress(BlockingIOError):
+            self._reader.recv(1024, socket.MSG_DONTWAIT)
+            self._reader.sendall(b"GET ready\r\n")
+        self._asked_at = self._times()
         self._socket.sendall(b"PING\r\n")
 
     def stall(self, flags: int = 0) -> float:
-        """Receive PONG, and return the server's processor time since the PING."""
+        """Receive PONG, and return the time since the PING by the clock that shows less."""
         if not self._socket.recv(64, flags):
             raise ConnectionError
-        return time.clock_gettime(self._clock) - self._asked_at
+        return min(now - then for now, then in zip(self._times(), self._asked_at, strict=True))
+
+    def _times(self) -> tuple[float, float]:
+        """Real time counts other processes too, and processor time a thread on another core."""
+        return time.monotonic(), time.clock_gettime(self._clock)
 
 
 class Probe:
@@ -338,7 +355,9 @@ def capped_servers(directory: str, uids: str = "A") -> Iterator[Probe]:
     config, path = Path(directory, "cluster.toml"), f"{directory}/proxy"
     if not config.exists():
         servers = loopback_servers(uids, has_metrics=True)
-        write_config(config, Config(cluster="stalls", servers=servers))
+        (key := Path(directory, "cluster.key")).touch(0o600)
+        key.write_text(written([make_key()]), encoding="ascii")
+        write_config(config, Config(cluster="stalls", servers=servers, cluster_key_file=key))
     addresses = [load_config(config).server(uid).client for uid in uids]
     arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
     capped = ("sh", "-c", f'ulimit -v {MEMORY_KIB} && exec "$@"', "sh", *PROGRAM)
@@ -423,7 +442,7 @@ def main() -> int:
     parts = [(rows, options.keys, "A")]
     if options.commands is names or not options.commands:
         rows += listed_rows()
-        parts.append(([*longest_rows()], 0, "ABC"))
+        parts += [([row], 0, "ABC") for row in longest_rows()]
     found = []
     for rows, keys, uids in parts:
         for seconds, text in measure([row for row in rows if wanted(described(row))], keys, uids):

@@ -32,7 +32,7 @@ from multipaxos.machines.keyspace.pages import HEAD, PAGE, ROLL, changed_pages, 
 from multipaxos.machines.keyspace.quota import is_over_quota, tally_of
 from multipaxos.machines.keyspace.work import TOO_MANY_ELEMENTS
 from multipaxos.machines.state_machine import Failure, changes_of
-from multipaxos.runtime.codec.parts import as_json
+from multipaxos.runtime.codec.text import as_json
 from multipaxos.runtime.operations.restore import beginning_of
 from multipaxos.runtime.redis.port.backups import parts_of
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, blocks

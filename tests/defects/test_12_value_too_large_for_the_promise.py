@@ -33,7 +33,6 @@ from multipaxos.runtime.codec import (
     wire,
 )
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
-from multipaxos.runtime.peers.long_messages import PAUSE_SECONDS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Propose, Rules
 from multipaxos.runtime.redis.commands.interpreter import interpret
@@ -146,7 +145,7 @@ def test_no_message_is_cut(size: int) -> None:
     if size <= DATAGRAM_BYTES_MAX:
         ((sent, _),) = server.reactor.written
     else:
-        server.reactor.pump([0, PAUSE_SECONDS])
+        server.reactor.advance(0)
         sent = server.attempt.succeed().drain()[4:]
     assert len(sent) == size
     assert decode_envelope(sent) == envelope

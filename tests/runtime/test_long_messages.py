@@ -9,11 +9,10 @@ from tests.runtime.test_stream import accept, connected, framed
 
 from multipaxos.chain.effects import Timer
 from multipaxos.runtime.codec import encode_envelope
+from multipaxos.runtime.codec.text import LONG_BYTES
 from multipaxos.runtime.driver import DELAY_SECONDS_MAX, SUSPECTING
 from multipaxos.runtime.peers.long_messages import (
     BYTES_PER_SECOND,
-    LONG_BYTES,
-    PAUSE_SECONDS,
     LongMessages,
     work_in,
 )
@@ -60,6 +59,7 @@ def test_the_sender_waits_according_to_the_size(size: int, seconds: float) -> No
     server, long_messages = watched()
 
     server.messenger.send(from_a(accept(size)))
+    server.reactor.advance(0)
 
     assert long_messages.seconds_left() == pytest.approx(seconds, abs=0.01)
 
@@ -86,7 +86,7 @@ def test_many_short_words_count_for_more_than_their_bytes() -> None:
     assert work_in(b'"2","INCR","a key",' * 100_000) > 2 * BYTES_PER_SECOND
 
 
-def test_a_long_message_is_sent_to_one_peer_at_a_time() -> None:
+def test_a_long_message_is_encoded_in_the_background() -> None:
     """Short messages pass it, and the save of its event is known to be long."""
     server, saves, envelope = Server(), list[None](), from_a(accept(LONG_BYTES))
     server.messenger.on_long = lambda: saves.append(None)
@@ -95,25 +95,25 @@ def test_a_long_message_is_sent_to_one_peer_at_a_time() -> None:
     for each in (envelope, copy, from_a(accept(1))):
         server.messenger.send(each)
 
-    assert (len(saves), len(server.reactor.written), server.reactor.attempts) == (1, 1, [])
-    server.reactor.pump([0, PAUSE_SECONDS])
-    assert len(server.reactor.attempts) == 1
-    server.reactor.pump([PAUSE_SECONDS] * 2)
+    assert (len(saves), len(server.reactor.written), server.reactor.attempts) == (2, 1, [])
+    assert server.messenger.long_messages.seconds_left() > 0
+    server.reactor.advance(0)
     sent = [attempt.succeed().drain() for attempt in server.reactor.attempts]
     assert sent == [framed(encode_envelope(each)) for each in (envelope, copy)]
 
 
-def test_a_long_message_is_delivered_in_a_turn_of_its_own() -> None:
+def test_a_long_message_is_decoded_in_the_background() -> None:
     """Its copies share one link in memory. A server that stops drops them."""
     server, envelope = Server(), to_a(accept(LONG_BYTES, proposer="B"))
     frame = framed(encode_envelope(envelope))
     encode_envelope(to_a(accept(2 * LONG_BYTES)))  # The cache now holds only this link.
 
-    connected(server).arrive(frame * 3)
+    connected(server).arrive(frame * 2)
     assert not server.received
-    server.reactor.pump([0, PAUSE_SECONDS, PAUSE_SECONDS])
+    server.reactor.advance(0)
+    connected(server).arrive(frame)
     server.messenger.close()
-    server.reactor.advance(PAUSE_SECONDS)
+    server.reactor.advance(0)
 
     assert server.received == [envelope] * 2
     assert len({id(each.message.value) for each in server.received}) == 1

@@ -25,7 +25,7 @@ from multipaxos.chain.proxy_sessions import (
 )
 from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.machines.execution import Application
-from multipaxos.machines.pipelines import SCRIPT
+from multipaxos.machines.pipelines import SCRIPT, LongRequest
 from multipaxos.machines.state_machine import Command
 
 T = TypeVar("T")
@@ -47,6 +47,9 @@ class Evaluator(Protocol):
 
     def evaluate(self, scripts: Sequence[Update], before: Snapshot, time: int) -> list[Evaluated]:
         """Run some of *scripts*, one after the other. Only the last may lack its application."""
+
+    def prepare(self, script: Command) -> None:
+        """Read the long request *script* ahead of its run. Any thread may do so."""
 
     def is_held(self, update: Update) -> bool:
         """Tell whether *update* waits for a slow script. ``propose_next`` is called after that."""
@@ -100,6 +103,8 @@ class ScriptEvaluation(RequestQueue):
         done = _up_to_a_refusal(done, before)
         # No earlier link holds these requests. To say so keeps this link from forgetting them.
         first = [Update(request_id=s.request_id, command=c, since=number) for s, c, _ in done]
+        if done and type(done[-1].effects) is LongRequest:
+            others = []  # They would exceed a batch, so they wait for the next link.
         link = replace(link, updates=(*first, *filterfalse(evaluator.is_held, others)))
         known = [*takewhile(bool, (one.application for one in done))]
         self._foresee(before, number, link, known)

@@ -16,6 +16,7 @@ from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
 from multipaxos.machines.keyspace.databases import Flushed
 from multipaxos.machines.keyspace.quota import Tally, tally_of
+from multipaxos.machines.pipelines import characters_in
 from multipaxos.machines.state_machine import Command, Result, State
 
 LINK_BYTES_MAX = 79 * 2**20
@@ -67,7 +68,7 @@ class Update:
     @property
     def characters(self) -> int:
         """About how many characters it takes in a message."""
-        return 80 + sum(map(len, self.command)) + 3 * len(self.command)
+        return 80 + characters_in(self.command) + 3 * len(self.command)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

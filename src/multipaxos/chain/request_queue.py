@@ -21,6 +21,7 @@ from multipaxos.chain.links import (
     updates_in,
 )
 from multipaxos.chain.position import ChainPosition
+from multipaxos.machines.pipelines import LongRequest
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, fits_message
 
@@ -113,8 +114,10 @@ class RequestQueue(ChainPosition):
         An acceptor reports its vote to every later proposer, so one vote that fits no message would
         silence it for good.
         """
-        is_short = ESCAPE_BYTES_MAX * update.characters <= self.link_bytes_max
-        return is_short or fits_message(update.command, self.link_bytes_max - UPDATE_BYTES_MAX)
+        if ESCAPE_BYTES_MAX * update.characters <= self.link_bytes_max:
+            return True
+        command, room = update.command, self.link_bytes_max - UPDATE_BYTES_MAX
+        return command.size <= room if type(command) is LongRequest else fits_message(command, room)
 
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
         """Answer *update*, and drop it, if the links of *snapshot* tell its outcome."""

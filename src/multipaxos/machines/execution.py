@@ -46,6 +46,8 @@ from multipaxos.machines.pipelines import (
     REPLY,
     TRANSACTION,
     WATCHED,
+    LongRequest,
+    characters_in,
     commands_of,
     each_in,
     is_effects,
@@ -71,6 +73,7 @@ from multipaxos.machines.state_machine import (
 )
 from multipaxos.machines.texts import as_text, is_packed, text_of, value_of
 from multipaxos.machines.texts.patterns import work_to_compile
+from multipaxos.machines.texts.pieces import ManyKeys
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO_LONG, characters_of
 from multipaxos.machines.versions import earlier
 
@@ -149,7 +152,7 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
             return conditions[0][1:]
     perform = partial(machine.results_in, keys)
     if keys.work_max > WORK_MAX and machine.is_built_in and machine.version >= SEVENTH_VERSION:
-        keys.room = BUILT_BYTES_MAX + BYTES_PER_CHARACTER * sum(map(len, command))
+        keys.room = BUILT_BYTES_MAX + BYTES_PER_CHARACTER * characters_in(command)
         perform = partial(_results_in_room, machine, keys)
     return _results(machine, command[0], commands, perform)
 
@@ -269,7 +272,7 @@ def flushed_by(machine: StateMachine, requests: Iterable[Command], after: State)
 
 def work_allowed(command: Command) -> int:
     """Return what the pipeline *command* may spend."""
-    return min(WORK_OF_LONGEST, WORK_MAX * max(1, sum(map(len, command)) // SHORT_CHARACTERS))
+    return min(WORK_OF_LONGEST, WORK_MAX * max(1, characters_in(command) // SHORT_CHARACTERS))
 
 
 def walk(
@@ -556,9 +559,22 @@ class Pipelined(StateMachine):
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
         each: list[Command] = []
-        for command in commands:
-            each += commands_of(command) if command[0] in NAMES else (command,)
+        for command in (requests := [*commands]):
+            if command[0] not in NAMES:
+                each.append(command)
+            elif type(command) is LongRequest and len(requests) == 1 and self.is_built_in:
+                return command.once((ManyKeys, self.kind, self.version), self._many_keys)
+            else:
+                each += commands_of(command)
         return self.machine.keys_of_all(each)
+
+    def _many_keys(self, pipeline: Command) -> ManyKeys | None:
+        named: list[str] = []
+        for command in commands_of(pipeline):
+            if (keys := self.machine.keys_of_all([command])) is None:
+                return None
+            named += keys
+        return ManyKeys(named)
 
     @override
     def steps(self, command: Command) -> tuple[Command, ...]:
@@ -578,4 +594,5 @@ class Pipelined(StateMachine):
         keyed = machine if isinstance(machine, KeyedMachine) and is_bounded(machine) else None
         compare = machine.changes if keyed is None else keyed.differences
         merged = dict(chain.from_iterable(compare(before, after, one) for one in distinct))
-        return *merged.items(), *(() if keyed is None else _announced(keyed, before, command))
+        pairs = (pair for pair in merged.items())  # A generator lets other threads run.
+        return *pairs, *(() if keyed is None else _announced(keyed, before, command))

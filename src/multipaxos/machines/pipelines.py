@@ -5,7 +5,11 @@ In Redis's terms, a client that sends many commands without waiting for the repl
 pipeline. Its commands share the overhead of an update: a place in the queue, an id and a session.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from typing import Any, TypeVar
+
+from typing_extensions import override
 
 from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.state_machine import (
@@ -16,6 +20,10 @@ from multipaxos.machines.state_machine import (
     Result,
     StateMachine,
 )
+from multipaxos.machines.texts.pieces import interruptible, pieces_of
+from multipaxos.machines.texts.sizes import bytes_of_content
+
+T = TypeVar("T")
 
 PIPELINE = "PIPELINE"
 READS = "READS"
@@ -50,6 +58,62 @@ ALONE = Failure("ERR unknown command 'ALONE'")
 
 MALFORMED = "ERR what stands in the pipeline cannot be told apart"
 
+LONG_WORDS, LONG_CHARACTERS = 64 * 1024, 3 * 2**20
+"""A request with more words or characters is worth measuring."""
+
+
+class LongRequest(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no further slots
+    """
+    A pipeline or a script's request that a thread has measured, so that the server's loop need not.
+
+    It equals the plain tuple, and only saves time. State: a pipeline's unpacked *parts* and their
+    *names*; its *characters*, and its *size* as JSON; and what else was *found* out about it.
+    """
+
+    def __init__(self, _words: Iterable[str]) -> None:
+        """Measure the request; ValueError if it is malformed."""
+        self.parts = _one_by_one(self) if self[0] in NAMES else ()
+        self.names = frozenset(part[0] for part in self.parts)
+        self.characters = sum(map(len, self))
+        self.size = 1 + sum(bytes_of_content(tuple(some)) - 1 for some in pieces_of(self))
+        self._found: dict[Hashable, Any] = {}
+
+    @override
+    def __iter__(self) -> Iterator[str]:
+        return interruptible(self)
+
+    def once(self, topic: Hashable, find: Callable[[Command], T]) -> T:
+        """Return what *find* makes of this request, and remember that under *topic*."""
+        if topic not in self._found:
+            self._found[topic] = find(self)
+        found: T = self._found[topic]
+        return found
+
+
+def measured(command: Command, machine: StateMachine | None = None) -> Command:
+    """Return *command* as a :class:`LongRequest` if it is one, with its keys in *machine*."""
+    if (command[0] not in NAMES and command[0] != SCRIPT) or (
+        len(command) <= LONG_WORDS and characters_in(command) <= LONG_CHARACTERS
+    ):
+        return command
+    try:
+        long = command if type(command) is LongRequest else LongRequest(interruptible(command))
+    except ValueError:
+        return command
+    if machine is not None and machine.is_built_in and command[0] != READS:
+        machine.keys_of_all([long])
+    return long
+
+
+def characters_in(command: Command) -> int:
+    """Return the number of characters in all words of *command*."""
+    return command.characters if type(command) is LongRequest else sum(map(len, command))
+
+
+def names_in(command: Command) -> Collection[str]:
+    """Return the names of the commands in *command*, perhaps among other words: that is quicker."""
+    return command.names if type(command) is LongRequest else command
+
 
 def pack(commands: Sequence[Command], *, reads: bool) -> Command:
     """
@@ -60,7 +124,11 @@ def pack(commands: Sequence[Command], *, reads: bool) -> Command:
     >>> pack([("SET", "a", "1"), ("GET", "a")], reads=False)
     ('PIPELINE', '3', 'SET', 'a', '1', '2', 'GET', 'a')
     """
-    words = [READS if reads else PIPELINE]
+    return _packed(READS if reads else PIPELINE, commands)
+
+
+def _packed(name: str, commands: Iterable[Command]) -> Command:
+    words = [name]
     for command in commands:
         words.append(str(len(command)))
         words += command
@@ -79,7 +147,7 @@ def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Comma
 
 def pack_conditional(conditions: Iterable[Command], commands: Sequence[Command]) -> Command:
     """Pack *commands* into one that runs only if all *conditions* hold, or else returns None."""
-    return (TRANSACTION, *pack((*conditions, *commands), reads=False)[1:])
+    return _packed(TRANSACTION, chain(conditions, commands))
 
 
 def expect(read: Command, result: Result) -> Command:
@@ -103,13 +171,20 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
     >>> unpack(("READS", "2", "GET", "a", "1", "DBSIZE"))
     (('GET', 'a'), ('DBSIZE',))
     """
-    commands = []
-    place, end = 1, len(pipeline)
-    step = 1 + int(pipeline[1]) if place < end else 0
+    if type(pipeline) is LongRequest:
+        return pipeline.parts
+    end = len(pipeline)
+    step = 1 + int(pipeline[1]) if 1 < end <= LONG_WORDS else 0
     if 1 < step < end // step and pipeline[1::step].count(pipeline[1]) * step == end - 1:
         # Many commands of one length are cut five times as fast by columns.
         columns = [pipeline[column::step] for column in range(2, step + 1)]
         return tuple(zip(*columns, strict=True))
+    return _one_by_one(pipeline)
+
+
+def _one_by_one(pipeline: Command) -> tuple[Command, ...]:
+    commands = []
+    place, end = 1, len(pipeline)
     while place < end:
         begin = place + 1
         place = begin + int(pipeline[place])
@@ -146,7 +221,7 @@ def each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
     conditions, commands = parts_of(pipeline)
     if commands == (pipeline,):
         return pipeline
-    return (pipeline[0], *pack((*conditions, *map(change, commands)), reads=False)[1:])
+    return _packed(pipeline[0], chain(conditions, map(change, commands)))
 
 
 def is_effects(command: Command) -> bool:

@@ -16,6 +16,8 @@ from zlib import crc32
 from immutables import Map
 from typing_extensions import override
 
+from multipaxos.machines.texts.pieces import PIECE_WORDS, pieces_of
+
 Command: TypeAlias = tuple[str, ...]
 """A name in capitals, then its arguments: ``("SET", "hello")``."""
 
@@ -380,12 +382,23 @@ def digest_after(
     keys = tuple(sorted(state)) if named is None else named
     items: Any = map(state.get, keys, repeat(NOTHING))
     if machine.is_built_in and machine.version >= FOURTH_VERSION:
+        if len(keys) > PIECE_WORDS:
+            return _digest_in_pieces(digest, state, keys)
         text = "\0".join((*keys, *map(_digested, items)))
     elif all(map(isinstance, items := tuple(items), repeat(str))):
         text = "\0".join((*keys, *items))
     else:
         text = "\2".join((*keys, *map(_text, items)))
     return crc32(text.encode(errors="surrogatepass"), digest)
+
+
+def _digest_in_pieces(digest: int, state: Mapping[str, State], keys: Sequence[str]) -> int:
+    """Digest many *keys* and their entries, as if they were joined."""
+    entries = ([_digested(state.get(key, NOTHING)) for key in some] for some in pieces_of(keys))
+    for place, some in enumerate(chain(pieces_of(keys), entries)):
+        text = "\0" * bool(place) + "\0".join(some)
+        digest = crc32(text.encode(errors="surrogatepass"), digest)
+    return digest
 
 
 def _digested(entry: State) -> str:

@@ -12,12 +12,13 @@ from multipaxos.chain.proxy_sessions import NO_ROOM, size_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.keyed import WALKING
-from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX, READS
+from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX, READS, LongRequest, characters_in
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.proxy.line import Surroundings
 from multipaxos.proxy.long_reads import LongReads, length_in
 from multipaxos.proxy.upstream import TICK_SECONDS, Call, Upstream
+from multipaxos.runtime.codec.text import encode_words
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.contact import REASONS
 from multipaxos.runtime.node.request_ids import RequestIDPool
@@ -104,7 +105,7 @@ class Sessions:
             else:
                 on_outcome(outcome)
 
-        call = Call(make, ended, not _MACHINE.is_read(command), sum(map(len, command)))
+        call = Call(make, ended, not _MACHINE.is_read(command), characters_in(command))
         return self._upstream.add(call)
 
     def _named(self, number: int, command: Command) -> Submit:
@@ -112,7 +113,10 @@ class Sessions:
             self._ids.release(self._holding.pop())
         # All links below the newest one in progress were decided without this request.
         since = self._around.servers.progress.link
-        return Submit(number, *self._ids.take(), since, command, type(command) is Divisible)
+        call = Submit(number, *self._ids.take(), since, command, type(command) is Divisible)
+        if type(command) is LongRequest:
+            call.command, call.long = command[:1], memoryview(b"".join(encode_words(command)))
+        return call
 
     def _release(self, request_id: RequestID, call: Call, outcome: Outcome) -> None:
         if not (call.is_write and isinstance(outcome, Chosen) and size_of(outcome.result)):

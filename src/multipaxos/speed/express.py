@@ -41,6 +41,7 @@ from multipaxos.speed.brevity import DistinguishedLearner
 from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.group_commit import GroupCommit
 from multipaxos.speed.heartbeats import Heartbeats
+from multipaxos.speed.hooks import Changing
 from multipaxos.speed.parts import ChunkedSnapshots
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.speed.replay import Replaying
@@ -118,7 +119,7 @@ class Express(
         self._complete: Callable[[], None] | None = None
         self._reply: Accepted | None = None
         self._is_uncounted = False
-        self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
+        self._in_flight: tuple[tuple[Update, ...], Changing] = (), frozenset()
 
     # -- recognizing the common case ---------------------------------------------------------------
 
@@ -367,7 +368,7 @@ class Express(
         _, results = machine.at(now).apply_all(self.snapshot.value, reads.values())
         return dict(zip(reads, results, strict=True))
 
-    def _keys_in_flight(self) -> frozenset[str] | None:
+    def _keys_in_flight(self) -> Changing:
         """Return the keys that the link in flight may change; None if it may change anything."""
         paxos = self.paxos
         updates = updates_in(paxos.wish)

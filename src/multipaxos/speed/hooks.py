@@ -1,7 +1,7 @@
 """The hooks that only the speed strategies need, beyond the textbook."""
 
 from collections.abc import Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeAlias
 
 from typing_extensions import override
 
@@ -13,7 +13,11 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.keyed import READING_MORE
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts.pieces import ManyKeys
 from multipaxos.speed.transfer import OutgoingSnapshot
+
+Changing: TypeAlias = frozenset[str] | ManyKeys | None
+"""The keys that a link may change; None if it may change anything."""
 
 
 class SpeedHooks(BaseReplicatedValue):
@@ -118,14 +122,14 @@ class SpeedHooks(BaseReplicatedValue):
 
     # -- reads that need not wait ------------------------------------------------------------------
 
-    def keys_changed_by(self, updates: Sequence[Update]) -> frozenset[str] | None:
+    def keys_changed_by(self, updates: Sequence[Update]) -> Changing:
         """Return the keys that *updates* may change; None if they may change anything."""
         if not (self.machine.is_keyed and keep_charter(updates)):
             return None
         keys = self.machine.keys_of_all([update.command for update in updates])
-        return None if keys is None else frozenset(keys)
+        return keys if keys is None or type(keys) is ManyKeys else frozenset(keys)
 
-    def avoids(self, read: Command, changing: frozenset[str] | None) -> bool:
+    def avoids(self, read: Command, changing: Changing) -> bool:
         """Return whether *read* avoids the *changing* keys; one without keys reads them all."""
         keys = [
             () if command[0] in READING_MORE else self.machine.keys(command)

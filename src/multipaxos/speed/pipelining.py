@@ -44,7 +44,7 @@ from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.speed.hooks import SpeedHooks
+from multipaxos.speed.hooks import Changing, SpeedHooks
 
 DISTANT_SECONDS = 0.001
 """A shorter round trip takes no longer than the work for a link, so larger batches pay more."""
@@ -154,7 +154,7 @@ class Pipelining(SpeedHooks):
         self._tagged_at: dict[str, float] = {}
         self._slow_links = 0
         self._is_pausing = False
-        self._keys_by_link: dict[int, frozenset[str] | None] = {}
+        self._keys_by_link: dict[int, Changing] = {}
 
     # -- proposing early ---------------------------------------------------------------------------
 
@@ -428,7 +428,7 @@ class Pipelining(SpeedHooks):
             last -= 1
         return last
 
-    def _keys_in(self, number: int, link: Updates) -> frozenset[str] | None:
+    def _keys_in(self, number: int, link: Updates) -> Changing:
         if number not in self._keys_by_link:
             self._keys_by_link[number] = self.keys_changed_by(link.updates)
         return self._keys_by_link[number]

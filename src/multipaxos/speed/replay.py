@@ -12,6 +12,7 @@ from multipaxos.chain.links import DecidedLink, Founding, Link, Snapshot, Update
 from multipaxos.chain.messages import Decided
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.keyspace.flat import entry_count
+from multipaxos.machines.pipelines import characters_in
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
 from multipaxos.speed.hooks import SpeedHooks
 
@@ -124,5 +125,5 @@ def characters_of(link: Link, per_word: int = 0) -> int:
         return 160
     characters = 0
     for update in link.updates:
-        characters += 160 + max(sum(map(len, update.command)), per_word * len(update.command))
+        characters += 160 + max(characters_in(update.command), per_word * len(update.command))
     return characters

@@ -10,6 +10,7 @@ from importlib import import_module
 from pathlib import Path
 
 from multipaxos.machines.keyspace.reserve import RESERVE_PARTS, Limit
+from multipaxos.machines.texts.pieces import count_words
 
 with suppress(ImportError):  # Windows runs no servers, but its commands read backups.
     import resource
@@ -53,7 +54,7 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 def check_room(text: bytes) -> None:
     """Raise MemoryError unless there is room to decode the JSON *text*: msgspec would crash."""
-    words = text.count(b'",') if len(text) >= MEASURE_BYTES else 0
+    words = count_words(text, b'",') if len(text) >= MEASURE_BYTES else 0
     # This takes addresses only: the pages are never touched.
     bytes(RESERVE_BYTES + len(text) + WORD_BYTES * words)
 

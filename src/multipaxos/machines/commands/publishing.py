@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.pipelines import commands_of, names_in
 from multipaxos.machines.state_machine import Command, FailedError, Failure, Result, StateMachine
 from multipaxos.machines.texts import as_escaped
 from multipaxos.machines.texts.sizes import TOO_LARGE
@@ -53,7 +53,8 @@ def is_message(machine: StateMachine, command: Command) -> bool:
 
 def may_publish(request: Command) -> bool:
     """Tell, without unpacking *request*, whether it may hold a message."""
-    return PUBLISH in request or SPUBLISH in request
+    names = names_in(request)
+    return PUBLISH in names or SPUBLISH in names
 
 
 def has_published(machine: StateMachine, request: Command, result: Result) -> bool:

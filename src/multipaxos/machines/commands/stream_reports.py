@@ -16,7 +16,7 @@ from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY, whole
 from multipaxos.machines.keyspace.databases import untagged
 from multipaxos.machines.keyspace.entries import INTEGER_MAX, MILLISECOND
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.pipelines import READS, commands_of
+from multipaxos.machines.pipelines import READS, commands_of, names_in
 from multipaxos.machines.state_machine import Command, FailedError, Result
 
 COMMANDS = Table()
@@ -35,7 +35,9 @@ def tells_idle_times(read: Command) -> bool:
 
     Only a link records the time. Without one, the next master might tell less.
     """
-    may_tell = not COMMANDS.keys().isdisjoint(read) if read[0] == READS else read[0] in COMMANDS
+    may_tell = (
+        not COMMANDS.keys().isdisjoint(names_in(read)) if read[0] == READS else read[0] in COMMANDS
+    )
     return may_tell and any(
         one[0] in COMMANDS and len(untagged(one)[0]) > _SUMMARY_WORDS for one in commands_of(read)
     )

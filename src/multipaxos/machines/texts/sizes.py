@@ -2,6 +2,7 @@
 
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import is_packed, length_of
+from multipaxos.machines.texts.pieces import pieces_of
 
 VALUE_BYTES_DEFAULT = 2 * 2**20
 """The limit on a value, as JSON, unless a server is configured with another. Links rely on it."""
@@ -26,8 +27,6 @@ SHORT_ESCAPES = b'"\\\b\f\n\r\t'
 LONG_ESCAPES = bytes(set(range(32)) - set(SHORT_ESCAPES))
 """Those that it escapes with five."""
 _UNESCAPED = bytes(set(range(256)) - {*SHORT_ESCAPES, *LONG_ESCAPES})
-_PIECE_CHARACTERS = 2**18
-"""Many texts are measured in pieces of about this size: one long copy would be much slower."""
 ITEM_BYTES_MAX = 24
 """The most bytes that a number takes as JSON, or the punctuation around a text."""
 
@@ -67,8 +66,7 @@ def bytes_of_content(content: Result) -> int:
             return bytes_in_message(text) + len('{"error":}')
         case tuple() if {*map(type, content)} == {str}:
             # Each text has two quotes, and a comma or a bracket after it.
-            step = 1 + len(content) * _PIECE_CHARACTERS // characters_of(content)
-            pieces = ("".join(content[at : at + step]) for at in range(0, len(content), step))  # type: ignore[arg-type]
+            pieces = map("".join, pieces_of(content))  # type: ignore[arg-type]
             return sum(bytes_in_message(piece) - 2 for piece in pieces) + 3 * len(content) + 1
         case tuple():
             return sum(map(bytes_of_content, content)) + max(1, len(content)) + 1

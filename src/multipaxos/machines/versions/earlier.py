@@ -253,7 +253,8 @@ THIRD.writes(*_FLUSHING)(partial(_clear, _without_expiring_locks))
 
 def exceeds_by_padding(command: Command, room: float) -> bool:
     """Tell whether the quota refused *command* by a guess that it needs more than *room*."""
-    may_pad, padding = "SETRANGE" in command or "INCRBYFLOAT" in command, 0
+    names = pipelines.names_in(command)
+    may_pad, padding = "SETRANGE" in names or "INCRBYFLOAT" in names, 0
     for one in pipelines.commands_of(command) if may_pad and command[0] in pipelines.NAMES else ():
         if one[0] == "SETRANGE" and len(one) > len(("SETRANGE", "key")):
             padding += min(max(0, integer(one[2]) or 0), COMMAND_BYTES_MAX)

@@ -44,13 +44,8 @@ from multipaxos.configuration.limits import (
 )
 from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import envelopes, parts, wire
-from multipaxos.runtime.codec.parts import (
-    MalformedDatagramError,
-    decode,
-    decode_link,
-    encode,
-    encode_link,
-)
+from multipaxos.runtime.codec.parts import decode_link, encode_link
+from multipaxos.runtime.codec.text import MalformedDatagramError, as_json, decode, encode
 
 __all__ = [
     "COMMAND_BYTES_MAX",
@@ -123,7 +118,7 @@ def decode_state(text: bytes) -> DurableState:
 
 def value_bytes(value: str) -> int:
     """Return the size of *value* in a message: as a JSON string, with escapes and quotes."""
-    return len(parts.as_json(value))
+    return len(as_json(value))
 
 
 def is_client_id(text: str) -> bool:

@@ -22,6 +22,7 @@ from multipaxos.chain.messages import ChainMessage, IAmAt, WhereAreYou, snake_na
 from multipaxos.machines.json_values import result_to_plain
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.codec import parts, wire
+from multipaxos.runtime.codec.text import convert
 
 _ENVELOPE = {"type", *wire.Datagram.__struct_fields__, *wire.Datagram.__struct_encode_fields__}
 
@@ -130,7 +131,7 @@ def _proposal_from_wire(pair: tuple[int, str]) -> ProposalID:
     """Return the proposal in *pair*, where ``[0,""]`` is LOWEST: null stands for None here."""
     if pair == LOWEST:
         return LOWEST
-    return parts.as_proposal(parts.convert(pair, tuple[wire.Number, wire.Uid]))
+    return parts.as_proposal(convert(pair, tuple[wire.Number, wire.Uid]))
 
 
 _FORMS: Mapping[Any, _Form] = {
@@ -140,19 +141,15 @@ _FORMS: Mapping[Any, _Form] = {
     str: _Form(str),
     ProposalID: _Form(tuple[int, str], from_wire=_proposal_from_wire),
     links.RequestID: _Form(tuple[wire.Client, wire.Integer], from_wire=links.RequestID._make),
-    links.Update: _Form(
-        wire.Update,
-        partial(parts.convert, kind=wire.Update),
-        partial(parts.convert, kind=links.Update),
-    ),
+    links.Update: _Form(wire.RawUpdate, parts.update_to_wire, parts.update_from_wire),
     links.Founding: _Form(
-        wire.Founding, partial(parts.convert, kind=wire.Founding), parts.founding_from_wire
+        wire.Founding, partial(convert, kind=wire.Founding), parts.founding_from_wire
     ),
     links.Snapshot: _Form(wire.Snapshot, parts.snapshot_to_wire, parts.snapshot_from_wire),
     links.DecidedLink: _Form(
-        tuple[wire.Integer, wire.Link],
-        lambda decided: (decided.number, parts.link_to_wire(decided.link)),
-        lambda pair: links.DecidedLink(number=pair[0], link=parts.link_from_wire(pair[1])),
+        tuple[wire.Integer, Raw],
+        lambda decided: (decided.number, parts.link_to_raw(decided.link)),
+        lambda pair: links.DecidedLink(number=pair[0], link=parts.link_from_raw(pair[1])),
     ),
     # A link is encoded once, however many servers it goes to. Raw text cannot be in a union.
     links.Link: _Form(Raw, parts.link_to_raw, parts.link_from_raw),

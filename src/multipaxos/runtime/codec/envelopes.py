@@ -15,13 +15,8 @@ from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Answered, Envelope, IAmAt, WhereAreYou, snake_name
 from multipaxos.runtime.codec import derived, wire
 from multipaxos.runtime.codec.notices import Subscribers
-from multipaxos.runtime.codec.parts import (
-    MalformedDatagramError,
-    as_json,
-    as_proposal,
-    check_acceptance,
-    decode,
-)
+from multipaxos.runtime.codec.parts import as_proposal, check_acceptance
+from multipaxos.runtime.codec.text import MalformedDatagramError, as_json, decode
 
 RELEASE_DIGITS_MAX = 4
 
@@ -78,16 +73,16 @@ class Encoder:
         self._message: object = None
         self._with_head: Callable[..., wire.Datagram]
 
-    def encode(self, envelope: Envelope) -> bytes:
+    def encode(self, envelope: Envelope, *, at_once: bool = False) -> bytes:
         """
-        Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
+        Return *envelope* as JSON. Raises what :func:`as_json` does.
 
         Only a link and a user's message are checked here. The receiver checks the rest, and the
         transports enforce the size limits.
         """
         if envelope.message is not self._message:
             self._with_head, self._message = _to_wire(envelope.message), envelope.message
-        return as_json(self._with_head(*_head_of(envelope)))
+        return as_json(self._with_head(*_head_of(envelope)), at_once=at_once)
 
 
 def _to_wire(message: Any) -> Callable[..., wire.Datagram]:

@@ -8,8 +8,10 @@ some of these, and external input must never reach an assertion.
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import partial
-from types import UnionType
+from operator import attrgetter
+from threading import Lock
 from typing import Any, TypeVar
 
 import msgspec
@@ -23,13 +25,27 @@ from multipaxos.chain.proxy_sessions import (
 )
 from multipaxos.machines import charter
 from multipaxos.machines.json_values import freeze, result_from_plain, result_to_plain, thaw
+from multipaxos.machines.pipelines import LongRequest, measured
 from multipaxos.machines.state_machine import Result, State
 from multipaxos.runtime.codec import wire
-from multipaxos.system.memory import MEASURE_BYTES, check_room
+from multipaxos.runtime.codec.text import (
+    LONG_BYTES,
+    MalformedDatagramError,
+    TakesLongError,
+    as_json,
+    convert,
+    copy_of,
+    decode,
+    decode_words,
+    encode_words,
+    long_part,
+    verbatim,
+)
 
 T = TypeVar("T")
 
-REASON_LENGTH_MAX = 200
+BATCH_BYTES = 3 * 2**19
+"""More than a full batch. A longer link may hold a long request."""
 LINKS_MAX = 8
 """
 How many links of 1 MiB the cache of encoded links holds, beside the newest; fewer if longer.
@@ -50,95 +66,57 @@ _KINDS: dict[Any, Any] = {
     wire.Nothing: links.Nothing,
 }
 _WIRE_KINDS = {kind: wire_kind for wire_kind, kind in _KINDS.items()}
-_unchecked_bytes = 0
-_encode_into = msgspec.json.Encoder().encode_into
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
+_long_links: msgspec.json.Decoder[wire.RawLink] = msgspec.json.Decoder(wire.RawLink)
+_command_of = attrgetter("command")
+_long_encoding = Lock()
+"""A link is saved in one thread while it is sent in another, and only one should encode it."""
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
 """Keyed by ``id``, which stays unique because the cache keeps the link alive."""
 
 
-class MalformedDatagramError(Exception):
-    """
-    The bytes are not a valid datagram, or a message cannot be encoded as one.
-
-    Decoding raises no other exception. The message is always one short line of printable ASCII.
-    """
-
-    def __init__(self, reason: str) -> None:
-        """Escape and truncate *reason*."""
-        super().__init__(reason.encode("unicode_escape").decode("ascii")[:REASON_LENGTH_MAX])
-
-
-# --------------------------------------------------------------------------------------------- text
-
-
-def encode(structure: msgspec.Struct, decoder: msgspec.json.Decoder[T]) -> bytes:
-    """Return *structure* as JSON; MalformedDatagramError if *decoder* would not read it."""
-    text = as_json(structure)
-    # msgspec checks what it reads, not what it writes. What we send or save must be readable.
-    decode(text, decoder)
-    return text
-
-
-def as_json(value: object) -> bytes:
-    """Return *value* as JSON, unchecked; MalformedDatagramError if it cannot be encoded."""
-    # Without a buffer of ours, msgspec crashes the process when memory runs out.
-    buffer = bytearray()
-    try:
-        _encode_into(value, buffer)
-    except (UnicodeEncodeError, OverflowError) as error:
-        raise MalformedDatagramError(str(error)) from error
-    return bytes(buffer)
-
-
-def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
-    """Return the structure in *text*; MalformedDatagramError for anything else."""
-    global _unchecked_bytes  # noqa: PLW0603 - memory belongs to the process
-    _unchecked_bytes += len(text)
-    if _unchecked_bytes >= MEASURE_BYTES:  # Short texts share a check.
-        _unchecked_bytes = 0
-        check_room(text)
-    try:
-        return decoder.decode(text)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise MalformedDatagramError(str(error)) from error
-
-
-def convert(value: object, kind: type[T] | UnionType) -> T:
-    """Return *value* as the *kind* that has its fields; MalformedDatagramError if it is invalid."""
-    try:
-        return msgspec.convert(value, kind, from_attributes=True)
-    except msgspec.ValidationError as error:
-        raise MalformedDatagramError(str(error)) from error
+# -------------------------------------------------------------------------------------------- text
 
 
 def encode_link(link: links.Link) -> bytes:
     """Return *link* as JSON; raise MalformedDatagramError if it cannot be encoded."""
+    try:
+        return _encode_at_once(link)
+    except TakesLongError:
+        with _long_encoding:
+            known = _newest.get(id(link))
+            return known[1] if known else _remember(link, as_json(link_to_wire(link)))
+
+
+def _encode_at_once(link: links.Link) -> bytes:
     if known := _newest.get(id(link)):
         return known[1]
-    written = as_json(link_to_wire(link))
-    _remember(link, written)
-    return written
+    return _remember(link, as_json(link_to_wire(link), at_once=True))
 
 
 def decode_link(written: bytes) -> links.Link:
     """Decode the link in *written*, or raise MalformedDatagramError."""
-    link = link_from_wire(decode(written, _links))
+    is_long = len(written) > BATCH_BYTES
+    link = link_from_wire(decode(written, _long_links) if is_long else decode(written, _links))
     _remember(link, written)
     return link
 
 
-def _remember(link: links.Link, written: bytes) -> None:
+def _remember(link: links.Link, written: bytes) -> bytes:
     _newest[id(link)] = (link, written)
     if len(_newest) > SHORT_LINKS_MAX:
         _newest.popitem(last=False)
     while len(written) > _SHORT_BYTES and (len(_newest) - 1) * len(written) > _CACHE_BYTES:
         _newest.popitem(last=False)
+    return written
 
 
 def link_to_raw(link: links.Link) -> msgspec.Raw:
     """Return *link* as a part of another structure."""
-    return msgspec.Raw(encode_link(link))
+    try:
+        return verbatim(_encode_at_once(link))
+    except TakesLongError:
+        return long_part(lambda: [encode_link(link)])
 
 
 def link_from_raw(raw: msgspec.Raw) -> links.Link:
@@ -147,7 +125,7 @@ def link_from_raw(raw: msgspec.Raw) -> links.Link:
         for link, written in [*_newest.values()]:
             if msgspec.Raw(written) == raw:
                 return link
-    return decode_link(bytes(raw))
+    return decode_link(bytes(raw) if len(raw) <= LONG_BYTES else copy_of(raw))
 
 
 def link_or_none_to_raw(link: links.Link | None) -> msgspec.Raw:
@@ -163,20 +141,44 @@ def link_or_none_from_raw(raw: msgspec.Raw) -> links.Link | None:
 # -------------------------------------------------------------------------------- updates and links
 
 
+def update_to_wire(update: links.Update) -> wire.Update:
+    """Convert *update* to its wire form, and check it."""
+    if type(update.command) is not LongRequest:
+        return convert(update, wire.Update)
+    checked = convert(replace(update, command=update.command[:1]), wire.Update)
+    words = long_part(partial(encode_words, update.command))
+    return msgspec.structs.replace(checked, command=words)
+
+
+def update_from_wire(update: wire.RawUpdate) -> links.Update:
+    """Convert *update* from its wire form."""
+    return links.Update(
+        request_id=links.RequestID(update.client, update.sequence),
+        command=measured(decode_words(update.command)),
+        since=update.since,
+    )
+
+
 def link_to_wire(link: links.Link) -> wire.Link:
     """Convert *link* to its wire form, and check it."""
     kind = _WIRE_KINDS.get(type(link))
     if kind is None:
         # A link travels as a Paxos value, whose type is Any: this can happen.
         raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
+    if type(link) is links.Updates and LongRequest in map(type, map(_command_of, link.updates)):
+        checked = convert(replace(link, updates=()), wire.Updates)
+        return msgspec.structs.replace(checked, updates=tuple(map(update_to_wire, link.updates)))
     converted: wire.Link = convert(link, kind)
     return converted
 
 
-def link_from_wire(link: wire.Link) -> links.Link:
+def link_from_wire(link: wire.Link | wire.RawLink) -> links.Link:
     """Convert *link* from its wire form."""
     if type(link) is wire.Founding:
         return founding_from_wire(link)
+    if type(link) is wire.RawUpdates:
+        updates = tuple(map(update_from_wire, link.updates))
+        return links.Updates(updates=updates, passed=link.passed, tag=link.tag)
     converted: links.Link = convert(link, _KINDS[type(link)])
     return converted
 

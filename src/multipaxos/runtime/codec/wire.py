@@ -120,6 +120,21 @@ class Nothing(Part, tag_field="kind", tag="nothing"):
 Link: TypeAlias = Founding | Updates | NewMaster | Nothing
 
 
+class RawUpdate(Update):
+    """An update whose command is decoded separately, because it may be long."""
+
+    command: Raw = field(name="do")  # type: ignore[assignment]
+
+
+class RawUpdates(Updates, tag="updates"):
+    """A link of such updates."""
+
+    updates: tuple[RawUpdate, ...]
+
+
+RawLink: TypeAlias = Founding | RawUpdates | NewMaster | Nothing
+
+
 # ------------------------------------------------------------------------------------ durable state
 
 

@@ -18,12 +18,12 @@ class Slices:
     """
     Runs jobs in turns, each for a few milliseconds per reactor iteration.
 
-    State: the jobs, of which the first WORKS_MAX run; and whether the next turn is scheduled.
+    State: the jobs, of which the first *works_max* run; and whether the next turn is scheduled.
     """
 
-    def __init__(self, clock: Scheduler) -> None:
+    def __init__(self, clock: Scheduler, works_max: int = WORKS_MAX) -> None:
         """Begin without jobs. *clock* measures and schedules the slices."""
-        self._clock = clock
+        self._clock, self._works_max = clock, works_max
         self._works: deque[tuple[Steps[Any], Callable[[Any], None]]] = deque()
         self._is_planned = False
 
@@ -44,6 +44,11 @@ class Slices:
 
         return cancel
 
+    def cancel_all(self) -> None:
+        """Cancel all jobs."""
+        while self._works:
+            self._works.pop()[0].close()
+
     def _plan(self) -> None:
         if self._works and not self._is_planned:
             self._is_planned = True
@@ -63,5 +68,5 @@ class Slices:
             self._plan()
             on_done(end.value)
         else:
-            self._works.insert(WORKS_MAX - 1, work)
+            self._works.insert(self._works_max - 1, work)
             self._plan()

@@ -9,13 +9,14 @@ from multipaxos.chain.evaluation import Work
 from multipaxos.chain.ledger import Effect
 from multipaxos.chain.links import Update
 from multipaxos.machines.keyspace.work import AbandonedError, abandoning
+from multipaxos.machines.pipelines import characters_in
+from multipaxos.runtime.codec.text import LONG_BYTES
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog, with_changes
 from multipaxos.runtime.node.trials import TRIAL_WORDS
-from multipaxos.runtime.peers.long_messages import LONG_BYTES
 
 T = TypeVar("T")
 
@@ -51,7 +52,7 @@ class LinkThread:
         """Return the result of *work* on *updates*, unless it takes long."""
         size = 0
         for update in updates:
-            size += sum(map(len, update.command), _WORD_CHARACTERS * len(update.command))
+            size += characters_in(update.command) + _WORD_CHARACTERS * len(update.command)
         if size > _WORD_CHARACTERS * WARY_WORDS and self._are_long(updates, size):
             return None
         try:

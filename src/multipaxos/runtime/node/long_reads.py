@@ -13,6 +13,7 @@ from multipaxos.machines.keyed import HEAVY, WALKING, KeyedMachine
 from multipaxos.machines.keyspace.databases import entries_of, split_name, untagged
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.state_machine import Command, Result, apply_safely
+from multipaxos.machines.texts.pieces import PIECE_WORDS
 from multipaxos.machines.versions.conversions import asked_of, told_by
 from multipaxos.runtime.loop.long_work import in_thread
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
@@ -127,10 +128,13 @@ class LongReads:
         return self._orders[database]
 
     def _add_keys(self, _news: object, keys: Collection[str] | None) -> None:
-        named = [*map(split_name, keys or ())]
+        if keys is None or len(keys) > PIECE_WORDS:
+            self._let_go()  # The next scan orders the keys anew, in steps.
+            return
+        named = [*map(split_name, keys)]
         for scanned, order in self._orders.items():
             order.add([key for database, key in named if database == scanned])
-        if keys is None or any(order.is_outgrown for order in self._orders.values()):
+        if any(order.is_outgrown for order in self._orders.values()):
             self._let_go()
 
     def _let_go(self) -> None:

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update, Updates
-from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import Envelope, Forward, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS, own_messages
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.machines.pipelines import TRANSACTION
+from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, measured
 from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.versions.conversions import asked_of, told_by
 from multipaxos.runtime.driver import Driver, Observer
@@ -186,6 +186,7 @@ class Node:
             ),
         )
         self.messenger.on_long = self.driver.expect_long_save
+        self.messenger.prepare = self._prepare
         self._link_thread = replica.background = LinkThread(
             self.driver, self.change_log, reactor, clock.seconds
         )
@@ -486,6 +487,14 @@ class Node:
         if self._looks % LOOKS_PER_ALARM == 0:
             self.log.look_at_alarms(self.alarms())
         self._looks += 1
+
+    def _prepare(self, long: Envelope) -> None:
+        """Find out what the protocol will ask of forwarded requests, in the decoding thread."""
+        for update in long.message.updates if isinstance(long.message, Forward) else ():
+            if update.command[0] == SCRIPT and self.replica.evaluator is not None:
+                self.replica.evaluator.prepare(update.command)
+            else:
+                measured(update.command, self.replica.machine)
 
     def _charter_changed(self, charter: Charter) -> None:
         self.messenger.follow(charter)

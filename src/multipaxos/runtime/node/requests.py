@@ -15,7 +15,7 @@ from multipaxos.machines.keyed import HEAVY, TAKING
 from multipaxos.machines.keyspace.databases import TAG
 from multipaxos.machines.keyspace.reserve import Limit
 from multipaxos.machines.keyspace.work import abandoning
-from multipaxos.machines.pipelines import NAMES, commands_of, knows_fingerprints
+from multipaxos.machines.pipelines import NAMES, characters_in, commands_of, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
@@ -187,7 +187,7 @@ class Requests:
         """Tell whether *command* is long, while too many long ones wait without a client."""
         return (
             self._abandoned.pop(request_id, None) is None
-            and sum(map(len, command)) > LONG_CHARACTERS
+            and characters_in(command) > LONG_CHARACTERS
             and sum(self._abandoned.values()) > ABANDONED_CHARACTERS_MAX
         )
 

@@ -19,7 +19,7 @@ from multipaxos.machines.keyspace.entries import text_at
 from multipaxos.machines.keyspace.pages import HEAD, Head
 from multipaxos.machines.keyspace.reserve import Limit, reserve_for
 from multipaxos.machines.keyspace.work import LOOK_WORK, AbandonedError, TooCostlyError
-from multipaxos.machines.pipelines import EXPECT, NAMES, commands_of, parts_of
+from multipaxos.machines.pipelines import EXPECT, NAMES, commands_of, names_in, parts_of
 from multipaxos.machines.state_machine import Command, State
 from multipaxos.machines.versions.earlier import FIFTH
 
@@ -45,7 +45,7 @@ def is_light(command: Command) -> bool:
     if command[0] not in NAMES:
         return command[0] not in HEAVY
     # To look at all words is quicker than to unpack them, and rarely finds a name that is none.
-    return _MAY_SPEND.isdisjoint(command) or _MAY_SPEND.isdisjoint(
+    return _MAY_SPEND.isdisjoint(names_in(command)) or _MAY_SPEND.isdisjoint(
         map(itemgetter(0), chain(*parts_of(command)))
     )
 

@@ -6,8 +6,10 @@ arrives: a 64 MiB frame would block the server for 15 seconds.
 """
 
 import struct
+from io import BytesIO
 
 from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.codec.text import LONG_BYTES
 from multipaxos.runtime.peers.seals import SEAL_BYTES
 
 DATAGRAM_BYTES_MAX = 65_507
@@ -34,18 +36,19 @@ class FrameReader:
     """
     Splits a byte stream into messages.
 
-    State: the unconsumed bytes. Memory grows with the bytes received, not with the announced
-    length.
+    State: the unconsumed bytes; and apart from them the beginning of a *long* message, which then
+    needs no copy. Memory grows with the bytes received, not with the announced length.
     """
 
     def __init__(self) -> None:
         """Start with an empty buffer."""
         self._buffer = bytearray()
+        self._long = BytesIO()
 
     @property
     def buffered_bytes(self) -> int:
         """The size of what has not been returned yet."""
-        return len(self._buffer)
+        return len(self._buffer) + self._long.tell()
 
     @property
     def announced_bytes(self) -> int:
@@ -68,10 +71,22 @@ class FrameReader:
         length = self.announced_bytes
         if length > FRAME_BYTES_MAX:
             raise MalformedDatagramError(f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}")
+        if length > LONG_BYTES:
+            return self._next_long(length)
         end = _LENGTH.size + length
         if len(self._buffer) < end:
             return None
         with memoryview(self._buffer) as whole:
             message = bytes(whole[_LENGTH.size : end])
         del self._buffer[:end]
+        return message
+
+    def _next_long(self, length: int) -> bytes | None:
+        rest = slice(_LENGTH.size, _LENGTH.size + length - self._long.tell())
+        self._long.write(self._buffer[rest])
+        del self._buffer[rest]
+        if self._long.tell() < length:
+            return None
+        del self._buffer[: _LENGTH.size]
+        message, self._long = self._long.getvalue(), BytesIO()
         return message

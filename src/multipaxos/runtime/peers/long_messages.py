@@ -1,72 +1,81 @@
-"""Long messages: a server handles them in steps, and waits for peers that are busy with one."""
+"""Long messages: a server converts them in a thread, and waits for peers that are busy with one."""
 
-from collections import deque
 from collections.abc import Callable
+from typing import TypeVar
 
-from multipaxos.runtime.loop.reactor import Scheduler, Timeout
+from multipaxos.machines.texts.pieces import count_words
+from multipaxos.runtime.codec.parts import BATCH_BYTES
+from multipaxos.runtime.codec.text import LONG_BYTES
+from multipaxos.runtime.loop.long_work import in_thread
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.slices import Slices
 
-LONG_BYTES = 4 * 2**20
-"""Shorter messages, which include full batches and a snapshot's parts, need no extra time."""
+T = TypeVar("T")
+
 BYTES_PER_SECOND = 8 * 2**20
 """A low estimate of how fast a server decodes, saves and applies a message."""
 WORD_BYTES = 64
-"""Each word of a command takes as long as this many bytes ..."""
-COUNTED_BYTES_MIN = 3 * 2**19
-"""... which matters in messages that are longer than a full batch."""
-PAUSE_SECONDS = 0.003
-"""Before each step of work on a long message, others are served for so long."""
+"""Each word of a command takes as long as this many bytes."""
+HELD_BYTES_MAX = 256 * 2**20
+"""The limit on the messages that wait to be converted. Further ones are lost."""
 
 
 def work_in(text: bytes) -> int:
     """Return the size of the message *text*, with a surcharge for many short words."""
-    return len(text) + (WORD_BYTES * text.count(b'","') if len(text) > COUNTED_BYTES_MIN else 0)
+    return len(text) + (WORD_BYTES * count_words(text) if len(text) > BATCH_BYTES else 0)
 
 
-class Paced:
-    """Takes steps in order, with a pause before each. State: the steps that wait."""
-
-    def __init__(self, clock: Scheduler) -> None:
-        """Begin with no step."""
-        self._clock, self._pause = clock, Timeout()
-        self._steps: deque[Callable[[], None]] = deque()
-
-    def add(self, step: Callable[[], None]) -> None:
-        """Take *step* after those that wait."""
-        if not self._steps:
-            self._pause.set(self._clock, 0, self._begin_pause)
-        self._steps.append(step)
-
-    def close(self) -> None:
-        """Drop the steps that wait."""
-        self._steps.clear()
-        self._pause.cancel()
-
-    def _begin_pause(self) -> None:
-        """Count from the end of this turn, so that the sockets are surely read."""
-        self._pause.set(self._clock, PAUSE_SECONDS, self._take_step)
-
-    def _take_step(self) -> None:
-        try:
-            self._steps.popleft()()
-        finally:
-            if self._steps:
-                self._pause.set(self._clock, 0, self._begin_pause)
+def is_long(text: bytes) -> bool:
+    """Tell whether the message *text* is too much work for one turn of the reactor."""
+    return len(text) > LONG_BYTES or work_in(text) > LONG_BYTES
 
 
 class LongMessages:
     """
-    Tells for how long the silence of peers is no sign of a loss or a crash.
+    Converts long messages, and tells for how long the silence of peers is no sign of a fault.
 
     A long message occupies its sender and its receivers for longer than the protocol's timeouts. To
     repeat it, or to start an election, would only add to their work, and could do so for ever.
 
-    State: the time at which the peers should be done with the long messages so far.
+    State: the conversions, and the bytes that they hold; and the time at which the peers should be
+    done with the long messages so far.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         """Read the time from *seconds*."""
         self._seconds = seconds
         self._done_at = 0.0
+        self._conversions: Slices | None = None
+        self._held_bytes = 0
+
+    def start(self, clock: Scheduler) -> None:
+        """Convert one message at a time: they keep their order, and copies share their link."""
+        self._conversions = Slices(clock, works_max=1)
+
+    def close(self) -> None:
+        """Drop the messages that wait."""
+        conversions, self._conversions, self._held_bytes = self._conversions, None, 0
+        if conversions is not None:
+            conversions.cancel_all()
+
+    def convert(
+        self, size: int, work: Callable[[], T], on_done: Callable[[Callable[[], T]], None]
+    ) -> bool:
+        """
+        Do *work* on a message of *size* bytes; return false if there is no room for it.
+
+        *on_done* gets a function that returns or raises what *work* did.
+        """
+
+        def done(outcome: Callable[[], T]) -> None:
+            self._held_bytes -= size
+            on_done(outcome)
+
+        if self._conversions is None or self._held_bytes + size > HELD_BYTES_MAX:
+            return False
+        self._held_bytes += size
+        self._conversions.begin(in_thread(work), done)
+        return True
 
     def note(self, size: int) -> None:
         """Record that a message of *size* bytes is being sent or received."""
@@ -75,4 +84,5 @@ class LongMessages:
 
     def seconds_left(self) -> float:
         """Return how much longer the peers may be busy; zero or less if they are not."""
-        return self._done_at - self._seconds()
+        left = self._done_at - self._seconds()
+        return max(left, LONG_BYTES / BYTES_PER_SECOND) if self._held_bytes else left

@@ -6,9 +6,9 @@ Both transports use the host and port of the configured peer address.
 
 import socket
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
+from copy import copy
 from operator import attrgetter
 from random import Random, SystemRandom
 from typing import Any
@@ -18,16 +18,18 @@ from twisted.internet.protocol import DatagramProtocol
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
+from multipaxos.configuration.cluster_key import ClusterKey
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.codec.envelopes import Encoder, UnknownMessageError, decode_envelope
 from multipaxos.runtime.codec.notices import Subscribers
+from multipaxos.runtime.codec.text import LONG_BYTES, TakesLongError
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook, Position
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
-from multipaxos.runtime.peers.long_messages import LONG_BYTES, LongMessages, Paced, work_in
+from multipaxos.runtime.peers.long_messages import LongMessages, is_long, work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
 from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
 from multipaxos.runtime.peers.seals import MARK, Seals
@@ -42,6 +44,7 @@ PACKET_BYTES_MAX = 65_536
 AT_ONCE_MAX = 64
 """The limit on datagrams read per reactor turn, so that other sockets are not starved."""
 
+_TOO_MANY = "a long message was dropped, because too many others wait here"
 _READS = (PACKET_BYTES_MAX,) * AT_ONCE_MAX
 _MARKED = frozenset({WhereAreYou, IAmAt})
 _GREETINGS = _MARKED | {Subscribers}
@@ -60,8 +63,9 @@ class PeerMessenger:
     first message, and each WhereAreYou or IAmAt; it alone sees Subscribers. With *tcp_only* the
     messenger sends no datagrams but still accepts them, so servers need not agree on this setting.
     *long_messages* gets the size of a message that is sent by TCP, and of one from a peer whenever
-    more of it arrives. A long message is encoded for each receiver, sent, decoded and delivered in
-    separate turns, so that shorter ones may pass it. *on_long* is called for the event that has it.
+    more of it arrives. A long message is encoded, sealed, opened and decoded in a thread, so that
+    shorter ones may pass it. That thread may also *prepare* it for the protocol. *on_long* is
+    called for the event that has it.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
     and come in its sender's own name, from an address that *address_book* accepts; *position*
@@ -106,8 +110,7 @@ class PeerMessenger:
         self._ask = ask
         self.long_messages = LongMessages(seconds)
         self.on_long: Callable[[], None] = lambda: None
-        self._paced: Paced | None = None
-        self._long_message: object = None
+        self.prepare: Callable[[Envelope], None] = lambda _: None
         self.refused: Counter[Refusal] = Counter()
         self.last_refused: dict[Refusal, str] = {}
         self.udp = Datagrams(self)
@@ -134,16 +137,14 @@ class PeerMessenger:
                 f"server {self._uid} cannot listen on {transport} {address}: "
                 f"{why_not_listening(error)}"
             ) from error
-        self._paced = Paced(reactor)
+        self.long_messages.start(reactor)
         self._stream_sender.start(reactor, own[0])
         self.address_book.resolver.start(reactor, family)
 
     def close(self) -> None:
         """Stop receiving and sending."""
         self.address_book.resolver.stop()
-        paced, self._paced = self._paced, None
-        if paced is not None:
-            paced.close()
+        self.long_messages.close()
         self._stream_sender.close()
         self.stream_port.close()
         self.udp.close()
@@ -154,37 +155,47 @@ class PeerMessenger:
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*, or count it as refused. Never raises."""
-        if envelope.message is self._long_message and self._paced:
-            self._paced.add(partial(self._send_copy, envelope))
-            return
         receiver = envelope.receiver
         if type(envelope.message) in _MARKED or receiver not in self._questions.counting:
             envelope = self._questions.marked(envelope)
         try:
-            text = self._encoder.encode(envelope)
+            text = self._encoder.encode(envelope, at_once=True)
+        except TakesLongError:
+            self._send_long(envelope)
+            return
         except MalformedDatagramError as error:
             self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", receiver)
             return
         address = self.address_book.settled.get(receiver)
         if address and len(text) <= self._datagram_bytes_max and not self.seals.extra_bytes:
             self.udp.send(text, receiver, address)
+        elif is_long(text):
+            self._send_long(envelope, text)
         else:
             self._route(text, envelope)
 
-    def _send_copy(self, envelope: Envelope) -> None:
-        """Send the long message in *envelope*, which was encoded for another receiver before."""
-        self._long_message = None
-        self.send(envelope)
+    def _send_long(self, envelope: Envelope, encoded: bytes = b"") -> None:
+        """Send *envelope* later, which may be *encoded* already."""
+        receiver, seals = envelope.receiver, copy(self.seals)  # The keys may change meanwhile.
 
-    def _send_long(self, message: Message, receiver: str, *addresses: SocketAddress) -> None:
-        self._long_message = None
-        self._stream_sender.send(message, receiver, *addresses)
+        def convert() -> tuple[bytes, list[bytes], int]:
+            text = encoded or Encoder().encode(envelope)
+            return text, seals.seal(text, receiver), work_in(text)
 
-    def _deliver_long(self, envelope: Envelope) -> None:
+        def send(converted: Callable[[], tuple[bytes, list[bytes], int]]) -> None:
+            try:
+                text, sealed, work = converted()
+            except MalformedDatagramError as error:
+                self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", receiver)
+            else:
+                self.long_messages.note(work)
+                self._route(text, envelope, sealed)
+
         self.on_long()
-        self.on_envelopes(envelope)
+        if not self.long_messages.convert(len(encoded) or LONG_BYTES, convert, send):
+            self.refuse(Refusal.DISPLACED, _TOO_MANY, receiver)
 
-    def _route(self, text: bytes, envelope: Envelope) -> None:
+    def _route(self, text: bytes, envelope: Envelope, sealed: Sequence[bytes] = ()) -> None:
         """Send the *text* of *envelope* to wherever its receiver may be, in the way that fits."""
         receiver = envelope.receiver
         addresses = self.address_book.destinations(receiver)
@@ -197,14 +208,9 @@ class PeerMessenger:
                     self.udp.send(datagram, receiver, address)
         elif len(text) <= MESSAGE_BYTES_MAX:
             # A catch-up supersedes any earlier one.
-            message = Message(text=text, supersedes=isinstance(envelope.message, CatchUp))
-            self.long_messages.note(work := work_in(text))
-            if work > LONG_BYTES and self._paced:
-                self._long_message = envelope.message
-                self._paced.add(partial(self._send_long, message, receiver, *addresses))
-                self.on_long()
-            else:
-                self._stream_sender.send(message, receiver, *addresses)
+            supersedes = isinstance(envelope.message, CatchUp)
+            message = Message(text=text, supersedes=supersedes, sealed=sealed)
+            self._stream_sender.send(message, receiver, *addresses)
         else:
             reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
             self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
@@ -219,14 +225,43 @@ class PeerMessenger:
         for message, source in arrived:
             try:
                 opened += self._open(message, source, by_stream=by_stream)
-            except RefusedError as error:
-                self.refuse(error.refusal, str(error), source)
-            except UnknownMessageError as error:
-                self.refuse(Refusal.NO_STRATEGY, str(error), source)
-            except MalformedDatagramError as error:
-                self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
+            except (RefusedError, MalformedDatagramError) as error:
+                self._refuse_for(error, source)
         if opened:
             self.on_envelopes(*opened)
+
+    def _receive_long(self, message: bytes, source: SocketAddress) -> None:
+        """Deliver or refuse *message* later."""
+        seals = copy(self.seals)  # The keys may change meanwhile.
+
+        def convert() -> tuple[Envelope, ClusterKey | None, int]:
+            text, key = seals.open(message)
+            self.prepare(envelope := decode_envelope(text, self._own_messages))
+            return envelope, key, work_in(text)
+
+        def deliver(converted: Callable[[], tuple[Envelope, ClusterKey | None, int]]) -> None:
+            try:
+                envelope, key, work = converted()
+                admitted = self._admit(envelope, key, source, by_stream=True)
+            except (RefusedError, MalformedDatagramError) as error:
+                self._refuse_for(error, source)
+            else:
+                self.long_messages.note(work)
+                self.on_long()
+                self.on_envelopes(*admitted)
+
+        if not self.long_messages.convert(len(message), convert, deliver):
+            self.refuse(Refusal.DISPLACED, _TOO_MANY, source)
+
+    def _refuse_for(
+        self, error: RefusedError | MalformedDatagramError, source: SocketAddress
+    ) -> None:
+        if isinstance(error, RefusedError):
+            self.refuse(error.refusal, str(error), source)
+        elif isinstance(error, UnknownMessageError):
+            self.refuse(Refusal.NO_STRATEGY, str(error), source)
+        else:
+            self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
         """Count and report a dropped message from or to *where*."""
@@ -237,14 +272,23 @@ class PeerMessenger:
         self.last_refused[refusal] = text
         self._on_refused(reason, text)
 
-    def _open(self, text: bytes, source: SocketAddress, *, by_stream: bool) -> list[Envelope]:
-        """Return what *text* has for the protocol; raise RefusedError or MalformedDatagramError."""
-        if len(text) > DATAGRAM_BYTES_MAX and not by_stream:
-            raise MalformedDatagramError(f"{len(text)} bytes, more than {DATAGRAM_BYTES_MAX}")
-        key = None
-        if needs_seal := self.seals.extra_bytes or text.startswith(MARK):
-            text, key = self.seals.open(text)
+    def _open(self, message: bytes, source: SocketAddress, *, by_stream: bool) -> list[Envelope]:
+        """Return what *message* has for the protocol now, or raise why it is refused."""
+        if len(message) > DATAGRAM_BYTES_MAX and not by_stream:
+            raise MalformedDatagramError(f"{len(message)} bytes, more than {DATAGRAM_BYTES_MAX}")
+        text, key = message, None
+        if (self.seals.extra_bytes or text.startswith(MARK)) and len(text) <= LONG_BYTES:
+            text, key = self.seals.open(message)
+        if by_stream and is_long(text):
+            self._receive_long(message, source)
+            return []
         envelope = decode_envelope(text, self._own_messages)
+        return self._admit(envelope, key, source, by_stream=by_stream)
+
+    def _admit(
+        self, envelope: Envelope, key: ClusterKey | None, source: SocketAddress, *, by_stream: bool
+    ) -> list[Envelope]:
+        """Return *envelope*, which was sealed with *key*, if it is for the protocol."""
         sender, kind = envelope.sender, type(envelope.message)
         if envelope.cluster != self._cluster:
             reason = f"a message from another cluster, {envelope.cluster}"
@@ -256,22 +300,12 @@ class PeerMessenger:
             self._check_source(envelope, source, by_stream=by_stream)
         if kind in _SPEAKER_OF and (speaker := _SPEAKER_OF[kind](envelope.message)) != sender:
             raise RefusedError(Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}")
-        if needs_seal:
+        if self.seals.extra_bytes:
             self.seals.note(sender, key)
         if kind in _GREETINGS or sender not in self.last_heard:
             self._on_greeting(envelope := self._unmarked(envelope))
         self.last_heard[sender] = self._seconds()
-        if kind is Subscribers or (by_stream and self._puts_off(envelope, work_in(text))):
-            return []
-        return [envelope]
-
-    def _puts_off(self, envelope: Envelope, work: int) -> bool:
-        """Deliver *envelope* in a later turn if it is much *work*; tell whether it is."""
-        self.long_messages.note(work)
-        if work <= LONG_BYTES or self._paced is None:
-            return False
-        self._paced.add(partial(self._deliver_long, envelope))
-        return True
+        return [] if kind is Subscribers else [envelope]
 
     def _unmarked(self, envelope: Envelope) -> Envelope:
         unmarked = self._questions.unmarked(envelope)

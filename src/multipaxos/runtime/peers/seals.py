@@ -116,7 +116,7 @@ class Seals:
     def _sealed(self, text: bytes, receiver: str, key: ClusterKey) -> bytes:
         name, nonce = bytes.fromhex(key.name), os.urandom(NONCE_BYTES)
         sealed: bytes = self._ciphers[name][1].encrypt(nonce, text, self._binding(receiver))
-        return MARK + name + nonce + sealed
+        return b"".join((MARK, name, nonce, sealed))
 
     def _binding(self, receiver: str) -> bytes:
         return f"{self._cluster}/{receiver}".encode()

@@ -8,9 +8,9 @@ ones are more relevant.
 
 import socket
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from typing import Any, cast
@@ -58,10 +58,15 @@ _USER_TIMEOUT: int | None = getattr(socket, "TCP_USER_TIMEOUT", None)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Message:
-    """Bytes to send. If *supersedes* is true, it replaces queued messages with that flag."""
+    """
+    Bytes to send. If *supersedes* is true, it replaces queued messages with that flag.
+
+    A long one is *sealed* beforehand. Only the *text* shows that two are the same.
+    """
 
     text: bytes
     supersedes: bool
+    sealed: Sequence[bytes] = field(default=(), compare=False)
 
     @override
     def __hash__(self) -> int:
@@ -166,7 +171,7 @@ class Line(ClientFactory):
         elif self._attempt is None:
             self._connect()
 
-    def take(self) -> list[bytes]:
+    def take(self) -> list[Message]:
         """Dequeue as many messages as fit in a chunk, but at least one if there is any."""
         taken: list[Message] = []
         size = 0
@@ -177,11 +182,11 @@ class Line(ClientFactory):
             taken.append(message)
         for message in taken:
             self._forget(message)
-        return [message.text for message in taken]
+        return taken
 
-    def seal(self, message: bytes) -> list[bytes]:
-        """Seal *message*. Messages are queued unsealed, so that duplicates can be recognized."""
-        return self._sender.seals.seal(message, self._peer)
+    def seal(self, message: Message) -> Sequence[bytes]:
+        """Return *message* with its seal."""
+        return message.sealed or self._sender.seals.seal(message.text, self._peer)
 
     def close(self) -> None:
         """Drop the queue and disconnect."""
@@ -194,7 +199,7 @@ class Line(ClientFactory):
 
     def _is_on_its_way(self, message: Message) -> bool:
         under_way = self._connection.under_way if self._connection is not None else []
-        return message in self._waiting or message.text in under_way
+        return message in self._waiting or message in under_way
 
     def _make_room(self) -> None:
         while self._waiting_bytes > self._waiting_bytes_max:
@@ -286,7 +291,7 @@ class SendingConnection(Protocol):
     def __init__(self, line: Line) -> None:
         """Create a connection for *line*, not yet connected."""
         self._line = line
-        self.under_way: list[bytes] = []
+        self.under_way: list[Message] = []
         self._left = memoryview(b"")
         self._is_stalled = False
         self._time_out = Timeout()

@@ -32,7 +32,7 @@ from multipaxos.runtime.redis.commands.interpreter import plain_command
 from multipaxos.runtime.redis.commands.script_commands import plain_call
 from multipaxos.runtime.redis.port.connection import GIVEN_UP_SECONDS, ClientConnection
 from multipaxos.runtime.redis.port.context import PortContext
-from multipaxos.runtime.redis.port.evaluation import error_of, job_of
+from multipaxos.runtime.redis.port.evaluation import count_subscribers, error_of, job_of
 from multipaxos.runtime.redis.port.proposals import SCRIPTS
 from multipaxos.runtime.redis.port.recorder import ACTS
 from multipaxos.runtime.redis.port.replies import not_done
@@ -219,7 +219,8 @@ class IoWorker:
                 self._give_back(client, unread=client.request)
         for clients in groups.values():
             caller = clients[0].connection.intake.caller
-            job = job_of([calls[client] for client in clients], caller, port.channels)
+            job = job_of([calls[client] for client in clients], caller)
+            count_subscribers(job.task, port.channels)
             job.task.is_coalesced = True
             for client in clients:
                 client.job = job

@@ -23,7 +23,7 @@ from multipaxos.machines import MACHINES
 from multipaxos.machines.json_values import thaw
 from multipaxos.machines.state_machine import State
 from multipaxos.runtime.codec import wire
-from multipaxos.runtime.codec.parts import as_json
+from multipaxos.runtime.codec.text import as_json
 from multipaxos.system.memory import check_room, memory_bytes
 from multipaxos.text_file import ENCODINGS
 

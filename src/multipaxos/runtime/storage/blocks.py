@@ -22,7 +22,7 @@ from multipaxos.machines.keyspace.flat import StateBuilder, entry_count, flat
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import decode
-from multipaxos.runtime.codec.parts import as_json
+from multipaxos.runtime.codec.text import as_json
 from multipaxos.runtime.storage.link_rows import seal, texts_in
 from multipaxos.system.garbage import no_garbage_collection
 

@@ -9,7 +9,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
 from multipaxos.runtime.codec import decode, decode_state, encode_state
-from multipaxos.runtime.codec.parts import as_json
+from multipaxos.runtime.codec.text import as_json
 from multipaxos.runtime.storage.base import (
     NEW,
     Contents,

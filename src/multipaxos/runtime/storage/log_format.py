@@ -7,6 +7,7 @@ A checkpoint comes first: one ``header``, any ``history`` and ``entries``, one `
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from itertools import chain, islice
 from pathlib import Path
 
 import msgspec
@@ -34,7 +35,8 @@ from multipaxos.runtime.codec import (
     encode_votes,
     wire,
 )
-from multipaxos.runtime.codec.parts import as_json, early_vote_from_wire, early_vote_to_wire
+from multipaxos.runtime.codec.parts import early_vote_from_wire, early_vote_to_wire, link_to_raw
+from multipaxos.runtime.codec.text import as_json, verbatim
 from multipaxos.runtime.storage.base import (
     Contents,
     DamagedError,
@@ -117,13 +119,18 @@ def _written(link: Link, accepted: Link | None, early: Iterable[EarlyVote]) -> R
     for vote in early:
         if tag_of(vote.value) == tag_of(link) and vote.value == link:
             return Raw(as_json(tag_of(link)))
-    return Raw(encode_link(link))
+    return link_to_raw(link)
 
 
 def checkpoint_records(
     contents: Contents, history: Sequence[KeptLink], machine: StateMachine, sessions_max: int
 ) -> Iterator[Record]:
-    """Yield the records that begin a file. Each is encoded only when it is asked for."""
+    """
+    Return the records that begin a file. Most are encoded only when they are asked for.
+
+    The votes and the first block of the history may hold a long link. They are encoded now, because
+    the save that has brought such a link runs in the background.
+    """
     state, snapshot = contents.state, contents.state.snapshot
     entries = entries_of(machine, snapshot.value)
     header = Header(
@@ -133,21 +140,23 @@ def checkpoint_records(
         sessions_max=sessions_max,
         has_entries=entries is not None,
     )
-    yield HEADER, as_json(header)
-    for links in _in_blocks(history):
-        yield HISTORY, as_json(links)
-    if entries is not None:
-        for block in blocks_of(entries):
+    links = ((HISTORY, as_json(some)) for some in _in_blocks(history))
+    first = (HEADER, as_json(header)), *islice(links, 1)
+    votes = SAVE, save_text(state, DurableState(birth=""), ())
+
+    def of_state() -> Iterator[Record]:
+        for block in () if entries is None else blocks_of(entries):
             yield ENTRIES, block
-        snapshot = replace(snapshot, value=None)
-    yield SNAPSHOT, encode_snapshot(snapshot)
-    yield SAVE, save_text(state, DurableState(birth=""), ())
+        rest = snapshot if entries is None else replace(snapshot, value=None)
+        yield SNAPSHOT, encode_snapshot(rest)
+
+    return chain(first, links, of_state(), [votes])
 
 
 def _in_blocks(history: Sequence[KeptLink]) -> Iterator[list[tuple[int, Raw]]]:
     block, size = [], 0
     for number, text in history:
-        block.append((number, Raw(text)))
+        block.append((number, verbatim(text)))
         size += len(text)
         if size >= BLOCK_BYTES:
             yield block

@@ -2,7 +2,7 @@
 
 from binascii import crc32
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import ClassVar
@@ -12,6 +12,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
 from multipaxos.machines.state_machine import State
+from multipaxos.machines.texts.pieces import count_words
 from multipaxos.runtime.storage.base import (
     NEW,
     Contents,
@@ -44,8 +45,6 @@ A review brings the history up to date, and asks whether a checkpoint is due. To
 save would delay each vote.
 """
 
-_BETWEEN_WORDS = b'","'
-
 
 @dataclass(slots=True)
 class _NextFile:
@@ -57,18 +56,23 @@ class _NextFile:
     saves: deque[bytes] = field(default_factory=deque)
     checkpoint_size: int = 0
     synced_size: int = 0
+    steps: Generator[None, None, None] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.steps = self._write()
 
     def fill(self, size: float) -> bool:
         """Write until the file has *size* bytes; return whether it is complete."""
-        writer = self.writer
-        for kind, text in self.checkpoint:
-            writer.append(kind, text)
-            self.checkpoint_size = writer.size
-            if writer.size >= size:
-                return False
-        while self.saves and writer.size < size:
-            writer.append(SAVE, self.saves.popleft())
-        return not self.saves
+        return all(self.writer.size < size for _ in self.steps)
+
+    def _write(self) -> Generator[None, None, None]:
+        for record in self.checkpoint:
+            yield from self.writer.append_in_steps(*record)
+            yield
+        self.checkpoint_size = self.writer.size
+        while self.saves:
+            yield
+            yield from self.writer.append_in_steps(SAVE, self.saves.popleft())
 
 
 class LogStorage(FileStorage):
@@ -174,7 +178,7 @@ class LogStorage(FileStorage):
         text = save_text(save.state, before, save.decided)
         writer.append(SAVE, text, reserves=True)
         writer.file.sync()
-        self._words += WORDS_OF_A_SAVE + text.count(_BETWEEN_WORDS)
+        self._words += WORDS_OF_A_SAVE + count_words(text)
         if self._next is None and writer.size < self._review_at:
             return
         self._review_at = writer.size + min(self.replay_words, self.replay_bytes) // REVIEWS
@@ -253,6 +257,7 @@ class LogStorage(FileStorage):
     def _drop_next(self) -> None:
         new, self._next = self._next, None
         if new is not None:
+            new.steps.close()  # It refers to the file, and would keep its state alive.
             new.writer.file.close()
             with suppress(OSError):  # The next checkpoint tries again.
                 self.files.remove(self._beside(NEW))

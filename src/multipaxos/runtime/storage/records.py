@@ -15,6 +15,7 @@ from binascii import crc32
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, TypeAlias
 
+from multipaxos.runtime.codec.text import LONG_BYTES
 from multipaxos.runtime.storage.base import DamagedError
 from multipaxos.runtime.storage.file_system import OpenFile
 
@@ -32,6 +33,7 @@ Syncing bytes that overwrite others takes half as long, because no metadata chan
 LARGE_BYTES = 64 * 1024
 """A longer record is not worth the zeros."""
 
+_HEAD_FORM = b"\x1e%08x %08x %-8b "
 _HEAD = re.compile(rb"\x1e([0-9a-f]{8}) ([0-9a-f]{8}) ([a-z][a-z ]{7}) ")
 
 
@@ -55,13 +57,30 @@ class RecordWriter:
     def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
         """Write a record, which is not durable yet. With *reserves*, zeros may follow it."""
         self._checksum = crc32(text, crc32(kind, self._checksum))
-        record = b"\x1e%08x %08x %-8b %b\n" % (self._checksum, len(text), kind, text)
-        self._offset, self._head = self.size, record[:HEAD_BYTES]
+        head = _HEAD_FORM % (self._checksum, len(text), kind)
+        record = b"".join((head, text, b"\n"))  # Unlike formatting, this lets other threads run.
+        self._offset, self._head = self.size, head
         self.size += len(record)
         if self.size > self._reserved and reserves and len(text) < LARGE_BYTES:
             record += bytes(min(self.size, RESERVE_BYTES))
             self._reserved = self._offset + len(record)
         self.file.write(self._offset, record)
+
+    def append_in_steps(self, kind: bytes, text: bytes) -> Iterator[None]:
+        """Write a record to a file that nobody loads yet; yield after each piece of a long one."""
+        if len(text) <= LONG_BYTES:
+            self.append(kind, text)
+            return
+        offset, checksum = self.size, crc32(kind, self._checksum)
+        self.size += HEAD_BYTES
+        for start in range(0, len(text), LONG_BYTES):
+            self.file.write(self.size, piece := text[start : start + LONG_BYTES])
+            self.size, checksum = self.size + len(piece), crc32(piece, checksum)
+            yield
+        self._offset, self._head = offset, _HEAD_FORM % (checksum, len(text), kind)
+        self.file.write(offset, self._head)
+        self.file.write(self.size, b"\n")
+        self.size, self._checksum = self.size + 1, checksum
 
     def is_at(self, path: str) -> bool:
         """Return whether *path* leads to the file, with the last record: an older copy lacks it."""

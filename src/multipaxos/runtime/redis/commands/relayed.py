@@ -65,7 +65,12 @@ class Status(Message):
 
 
 class Submit(Message):
-    """A request with its id. If it *is_divisible*, long reads get DIVIDE as their result."""
+    """
+    A request with its id. If it *is_divisible*, long reads get DIVIDE as their result.
+
+    A long request has only its name in *command*, and all its words in *long*, as JSON: the server
+    can decode that in pieces.
+    """
 
     number: int
     client: Annotated[str, Meta(max_length=64)]
@@ -73,6 +78,7 @@ class Submit(Message):
     since: Count
     command: Words
     is_divisible: bool
+    long: memoryview | None = None
 
 
 class Await(Message):

@@ -4,12 +4,13 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Any, NamedTuple, Self, TypeAlias
 
-from msgspec import Struct, json, msgpack
+from msgspec import Raw, Struct, json, msgpack, structs
 
 from multipaxos.machines.keyspace.databases import split_name, stored_name, tagged
-from multipaxos.machines.pipelines import SCRIPT
+from multipaxos.machines.pipelines import SCRIPT, LongRequest, measured
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of, value_of
+from multipaxos.machines.texts.pieces import PIECE_CHARACTERS
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands.resp import LOST
 
@@ -133,6 +134,7 @@ class Task(Part):
 
 
 _TASKS, _LOGS = msgpack.Decoder(Task), json.Decoder(list[Command])
+_STEPS = msgpack.Decoder(list[ScriptStep])
 
 
 def request_for(task: Task) -> Command:
@@ -140,9 +142,31 @@ def request_for(task: Task) -> Command:
     return SCRIPT, value_of(msgpack.encode(task))
 
 
+def long_request_for(task: Task) -> Command:
+    """Do the same in a thread, for a long *task*. Its steps follow it, a few in each word."""
+    words, steps, size = [*request_for(structs.replace(task, steps=[]))], list[Raw](), 0
+    for count, step in enumerate(task.steps, 1):
+        steps.append(Raw(msgpack.encode(step)))
+        size += len(steps[-1])
+        if size > PIECE_CHARACTERS or count == len(task.steps):
+            words.append(value_of(msgpack.encode(steps)))
+            steps, size = [], 0
+    request = measured(tuple(words))
+    if type(request) is LongRequest:
+        request.once(Task, lambda _: structs.replace(task))
+    return request
+
+
 def task_in(request: Command) -> Task:
-    """Invert :func:`request_for`."""
-    return _TASKS.decode(bytes_of(request[1]))
+    """Invert :func:`request_for` or :func:`long_request_for`."""
+    return request.once(Task, _decoded) if type(request) is LongRequest else _decoded(request)
+
+
+def _decoded(request: Command) -> Task:
+    task = _TASKS.decode(bytes_of(request[1]))
+    for word in request[2:]:
+        task.steps += _STEPS.decode(bytes_of(word))
+    return task
 
 
 def log_entries(name: str, names: Iterable[str], database: int) -> list[Command]:

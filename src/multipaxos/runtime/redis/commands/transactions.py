@@ -13,7 +13,7 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.keyspace.databases import stored_name
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX
-from multipaxos.runtime.codec.parts import as_json
+from multipaxos.runtime.codec.text import as_json
 from multipaxos.runtime.node.rights import LOGIN
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (

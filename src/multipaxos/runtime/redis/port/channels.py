@@ -25,6 +25,7 @@ from multipaxos.machines.commands.publishing import (
 from multipaxos.machines.execution import WORK_MAX
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.keyspace.work import ESCAPE_WORK
+from multipaxos.machines.pipelines import characters_in
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import spelled
 from multipaxos.machines.texts.patterns import matcher, searched_length, work_to_match
@@ -358,7 +359,7 @@ class Subscriber:
 
 def size_of_requests(requests: Iterable[Command]) -> int:
     """Return about how much memory a link with these *requests* takes while it is kept."""
-    return JOB_BYTES + sum(WORD_BYTES * len(one) + sum(map(len, one)) for one in requests)
+    return JOB_BYTES + sum(WORD_BYTES * len(one) + characters_in(one) for one in requests)
 
 
 def excess_of(patterns: Collection[str]) -> str | None:

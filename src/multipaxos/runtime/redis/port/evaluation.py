@@ -24,9 +24,7 @@ SUBSCRIPTIONS_MAX = 100
 """A task knows of so many channels and patterns, beside the channels that it is given."""
 
 
-def job_of(
-    actions: Sequence[Evaluate | Propose], caller: ConnectionState, channels: Channels
-) -> Job:
+def job_of(actions: Sequence[Evaluate | Propose], caller: ConnectionState) -> Job:
     """Return the job that performs *actions* atomically, unless a watched key has changed."""
     task = Task([], list((caller.watched or {}).values()), caller.encoding.version)
     task.rights = None if caller.login.rights is ALL_RIGHTS else caller.login.rights
@@ -41,7 +39,6 @@ def job_of(
         job.size += action.size
         if source is not None:
             task.sources[step.digest] = source
-    count_subscribers(task, channels)
     return job
 
 
@@ -74,7 +71,8 @@ def error_of(outcome: Outcome) -> resp.Reply | None:
 def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
     """Run the pipelined *scripts* as one job, which shares a link, and reply to each."""
     intake = proposals.intake
-    job = job_of(scripts, intake.caller, proposals.port.channels)
+    job = job_of(scripts, intake.caller)
+    count_subscribers(job.task, proposals.port.channels)
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         error = error_of(outcome)

@@ -24,9 +24,10 @@ from multipaxos.runtime.redis.commands.actions import (
 )
 from multipaxos.runtime.redis.commands.transactions import in_order, size_in_transaction
 from multipaxos.runtime.redis.port.context import PortContext
-from multipaxos.runtime.redis.port.evaluation import error_of, job_of
+from multipaxos.runtime.redis.port.evaluation import count_subscribers, error_of, job_of
 from multipaxos.runtime.redis.port.proposals import Proposals, replies_to
 from multipaxos.runtime.redis.port.replies import not_done, reply_at_once
+from multipaxos.runtime.redis.scripting.jobs import Job
 from multipaxos.system.clock import wall_milliseconds
 
 NextReply: TypeAlias = Callable[[Propose | Evaluate], Iterable[bytes]]
@@ -145,12 +146,12 @@ def _condition(name: str, key: str, result: Result) -> Command:
 
 
 class Packed(NamedTuple):
-    """The transaction of *caller*: its *actions*, and the *command* for the chain, if any."""
+    """The transaction of *caller*: its *actions*, and a *command*, or a *job* if it has scripts."""
 
     caller: ConnectionState
     actions: Sequence[Action]
     command: Command | None = None
-    has_scripts: bool = False
+    job: Job | None = None
 
 
 def pack_queued(proposals: Proposals, caller: ConnectionState, machine: StateMachine) -> Packed:
@@ -159,7 +160,8 @@ def pack_queued(proposals: Proposals, caller: ConnectionState, machine: StateMac
     if caller.watched is None:
         return Packed(caller, actions)
     if Evaluate in map(type, actions):
-        return Packed(caller, actions, has_scripts=True)
+        steps = [each for each in actions if isinstance(each, Propose | Evaluate)]
+        return Packed(caller, actions, job=job_of(steps, caller))
     # Time stands still in a transaction, and that time is now.
     dated, now = proposals.port.rules.machine.dated, wall_milliseconds()
     commands = [dated(action.command, now) for action in actions if isinstance(action, Propose)]
@@ -167,14 +169,18 @@ def pack_queued(proposals: Proposals, caller: ConnectionState, machine: StateMac
     may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
     if caller.watched or may_exceed:
         conditions = *caller.watched.values(), *caller.premises
-        return Packed(caller, actions, pipelines.pack_conditional(conditions, commands))
-    return Packed(caller, actions, proposals.pack(commands) if commands else None)
+        command = pipelines.pack_conditional(conditions, commands)
+    elif commands:
+        command = proposals.pack(commands)
+    else:
+        return Packed(caller, actions)
+    return Packed(caller, actions, pipelines.measured(command, machine))
 
 
 def execute(proposals: Proposals, packed: Packed | None = None) -> None:
     """Propose the queued commands as one, and reply to EXEC. They may be *packed* already."""
     port = proposals.port
-    caller, actions, command, has_scripts = packed or pack_queued(
+    caller, actions, command, job = packed or pack_queued(
         proposals, proposals.intake.caller, port.service.replica.machine
     )
     proposals.intake.become(caller.without_transaction())
@@ -195,8 +201,8 @@ def execute(proposals: Proposals, packed: Packed | None = None) -> None:
 
     if caller.watched is None or port.watched_keys.may_have_changed(caller.watched_at):
         proposals.on_reply(no_array(caller), None)
-    elif has_scripts:
-        _execute_scripts(proposals, actions, caller)
+    elif job is not None:
+        _execute_scripts(proposals, job, actions, caller)
     elif command is None:
         proposals.on_reply(reply_with(()), None)
     else:
@@ -204,11 +210,10 @@ def execute(proposals: Proposals, packed: Packed | None = None) -> None:
 
 
 def _execute_scripts(
-    proposals: Proposals, actions: Sequence[Action], caller: ConnectionState
+    proposals: Proposals, job: Job, actions: Sequence[Action], caller: ConnectionState
 ) -> None:
     """Have a transaction that holds scripts run as one task, with its other commands."""
-    steps = [each for each in actions if isinstance(each, Propose | Evaluate)]
-    job = job_of(steps, caller, proposals.port.channels)
+    count_subscribers(job.task, proposals.port.channels)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         error = error_of(outcome)

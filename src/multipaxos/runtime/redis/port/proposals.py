@@ -9,7 +9,8 @@ from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.machines import pipelines
-from multipaxos.machines.commands.publishing import PUBLISH, SPUBLISH, is_message
+from multipaxos.machines.commands.publishing import is_message, may_publish
+from multipaxos.machines.pipelines import names_in
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.node.request_ids import client_id
@@ -128,7 +129,7 @@ class Proposals:
         if port.on_served is not None or port.recorder.is_auditing:
             record = port.record(self.intake.caller, command, is_job=job is not None)
         self.pending = Asked(request_id, command, proposes, reply_to, job, record)
-        if command[0] in MAY_ACT and not ACTS.isdisjoint(command):
+        if command[0] in MAY_ACT and not ACTS.isdisjoint(names_in(command)):
             port.recorder.acts_in(self.intake.caller, pipelines.commands_of(command))
         if not is_named and port.service.contact.why_cut_off:
             self._answer(Refused(reason=port.service.contact.why_cut_off))
@@ -146,7 +147,7 @@ class Proposals:
         if asked.record is not None:
             asked.record(outcome)
         command, census = asked.command, self.port.channels.census
-        if census and (PUBLISH in command or SPUBLISH in command) and isinstance(outcome, Chosen):
+        if census and may_publish(command) and isinstance(outcome, Chosen):
             reply: resp.Reply | resp.Pieces = self._reply_with_receivers(asked, outcome)
         else:
             reply = self._reply_to(asked, outcome)

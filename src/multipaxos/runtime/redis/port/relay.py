@@ -19,12 +19,20 @@ from multipaxos.chain.links import (
     busy,
 )
 from multipaxos.chain.proxy_sessions import OF_PROXY
-from multipaxos.machines.commands.publishing import PUBLISH, SPUBLISH
+from multipaxos.machines.commands.publishing import may_publish
 from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.machines.pipelines import READS, SCRIPT, commands_of, knows_effects
+from multipaxos.machines.pipelines import (
+    READS,
+    SCRIPT,
+    commands_of,
+    knows_effects,
+    measured,
+    names_in,
+)
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_of
 from multipaxos.machines.texts.sizes import characters_of
+from multipaxos.runtime.codec.text import MalformedDatagramError, decode_words
 from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.node.logins import NO_PROOF
 from multipaxos.runtime.node.rights import READING_ALL, Rights
@@ -40,7 +48,13 @@ from multipaxos.runtime.redis.commands.command_table import require
 from multipaxos.runtime.redis.commands.interpreter import Intake, interpret
 from multipaxos.runtime.redis.commands.relayed_checks import checked, checked_task
 from multipaxos.runtime.redis.commands.request_reader import limits_for
-from multipaxos.runtime.redis.commands.script_tasks import Report, Task, request_for, task_in
+from multipaxos.runtime.redis.commands.script_tasks import (
+    Report,
+    Task,
+    long_request_for,
+    request_for,
+    task_in,
+)
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.evaluation import count_subscribers
 from multipaxos.runtime.redis.port.output import Output
@@ -62,7 +76,7 @@ NAME_BYTES = 4096
 """The most memory that a named client takes."""
 NO_MESSAGE = "ERR this is no message of a proxy"
 
-_MALFORMED = DecodeError, ValueError, RecursionError
+_MALFORMED = DecodeError, MalformedDatagramError, ValueError, RecursionError
 _size_of = attrgetter("size")
 _LIMITS = limits_for(LINK_BYTES_MAX)
 _MESSAGES = msgpack.Decoder(list[relayed.Sent])
@@ -188,14 +202,15 @@ class Relay:
 
     def _submit(self, call: relayed.Submit, *, at_once: bool) -> None:
         node = self._port.node
-        request = _Request(call, self._intake.caller, sum(map(len, call.command)))
+        size = len(call.long) if call.long else sum(map(len, call.command))
+        request = _Request(call, self._intake.caller, size)
         if not knows_effects(node.replica.machine):
             raise RefusedError(f"REFUSED {relayed.NOT_UPGRADED}")
         if node.replica.founding is None:
             self._answer(call.number, busy("this server has no memory yet"))
         elif len(self._submitted) >= relayed.SUBMITTED_MAX:
             self._answer(call.number, busy("too many requests of this proxy wait already"))
-        elif request.size > LONG_CHARACTERS or len(call.command) > WORDS_MAX:
+        elif call.long or size > LONG_CHARACTERS or len(call.command) > WORDS_MAX:
             steps = in_thread(partial(self._check, request))
             self._submitted[request] = node.slices.begin(steps, partial(self._go_on, request))
         else:
@@ -204,10 +219,13 @@ class Relay:
 
     def _check(self, request: _Request) -> None:
         call, rights = request.call, request.caller.login.rights
-        if call.command[:-1] == (SCRIPT,):
+        if call.long:
+            call.command, call.long = decode_words(call.long), None
+        if call.command[0] == SCRIPT and len(call.command) > 1:
             request.task = checked_task(task_in(call.command), self._port.rules, rights)
         else:
-            call.command = self._checked(call.command, rights)
+            machine = self._port.node.replica.machine
+            call.command = measured(self._checked(call.command, rights), machine)
 
     def _go_on(self, request: _Request, end_check: Callable[[], None]) -> None:
         try:
@@ -220,15 +238,26 @@ class Relay:
             self._perform(request, at_once=True)
 
     def _perform(self, request: _Request, *, at_once: bool) -> None:
+        port, task = self._port, request.task
+        if task is None:
+            self._propose(request, request.call.command, at_once=at_once)
+            return
+        task.is_audited = port.recorder.is_auditing
+        count_subscribers(task, port.channels)
+        if request.size <= LONG_CHARACTERS:
+            self._propose(request, request_for(task), at_once=at_once)
+        else:
+            self._submitted[request] = port.node.slices.begin(
+                in_thread(partial(long_request_for, task)),
+                lambda made: self._propose(request, made(), at_once=True),
+            )
+
+    def _propose(self, request: _Request, command: Command, *, at_once: bool) -> None:
         port, caller, call = self._port, request.caller, request.call
-        if request.task is not None:
-            request.task.is_audited = port.recorder.is_auditing
-            count_subscribers(request.task, port.channels)
-            call.command = request_for(request.task)
-        command, requests = call.command, port.node.requests
+        call.command, requests = command, port.node.requests
         if command[0] == "FINGERPRINT":
             port.watched_keys.add(command[1:], port.node.change_log)
-        elif command[0] in MAY_ACT and not ACTS.isdisjoint(command):
+        elif command[0] in MAY_ACT and not ACTS.isdisjoint(names_in(command)):
             port.recorder.acts_in(caller, commands_of(command))
         if port.on_served is not None or port.recorder.is_auditing:
             request.record = port.record(caller, command)
@@ -256,7 +285,7 @@ class Relay:
             elif port.node.machine.is_read(command):
                 self._answer(call.number, self._unless_too_long(call, outcome))
                 return
-            elif port.channels.census and (PUBLISH in command or SPUBLISH in command):
+            elif port.channels.census and may_publish(command):
                 port.channels.queue.add(None for _ in self._answer_with_receivers(call, outcome))
                 return
         self._answer_write(call.number, outcome)

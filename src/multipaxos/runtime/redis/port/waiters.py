@@ -23,6 +23,7 @@ from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.machines.texts.pieces import among
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.long_reads import LOOK
@@ -135,7 +136,7 @@ class Waiters:
     def stir(self, keys: Collection[str] | None) -> None:
         """Serve the lines at *keys* soon, or all lines if that is None."""
         if self._lines:
-            waited_for = self._lines if keys is None else filter(self._lines.__contains__, keys)
+            waited_for = self._lines if keys is None else among(keys, self._lines)
             self._stirred.update(dict.fromkeys(waited_for))
             if self._stirred or self._called:
                 self._plan()

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.machines.keyspace.databases import entries_of, split_name
 from multipaxos.machines.keyspace.entries import text_at
+from multipaxos.machines.texts.pieces import among
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.redis.commands.transactions import WATCHED_KEYS_MAX
 
@@ -50,7 +51,7 @@ class WatchedKeys:
             self._skipped = news.link
             return
         # FLUSHDB names no keys, but whatever undoes it does.
-        for name in filter(self._changed_in.__contains__, names or ()):
+        for name in among(names or (), self._changed_in):
             if _has_changed(news, name):
                 self._changed_in[name] = news.link
 

@@ -11,7 +11,7 @@ from multipaxos.machines.execution import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.pipelines import SCRIPT
-from multipaxos.machines.state_machine import EXPIRED
+from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.node import Node
@@ -86,6 +86,10 @@ class ScriptRunner:
             self._drop(request_id)
 
     # -- what the protocol asks --------------------------------------------------------------------
+
+    def prepare(self, script: Command) -> None:
+        """Read the long request *script*, which then remembers its task."""
+        task_in(script)
 
     def is_held(self, update: Update) -> bool:
         """Tell whether *update* is a slow script that is not ready, or must wait for one."""

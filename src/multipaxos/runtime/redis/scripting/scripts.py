@@ -9,9 +9,15 @@ from itertools import islice
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Update
-from multipaxos.machines.pipelines import is_effects, knows_effects, knows_transactions
+from multipaxos.machines.pipelines import (
+    LONG_CHARACTERS,
+    is_effects,
+    knows_effects,
+    knows_transactions,
+)
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of
+from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
@@ -23,6 +29,7 @@ from multipaxos.runtime.redis.commands.script_tasks import (
     Report,
     Stop,
     log_entries,
+    long_request_for,
     request_for,
 )
 from multipaxos.runtime.redis.scripting.jobs import Job, take_together, task_of
@@ -100,12 +107,22 @@ class ScriptRequests(ABC):
         requests, self._is_planned = self._server.requests, False
         while self._waiting and self._under_way < UNDER_WAY_MAX:
             if jobs := [job for job in take_together(self._waiting) if job.on_outcome is not None]:
-                request_id, task = self._ids.take(), task_of(jobs)
                 self._under_way += 1
-                requests.submit(
-                    request_id, request_for(task), partial(self._decided, request_id, jobs)
-                )
+                task = task_of(jobs)
+                if jobs[0].size <= LONG_CHARACTERS and len(task.steps) <= WORDS_MAX:
+                    self._submit(jobs, request_for(task))
+                else:
+                    steps = in_thread(partial(long_request_for, task))
+                    self._server.slices.begin(steps, partial(self._submit_long, jobs))
         requests.hand_over()
+
+    def _submit(self, jobs: list[Job], request: Command) -> None:
+        request_id = self._ids.take()
+        self._server.requests.submit(request_id, request, partial(self._decided, request_id, jobs))
+
+    def _submit_long(self, jobs: list[Job], request: Callable[[], Command]) -> None:
+        self._submit(jobs, request())
+        self._server.requests.hand_over()
 
     def _decided(self, request_id: RequestID, jobs: list[Job], outcome: Outcome) -> None:
         self._ids.release(request_id)

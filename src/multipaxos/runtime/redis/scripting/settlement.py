@@ -8,6 +8,7 @@ from multipaxos.chain.links import Update
 from multipaxos.machines.execution import Application, apply_within, work_allowed
 from multipaxos.machines.keyspace.quota import MIB, Tally
 from multipaxos.machines.keyspace.reserve import Limit, reserve_for
+from multipaxos.machines.pipelines import characters_in, measured
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts.sizes import fits_message
 from multipaxos.machines.workspace import WRITES_MAX, Workspace, effects_of
@@ -48,7 +49,7 @@ class Settlement:
             return keys.before
         if run.stop is None and not self._fits_memory(keys):
             run.stop = Stop.SERVER_MEMORY
-        command, application = _effects_of(run), None
+        command, application = measured(_effects_of(run), machine), None
         if run.stop is None and len(keys.writes) <= WRITES_MAX:  # Joined writes fill other pages.
             application = apply_within(
                 self._quota_mib, machine, keys.before, command, keys.time, ran=keys
@@ -56,7 +57,7 @@ class Settlement:
         elif run.stop is None:
             keys.keys_used()  # Or the server's loop would have to look through all the writes.
         self.effects[run] = command, application
-        self._room -= sum(map(len, command))
+        self._room -= characters_in(command)
         return application[0] if application and self._room > 0 else None
 
     def _is_at_limit(self, keys: Workspace) -> bool:

@@ -1,0 +1,194 @@
+"""
+JSON text, however long.
+
+msgspec holds the interpreter's lock until it has finished, so a thread alone would not keep a
+server answering. A long list of words is therefore converted in pieces, and the pieces are put
+together by ``bytes.join``, which releases that lock. The text is the same either way.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from io import BytesIO
+from itertools import chain
+from types import UnionType
+from typing import Annotated, NoReturn, TypeVar, cast
+
+import msgspec
+
+from multipaxos.machines.texts.pieces import PIECE_CHARACTERS, pieces_of
+from multipaxos.system.memory import MEASURE_BYTES, check_room
+
+T = TypeVar("T")
+
+REASON_LENGTH_MAX = 200
+LONG_BYTES = 4 * 2**20
+"""Shorter texts, which include full batches and a snapshot's parts, are quick to copy."""
+
+_GAP = b"\0"
+"""Marks the place of a long part. No JSON text has this byte."""
+_BETWEEN_WORDS = re.compile(b'",(?=")')
+_words: msgspec.json.Decoder[tuple[str, ...]] = msgspec.json.Decoder(
+    Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
+)
+_unchecked_bytes = 0
+
+
+class MalformedDatagramError(Exception):
+    """
+    The bytes are not a valid datagram, or a message cannot be encoded as one.
+
+    Decoding raises no other exception. The message is always one short line of printable ASCII.
+    """
+
+    def __init__(self, reason: str) -> None:
+        """Escape and truncate *reason*."""
+        super().__init__(reason.encode("unicode_escape").decode("ascii")[:REASON_LENGTH_MAX])
+
+
+class TakesLongError(Exception):
+    """A value has a :func:`long_part`, so it cannot be encoded at once."""
+
+
+class _LongPart:
+    def __init__(self, pieces: Callable[[], Iterable[bytes]]) -> None:
+        self.pieces = pieces
+
+
+# ----------------------------------------------------------------------------------------- encoding
+
+
+def long_part(pieces: Callable[[], Iterable[bytes]]) -> msgspec.Raw:
+    """Return a part of a value for :func:`as_json`, which asks for the *pieces* of its text."""
+    return cast("msgspec.Raw", _LongPart(pieces))
+
+
+def verbatim(text: bytes) -> msgspec.Raw:
+    """Return the JSON *text* as a part of a value for :func:`as_json`."""
+    return msgspec.Raw(text) if len(text) <= LONG_BYTES else long_part(lambda: [text])
+
+
+def _stop_at(part: object) -> NoReturn:
+    if isinstance(part, _LongPart):
+        raise TakesLongError
+    raise TypeError(f"{type(part).__name__} has no form in JSON")
+
+
+_encode_into = msgspec.json.Encoder(enc_hook=_stop_at).encode_into
+
+
+def encode(structure: msgspec.Struct, decoder: msgspec.json.Decoder[T]) -> bytes:
+    """Return *structure* as JSON; MalformedDatagramError if *decoder* would not read it."""
+    text = as_json(structure)
+    # msgspec checks what it reads, not what it writes. What we send or save must be readable.
+    decode(text, decoder)
+    return text
+
+
+def as_json(value: object, *, at_once: bool = False) -> bytes:
+    """
+    Return *value* as JSON, unchecked; MalformedDatagramError if it cannot be encoded.
+
+    If it is wanted *at_once*, a long part raises TakesLongError.
+    """
+    # Without a buffer of ours, msgspec crashes the process when memory runs out.
+    buffer = bytearray()
+    try:
+        try:
+            _encode_into(value, buffer)
+        except TakesLongError:
+            if at_once:
+                raise
+            return b"".join(_around_long_parts(value))
+    except (UnicodeEncodeError, OverflowError) as error:
+        raise MalformedDatagramError(str(error)) from error
+    return bytes(buffer)
+
+
+def _around_long_parts(value: object) -> Iterator[bytes]:
+    """Yield the text of *value* in pieces."""
+    parts, buffer = list[_LongPart](), bytearray()
+
+    def leave_gap(part: _LongPart) -> msgspec.Raw:
+        parts.append(part)
+        return msgspec.Raw(_GAP)
+
+    msgspec.json.Encoder(enc_hook=leave_gap).encode_into(value, buffer)
+    first, *others = bytes(buffer).split(_GAP)
+    yield first
+    for part, after in zip(parts, others, strict=True):
+        yield from part.pieces()
+        yield after
+
+
+def encode_words(words: Sequence[str]) -> Iterator[bytes]:
+    """Yield the JSON list of one or more *words* in pieces."""
+    for place, some in enumerate(pieces_of(words)):
+        yield b"," if place else b"["
+        yield as_json(some)[1:-1]
+    yield b"]"
+
+
+# ----------------------------------------------------------------------------------------- decoding
+
+
+def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
+    """Return the structure in *text*; MalformedDatagramError for anything else."""
+    global _unchecked_bytes  # noqa: PLW0603 - memory belongs to the process
+    _unchecked_bytes += len(text)
+    if _unchecked_bytes >= MEASURE_BYTES:  # Short texts share a check.
+        _unchecked_bytes = 0
+        check_room(text)
+    try:
+        return decoder.decode(text)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise MalformedDatagramError(str(error)) from error
+
+
+def convert(value: object, kind: type[T] | UnionType) -> T:
+    """Return *value* as the *kind* that has its fields; MalformedDatagramError if it is invalid."""
+    try:
+        return msgspec.convert(value, kind, from_attributes=True)
+    except msgspec.ValidationError as error:
+        raise MalformedDatagramError(str(error)) from error
+
+
+def copy_of(text: msgspec.Raw) -> bytes:
+    """Return the bytes of a long *text*."""
+    copy, whole = BytesIO(), memoryview(text)
+    for start in range(0, len(text), PIECE_CHARACTERS):
+        copy.write(whole[start : start + PIECE_CHARACTERS])
+    return copy.getvalue()
+
+
+def decode_words(text: msgspec.Raw | memoryview) -> tuple[str, ...]:
+    """Return the one or more words in the JSON list *text*, or raise MalformedDatagramError."""
+    if len(text) <= PIECE_CHARACTERS:
+        return decode(bytes(text), _words)
+    return tuple(chain.from_iterable(_decode_pieces(memoryview(text))))
+
+
+def _decode_pieces(text: memoryview) -> Iterator[tuple[str, ...]]:
+    """
+    Yield the words of the list *text*, which is cut at commas between quotes.
+
+    Such a comma may also be the end of a word. The piece before it then does not parse, and the
+    next comma is the right one. If that fails too, the rest is read in one piece.
+    """
+    opening = b""
+    while cut := _BETWEEN_WORDS.search(text, PIECE_CHARACTERS):
+        for comma in (cut.end() - 1, cut.end() + 1):
+            is_comma = bytes(text[comma : comma + 1]) == b","
+            if is_comma and (words := _words_in(opening, text[:comma])):
+                yield words
+                opening, text = b"[", text[comma + 1 :]
+                break
+        else:
+            break
+    yield decode(opening + text, _words)
+
+
+def _words_in(opening: bytes, piece: memoryview) -> tuple[str, ...] | None:
+    try:
+        return decode(b"".join((opening, piece, b"]")), _words)
+    except MalformedDatagramError:
+        return None
