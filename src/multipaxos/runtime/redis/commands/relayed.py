@@ -7,14 +7,16 @@ one answer. It stands alone, so it can be sent again to any server. A *notice* g
 holds until the connection ends. A later release may add fields at the end.
 """
 
+from collections.abc import Iterator
 from typing import Annotated, Any, Self, TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Raw, Struct, msgpack, structs
 
 from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.node.rights import Rights
+from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import NameKind
 
 HEAD = b"*3\r\n$10\r\nMULTIPAXOS\r\n$5\r\nPROXY\r\n$"
@@ -31,6 +33,8 @@ BACKED_UP = "REFUSED busy: other long replies are on their way, and the length o
 """These two stand for the results of long reads, which the proxy then sends again."""
 FORWARDED = ("INFO", "PUBSUB|", "SCRIPT|", "CLIENT|LIST", "CONFIG|", "MULTIPAXOS|STATUS")
 """The beginnings of the names of the commands that a :class:`Question` may hold."""
+_ARRAY, _GAP = b"\xdd", b"\xc1"
+"""In MessagePack, what precedes the length of a list; and a byte that begins no value."""
 
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
 Words: TypeAlias = Annotated[Command, Meta(min_length=1)]
@@ -157,6 +161,23 @@ class Answer(Message):
         if self.link is not None:
             return Chosen(link=self.link, result=_result_of(self.content))
         return (Unknown if self.is_unknown else Refused)(reason=self.content, code=self.code)
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield an answer with a long result in MessagePack, a piece at a time."""
+        whole = msgpack.encode(structs.replace(self, content=Raw(_GAP)))
+        before, _, after = whole.rpartition(_GAP)
+        yield before
+        yield from _pieces_of(self.content)
+        yield after
+
+
+def _pieces_of(result: Result) -> Iterator[bytes]:
+    if type(result) is not tuple or resp.is_short(result):
+        yield msgpack.encode(result)
+    else:
+        yield _ARRAY + len(result).to_bytes(4)
+        for item in result:
+            yield from _pieces_of(item)
 
 
 def _result_of(content: Any) -> Result:

@@ -1,6 +1,7 @@
 """A server's side of a proxy's connection. :mod:`..commands.relayed` has the messages."""
 
 import re
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -32,7 +33,7 @@ from multipaxos.machines.pipelines import (
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_of
 from multipaxos.machines.texts.sizes import characters_of
-from multipaxos.runtime.codec.text import MalformedDatagramError, decode_words
+from multipaxos.runtime.codec.text import LONG_BYTES, MalformedDatagramError, decode_words
 from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.node.logins import NO_PROOF
 from multipaxos.runtime.node.rights import READING_ALL, Rights
@@ -99,7 +100,8 @@ class Relay:
     Serves the calls of one proxy, many at a time, with the rights of the connection's user.
 
     State: the requests under way, with the function that forgets each; the waits; the
-    subscriptions; the named clients; the caller that began to relay; and whether it has stopped.
+    subscriptions; the named clients; the caller that began to relay; the size of a long answer that
+    is being written, and what is *unsent* behind it; and whether it has stopped.
     """
 
     def __init__(
@@ -112,6 +114,7 @@ class Relay:
         self._waits = RelayedWaits(port, self._answer)
         self._messages = RelayedMessages(port, intake, self._answer)
         self._named = port.named_at_proxies[self] = dict[int, ConnectionState]()
+        self._unsent, self._long_bytes = deque[bytes](), 0
         self._has_stopped = False
         intake.limits, intake.bytes_max = _LIMITS, _LIMITS.request_bytes_max
 
@@ -119,6 +122,8 @@ class Relay:
     def held_bytes(self) -> int:
         """About how much memory it holds."""
         held = self._waits.held_bytes + self._messages.held_bytes + NAME_BYTES * len(self._named)
+        if self._unsent:
+            held += self._long_bytes + sum(map(len, self._unsent))
         return held + sum(map(_size_of, self._submitted))
 
     def take(self, received: bytes) -> bool:
@@ -148,7 +153,7 @@ class Relay:
                 except RefusedError as error:
                     self._answer(getattr(message, "number", 0), Refused(reason=str(error)))
         except _MALFORMED as error:
-            self._output.send(resp.error(f"{NO_MESSAGE}: {error}"))
+            self._write(resp.error(f"{NO_MESSAGE}: {error}"))
 
     def stop(self) -> None:
         """Answer nothing more. Requests that are under way go on: the proxy will ask again."""
@@ -193,10 +198,28 @@ class Relay:
         self._send(relayed.Answer.of(number, outcome))
 
     def _send(self, message: relayed.Message) -> None:
-        if not self._has_stopped:
-            self._output.send(resp.bulk(msgpack.encode(message)))
+        self._write(resp.bulk(msgpack.encode(message)))
+
+    def _write(self, reply: resp.Reply) -> None:
+        if self._unsent:
+            self._unsent.append(reply)
+            self._on_full()
+        elif not self._has_stopped:
+            self._output.send(reply)
             if self._output.is_full:
                 self._on_full()
+
+    def _in_pieces(self, long: relayed.Answer) -> resp.Pieces:
+        """Yield a *long* answer, and then what was answered meanwhile."""
+        size = 0
+        for piece in long.pieces():  # The length comes first.
+            size += len(piece)
+            yield b""
+        yield b"$%d\r\n" % size
+        yield from long.pieces()
+        while self._unsent:
+            yield self._unsent[0]
+            self._unsent.popleft()
 
     # -- requests ----------------------------------------------------------------------------------
 
@@ -283,7 +306,7 @@ class Relay:
             if request.task is not None:
                 self._note_run(request.task, outcome)
             elif port.node.machine.is_read(command):
-                self._answer(call.number, self._unless_too_long(call, outcome))
+                self._answer_read(call, outcome)
                 return
             elif port.channels.census and may_publish(command):
                 port.channels.queue.add(None for _ in self._answer_with_receivers(call, outcome))
@@ -301,14 +324,19 @@ class Relay:
         self._answer(number, outcome)
         yield
 
-    def _unless_too_long(self, call: relayed.Submit, read: Chosen) -> Outcome:
-        """Drop the result of a *read* that would take too much memory: it can be read again."""
-        length = characters_of(read.result)
+    def _answer_read(self, call: relayed.Submit, read: Chosen) -> None:
+        """Send the result of a *read*, unless that takes too much memory: it can be read again."""
+        length, output = characters_of(read.result), self._output
         if call.is_divisible and call.command[0] == READS and length > TOGETHER_CHARACTERS_MAX:
-            return Chosen(link=0, result=relayed.DIVIDE)
-        if length > resp.PIECE_CHARACTERS and self._output.is_full:
-            return Chosen(link=0, result=Failure(f"{relayed.BACKED_UP}{length}"))
-        return read
+            read = Chosen(link=0, result=relayed.DIVIDE)
+        elif length > resp.PIECE_CHARACTERS and (output.is_full or output.is_writing):
+            read = Chosen(link=0, result=Failure(f"{relayed.BACKED_UP}{length}"))
+        elif length > LONG_BYTES and not self._has_stopped:
+            self._unsent, self._long_bytes = deque([b"\r\n"]), length
+            output.send(self._in_pieces(relayed.Answer.of(call.number, read)))
+            self._on_full()
+            return
+        self._answer(call.number, read)
 
     def _checked(self, command: Command, rights: Rights) -> Command:
         rules, source = self._port.rules, text_of_note(TOPIC, command)
