@@ -13,7 +13,7 @@ from multipaxos.chain.links import Update
 from multipaxos.chain.messages import Envelope
 from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import version_of_machine
-from multipaxos.runtime.codec.notices import SUBSCRIBERS_RELEASE, Subscribers
+from multipaxos.runtime.codec.notices import NOTICES_RELEASE, Subscribers
 from multipaxos.runtime.loop.keepalive import Keepalive
 from multipaxos.runtime.monitoring.observers import Observers, together
 from multipaxos.runtime.node.node import Node
@@ -164,7 +164,7 @@ class Server(Node):
     def _tell_peers(self, subscribers: Subscribers) -> None:
         """Report our *subscribers*, once no member can have a release that would refuse that."""
         replica, gone = self.replica, self.contact.peers_gone()
-        if version_of_machine(replica.snapshot.charter) < SUBSCRIBERS_RELEASE:
+        if version_of_machine(replica.snapshot.charter) < NOTICES_RELEASE:
             return
         for peer in sorted({*replica.peers} - gone):
             envelope = Envelope(

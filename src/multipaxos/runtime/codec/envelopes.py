@@ -14,7 +14,7 @@ from multipaxos.chain.fields import fault_in_message
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Answered, Envelope, IAmAt, WhereAreYou, snake_name
 from multipaxos.runtime.codec import derived, wire
-from multipaxos.runtime.codec.notices import Subscribers
+from multipaxos.runtime.codec.notices import LongMessageComing, Subscribers
 from multipaxos.runtime.codec.parts import as_proposal, check_acceptance
 from multipaxos.runtime.codec.text import MalformedDatagramError, as_json, decode
 
@@ -42,7 +42,8 @@ def _built_in() -> frozenset[type]:
     # Imported late, because commands that only check values should not load all strategies.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
-    return frozenset(MESSAGES.values()) - {Answered} | {derived.Answered, Subscribers}
+    notices = {LongMessageComing, Subscribers}
+    return frozenset(MESSAGES.values()) - {Answered} | {derived.Answered} | notices
 
 
 @cache

@@ -1,11 +1,11 @@
-"""The message that servers exchange for their clients' sake. The protocol never sees it."""
+"""Messages between servers that the protocol never sees."""
 
 from dataclasses import dataclass
 from typing import TypeAlias
 
 from multipaxos.chain.fields import Natural
 
-SUBSCRIBERS_RELEASE = 7
+NOTICES_RELEASE = 7
 
 Counts: TypeAlias = tuple[tuple[str, Natural], ...]
 
@@ -18,3 +18,8 @@ class Subscribers:
     channels: Counts = ()
     patterns: Counts = ()
     shard_channels: Counts = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LongMessageComing:
+    """Any server to another: it is encoding a long message for it, and may be silent until then."""

@@ -1,13 +1,16 @@
 """Long messages: a server converts them in a thread, and waits for peers that are busy with one."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TypeVar
 
+from multipaxos.chain.messages import Envelope
 from multipaxos.machines.texts.pieces import count_words
+from multipaxos.runtime.codec.notices import LongMessageComing
 from multipaxos.runtime.codec.parts import BATCH_BYTES
 from multipaxos.runtime.codec.text import LONG_BYTES
 from multipaxos.runtime.loop.long_work import in_thread
-from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 
 T = TypeVar("T")
@@ -16,6 +19,8 @@ BYTES_PER_SECOND = 8 * 2**20
 """A low estimate of how fast a server decodes, saves and applies a message."""
 WORD_BYTES = 64
 """Each word of a command takes as long as this many bytes."""
+ANNOUNCE_SECONDS, ANNOUNCED_SECONDS = 0.25, 2.0
+"""A message that is being encoded is announced so often. Its receiver then waits for so long."""
 HELD_BYTES_MAX = 256 * 2**20
 """The limit on the messages that wait to be converted. Further ones are lost."""
 
@@ -28,6 +33,34 @@ def work_in(text: bytes) -> int:
 def is_long(text: bytes) -> bool:
     """Tell whether the message *text* is too much work for one turn of the reactor."""
     return len(text) > LONG_BYTES or work_in(text) > LONG_BYTES
+
+
+class Announcements:
+    """
+    Tells peers of the long messages that are being encoded for them.
+
+    A master also saves its link meanwhile, and sends no heartbeat. State: the *coming* envelopes.
+    """
+
+    def __init__(self, clock: Scheduler, send: Callable[[Envelope], None]) -> None:
+        """Announce by *send*."""
+        self.coming: list[Envelope] = []
+        self._clock, self._send, self._next = clock, send, Timeout()
+
+    def add(self, envelope: Envelope) -> None:
+        """Announce *envelope* from now on, until it is removed from those that are *coming*."""
+        self.coming.append(envelope)
+        self._announce()
+
+    def close(self) -> None:
+        """Announce nothing more."""
+        self._next.cancel()
+
+    def _announce(self) -> None:
+        for envelope in {one.receiver: one for one in self.coming}.values():
+            self._send(replace(envelope, message=LongMessageComing()))
+        if self.coming:
+            self._next.set(self._clock, ANNOUNCE_SECONDS, self._announce)
 
 
 class LongMessages:
@@ -81,6 +114,10 @@ class LongMessages:
         """Record that a message of *size* bytes is being sent or received."""
         if size > LONG_BYTES:
             self._done_at = max(self._done_at, self._seconds() + size / BYTES_PER_SECOND)
+
+    def expect(self) -> None:
+        """Record that a peer has announced a long message."""
+        self._done_at = max(self._done_at, self._seconds() + ANNOUNCED_SECONDS)
 
     def seconds_left(self) -> float:
         """Return how much longer the peers may be busy; zero or less if they are not."""

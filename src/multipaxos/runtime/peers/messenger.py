@@ -23,13 +23,13 @@ from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.codec.envelopes import Encoder, UnknownMessageError, decode_envelope
-from multipaxos.runtime.codec.notices import Subscribers
+from multipaxos.runtime.codec.notices import NOTICES_RELEASE, LongMessageComing, Subscribers
 from multipaxos.runtime.codec.text import LONG_BYTES, TakesLongError
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook, Position
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
-from multipaxos.runtime.peers.long_messages import LongMessages, is_long, work_in
+from multipaxos.runtime.peers.long_messages import Announcements, LongMessages, is_long, work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
 from multipaxos.runtime.peers.resolver import SocketAddress, look_up_own
 from multipaxos.runtime.peers.seals import MARK, Seals
@@ -110,6 +110,7 @@ class PeerMessenger:
         self._ask = ask
         self.long_messages = LongMessages(seconds)
         self.on_long: Callable[[], None] = lambda: None
+        self._announcements: Announcements | None = None
         self.prepare: Callable[[Envelope], None] = lambda _: None
         self.refused: Counter[Refusal] = Counter()
         self.last_refused: dict[Refusal, str] = {}
@@ -138,6 +139,7 @@ class PeerMessenger:
                 f"{why_not_listening(error)}"
             ) from error
         self.long_messages.start(reactor)
+        self._announcements = Announcements(reactor, self._send_notice)
         self._stream_sender.start(reactor, own[0])
         self.address_book.resolver.start(reactor, family)
 
@@ -145,6 +147,8 @@ class PeerMessenger:
         """Stop receiving and sending."""
         self.address_book.resolver.stop()
         self.long_messages.close()
+        if self._announcements is not None:
+            self._announcements.close()
         self._stream_sender.close()
         self.stream_port.close()
         self.udp.close()
@@ -175,7 +179,10 @@ class PeerMessenger:
             self._route(text, envelope)
 
     def _send_long(self, envelope: Envelope, encoded: bytes = b"") -> None:
-        """Send *envelope* later, which may be *encoded* already."""
+        """Send *envelope* later, unless it is on its way. It may be *encoded* already."""
+        announcements = self._announcements
+        if announcements is None or envelope in announcements.coming:
+            return
         receiver, seals = envelope.receiver, copy(self.seals)  # The keys may change meanwhile.
 
         def convert() -> tuple[bytes, list[bytes], int]:
@@ -183,6 +190,7 @@ class PeerMessenger:
             return text, seals.seal(text, receiver), work_in(text)
 
         def send(converted: Callable[[], tuple[bytes, list[bytes], int]]) -> None:
+            announcements.coming.remove(envelope)
             try:
                 text, sealed, work = converted()
             except MalformedDatagramError as error:
@@ -192,8 +200,14 @@ class PeerMessenger:
                 self._route(text, envelope, sealed)
 
         self.on_long()
-        if not self.long_messages.convert(len(encoded) or LONG_BYTES, convert, send):
+        if self.long_messages.convert(len(encoded) or LONG_BYTES, convert, send):
+            announcements.add(envelope)
+        else:
             self.refuse(Refusal.DISPLACED, _TOO_MANY, receiver)
+
+    def _send_notice(self, envelope: Envelope) -> None:
+        if self._questions.releases.get(envelope.receiver, 0) >= NOTICES_RELEASE:
+            self.send(envelope)
 
     def _route(self, text: bytes, envelope: Envelope, sealed: Sequence[bytes] = ()) -> None:
         """Send the *text* of *envelope* to wherever its receiver may be, in the way that fits."""
@@ -302,6 +316,9 @@ class PeerMessenger:
             raise RefusedError(Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}")
         if self.seals.extra_bytes:
             self.seals.note(sender, key)
+        if kind is LongMessageComing:
+            self.long_messages.expect()
+            return []
         if kind in _GREETINGS or sender not in self.last_heard:
             self._on_greeting(envelope := self._unmarked(envelope))
         self.last_heard[sender] = self._seconds()

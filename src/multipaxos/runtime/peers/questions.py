@@ -24,8 +24,8 @@ class Questions:
     """
     Marks questions and answers, and learns from them who understands save counts.
 
-    State: the times of our newest questions, by their marks; each peer's latest mark; and the peers
-    that are *counting*: the release that they have announced last knows save counts.
+    State: the times of our newest questions, by their marks; each peer's latest mark; the
+    *releases* that they have announced last; and those that are *counting*: they know save counts.
     """
 
     def __init__(self, port: int) -> None:
@@ -33,6 +33,7 @@ class Questions:
         self._port = port
         self._asked_at: dict[str, float | None] = {}
         self._marks: dict[PeerID, str] = {}
+        self.releases: dict[PeerID, int] = {}
         self.counting: set[PeerID] = set()
 
     def marked(self, envelope: Envelope) -> Envelope:
@@ -77,6 +78,7 @@ class Questions:
         return mark
 
     def _note(self, peer: PeerID, release: int) -> None:
+        self.releases[peer] = release
         if release >= SAVE_COUNT_RELEASE:
             self.counting.add(peer)
         else:
