@@ -20,7 +20,7 @@ import tempfile
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import chain, product
+from itertools import chain
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -98,9 +98,8 @@ UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binar
 """So many of these commands precede a server's first watch."""
 PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
 """With this, a transaction may work for seconds."""
-LONGEST_COMMANDS = 230
+LONGEST_COMMANDS = {"master": 230, "follower": 230, "proxy": 115}
 """A transaction of so many commands with the most arguments nearly fills the clients' memory."""
-WAYS = ("master", "follower", "proxy")
 LAST = (b"FLUSHDB",)
 CROWDS = (
     (2000, "SUBSCRIBE a", "PUBLISH a x"),
@@ -187,24 +186,25 @@ def listed_rows() -> Iterator[Row]:
     yield Row("alone", [LAST])
 
 
-def longest_rows() -> Iterator[Row]:
-    """Yield the longest requests that a server with 2 GiB takes, by each way into a cluster."""
+def longest_rows(way: str) -> Iterator[Row]:
+    """Yield the longest requests that a server with 2 GiB takes, by one *way* into a cluster."""
     size, words = LIMITS.size, ARGUMENTS_MAX - 2
     texts = b"x" * size, "😀".encode().ljust(size, b"x"), b'",' * (size // 3), b"\xff" * 1_500_000
-    keys = [b"k%d" % at for at in range(LONGEST_COMMANDS * words)]
+    keys = [b"k%d" % at for at in range(LONGEST_COMMANDS[way] * words)]
     some_keys = [keys[at : at + words] for at in range(0, len(keys), words)]
     transactions: list[Iterable[Words]] = [
         *([(b"SET", b"k%d" % at, text) for at in range(37)] for text in texts),
         ((b"SETEX", key, b"%d" % (9999 + at % 977), b"x") for at, key in enumerate(keys[:300_000])),
-        [(b"EXISTS", *[b"ab"] * words)] * LONGEST_COMMANDS,
+        [(b"EXISTS", *[b"ab"] * words)] * LONGEST_COMMANDS[way],
         ((b"DEL", *some) for some in some_keys),
         ((b"MSET", *some) for some in some_keys),
         ((b"SET", key + b"\xff" * 500, b"x") for key in keys[:20_000]),
         [(b"EVAL", b"return 1", b"0", texts[0])] * 28,
         [(b"EVAL", b"return 2", b"0")] * 280_000,
     ]
+    reads: list[Words] = [(b"SET", b"read", texts[1]), (b"MGET", *[b"read"] * 66)]
     bulk: list[Words] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 6500)]
-    for commands, way in product([*map(in_transaction, transactions), bulk], WAYS):
+    for commands in (*map(in_transaction, transactions), bulk, reads):
         yield Row(way, commands)
 
 
@@ -442,7 +442,7 @@ def main() -> int:
     parts = [(rows, options.keys, "A")]
     if options.commands is names or not options.commands:
         rows += listed_rows()
-        parts += [([row], 0, "ABC") for row in longest_rows()]
+        parts += [([row], 0, "ABC") for way in LONGEST_COMMANDS for row in longest_rows(way)]
     found = []
     for rows, keys, uids in parts:
         for seconds, text in measure([row for row in rows if wanted(described(row))], keys, uids):

@@ -205,6 +205,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.peers.stream_sender.SHORT_WAITING_BYTES_MAX> bytes."
         ),
         (
+            "Long messages that wait to be encoded or decoded: "
+            "<runtime.peers.long_messages.HELD_BYTES_MAX> bytes."
+        ),
+        (
             "TCP: <runtime.peers.stream_port.CONNECTIONS_MAX> incoming connections, "
             "<runtime.peers.stream_sender.CONNECT_SECONDS_MAX> s to connect, "
             "<runtime.peers.stream_sender.STALL_SECONDS_MAX> s without progress, "
@@ -312,7 +316,7 @@ INTERNAL = frozenset(
         "END_SECONDS_MAX",
         "ESCAPE_BYTES_MAX",
         "FILE_BYTES_MAX",
-        "FORMER_ENDS_MAX",
+        "RUN_MAX",
         "FORWARDS_AT_ONCE_MAX",
         "FORWARD_CHARACTERS_MAX",
         "FRAME_BYTES_MAX",

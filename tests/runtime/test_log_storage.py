@@ -507,3 +507,17 @@ def test_a_state_that_is_refused_is_not_converted(tmp_path: Path) -> None:
 
     assert not (tmp_path / "A.state").exists()
     assert loaded(tmp_path, kind=SqliteStorage) == state
+
+
+def test_a_long_record_is_the_same_when_written_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A checkpoint may hold a link of 72 MiB, of which each save writes only a piece."""
+    monkeypatch.setattr("multipaxos.runtime.storage.records.LONG_BYTES", 10)
+    files = SimulatedFileSystem()
+    writer = RecordWriter(files.create(PATH))
+    records = [(b"history", b"a" * 25), (b"save", b"b"), (b"save", b"c" * 20)]
+
+    steps = [len([*writer.append_in_steps(*record)]) for record in records]
+
+    assert steps == [3, 0, 2]
+    assert [*read_records(BytesIO(files.read(PATH)))] == records
+    assert writer.is_at(str(PATH))

@@ -3,19 +3,27 @@
 from dataclasses import replace
 
 import pytest
-from tests.runtime.sockets import Server, from_a, to_a
+from tests.runtime.sockets import B_ADDRESS, Server, from_a, to_a
 from tests.runtime.test_driver import Stage
+from tests.runtime.test_seals import NEW
 from tests.runtime.test_stream import accept, connected, framed
+from twisted.internet.task import Clock
 
 from multipaxos.chain.effects import Timer
-from multipaxos.runtime.codec import encode_envelope
+from multipaxos.chain.messages import WhereAreYou
+from multipaxos.runtime.codec import decode_envelope, encode_envelope
+from multipaxos.runtime.codec.notices import NOTICES_RELEASE, LongMessageComing
 from multipaxos.runtime.codec.text import LONG_BYTES
 from multipaxos.runtime.driver import DELAY_SECONDS_MAX, SUSPECTING
 from multipaxos.runtime.peers.long_messages import (
+    ANNOUNCE_SECONDS,
+    ANNOUNCED_SECONDS,
     BYTES_PER_SECOND,
+    Announcements,
     LongMessages,
     work_in,
 )
+from multipaxos.runtime.peers.seals import Seals
 
 
 def fired_at(timer: Timer, *, busy_until: float) -> int:
@@ -117,3 +125,67 @@ def test_a_long_message_is_decoded_in_the_background() -> None:
 
     assert server.received == [envelope] * 2
     assert len({id(each.message.value) for each in server.received}) == 1
+
+
+@pytest.mark.parametrize("release, notices", [(NOTICES_RELEASE, 1), (NOTICES_RELEASE - 1, 0)])
+def test_a_long_message_is_announced_to_a_peer_that_understands(release: int, notices: int) -> None:
+    """A retransmission meanwhile adds nothing."""
+    server, envelope = Server(), from_a(accept(LONG_BYTES))
+    question = encode_envelope(to_a(WhereAreYou(birth="b", release=release)))
+    server.messenger.receive([(question, B_ADDRESS)])
+
+    server.messenger.send(envelope)
+    server.messenger.send(envelope)
+
+    sent = [decode_envelope(text) for text, _ in server.reactor.written]
+    assert sent == [from_a(LongMessageComing())] * notices
+
+
+def test_announcements_go_on_until_the_message_leaves() -> None:
+    """To encode and seal it for eight peers takes longer than any one of them lasts."""
+    clock, sent = Clock(), list[object]()
+    announcements = Announcements(clock, sent.append)
+
+    announcements.add(from_a())
+    clock.pump([ANNOUNCE_SECONDS] * 9)
+    announcements.coming.remove(from_a())
+    clock.advance(ANNOUNCE_SECONDS)
+
+    assert (len(sent), clock.calls) == (10, [])
+
+
+def test_an_announcement_makes_a_server_wait_briefly() -> None:
+    """So a master that crashes while it encodes is soon replaced. The protocol sees nothing."""
+    server, long_messages = watched()
+
+    server.messenger.receive([(encode_envelope(to_a(LongMessageComing())), B_ADDRESS)])
+
+    assert (long_messages.seconds_left(), server.received) == (ANNOUNCED_SECONDS, [])
+
+
+def test_a_long_message_is_sealed_and_checked_like_any_other() -> None:
+    """Nothing is delivered without a seal, with a broken one, or in another server's name."""
+    server, seals = Server(keys=(NEW,)), Seals("main", "B", (NEW,))
+    envelope, reply = to_a(accept(LONG_BYTES, proposer="B")), from_a(accept(LONG_BYTES))
+    text, forged = encode_envelope(envelope), encode_envelope(to_a(reply.message))
+    good, *bad = (seals.seal(each, "A")[0] for each in (text, text[:-1], forged))
+
+    connected(server).arrive(b"".join(map(framed, (text, good[:-1], *bad, good))))
+    server.messenger.send(reply)
+    server.reactor.advance(0)
+
+    assert server.received == [envelope]
+    assert [*server.messenger.refused] == ["unsealed", "broken seal", "malformed", "wrong speaker"]
+    assert decode_envelope(seals.open(server.attempt.succeed().drain()[4:])[0]) == reply
+
+
+def test_the_long_messages_that_wait_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They may arrive faster than they are decoded."""
+    monkeypatch.setattr("multipaxos.runtime.peers.long_messages.HELD_BYTES_MAX", 2 * LONG_BYTES)
+    server, frame = Server(), framed(encode_envelope(to_a(accept(LONG_BYTES, proposer="B"))))
+
+    for _ in range(2):
+        connected(server).arrive(frame * 2)
+        server.reactor.advance(0)
+
+    assert (len(server.received), server.messenger.refused) == (2, {"displaced": 2})

@@ -12,6 +12,7 @@ from multipaxos.chain import deadlines
 from multipaxos.chain.links import Snapshot, Updates
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.nemesis.long_links import SimulatedBackground
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines import find_machine
 from multipaxos.machines.keyspace import page_store
@@ -133,6 +134,26 @@ def test_a_server_forgets_the_ties_of_its_last_anchor() -> None:
     assert replica.expiring_keys == {}
 
 
+def make_links_long(cluster: SimulatedCluster, seconds: float, patch: pytest.MonkeyPatch) -> None:
+    """Have each link applied in the background, and its keys tracked there."""
+    patch.setattr(expiry, "FOLLOWED_AT_ONCE", 0)
+    for server in cluster.live():
+        server.replica.background = SimulatedBackground(server, lambda _: seconds)
+
+
+def test_the_keys_of_a_long_link_are_tracked_in_a_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The server's loop only switches to it, and the keys expire as usual."""
+    cluster = running(master=True)
+    make_links_long(cluster, 0.2, monkeypatch)
+    before = vars(cluster.servers["A"].replica)["_ends"]
+
+    ask(cluster, "A", "SET a 1 PX 2000")
+    assert (before.first, cluster.servers["A"].replica.expiring_keys) == (None, {0: 1})
+    cluster.run_for(3)
+
+    assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}] * 3
+
+
 WRITES = (
     *("SET {0} 1", "SET {0} 1 PX 60", "SET {0} 1 EX 99", "SET {0} 1 KEEPTTL", "DEL {0}"),
     *("PERSIST {0}", "PEXPIRE {0} 30", "RENAME {0} {1}", "COPY {0} {1} REPLACE", "APPEND {0} x"),
@@ -143,10 +164,15 @@ WRITES = (
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(2))
-def test_servers_know_all_expiries_although_they_skip_routine_links(seed: int) -> None:
+@pytest.mark.parametrize("are_long", [False, True])
+def test_servers_know_all_expiries_although_they_skip_routine_links(
+    seed: int, are_long: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Once the due keys are removed, they know what a look at the whole state would find."""
     cluster, rng = running(master=seed % 2 == 0, seed=seed), Random(seed)
     uid = "A" if seed % 2 else master_of(cluster)
+    if are_long:
+        make_links_long(cluster, 0.001, monkeypatch)
     for _ in range(100):
         for write in rng.choice(WRITES).format(*rng.sample("abc", 2)).split("; "):
             cluster.submit(uid, tuple(write.split()))

@@ -62,7 +62,7 @@ class LongLinks(ScriptEvaluation):
             self._work_out(link)
         return not self._applying
 
-    def with_indexes(self, work: Work) -> Work:
+    def _with_indexes(self, work: Work) -> Work:
         """Add to a long link's *work* what a strategy derives from its effect, if anything."""
         return work
 
@@ -92,7 +92,7 @@ class LongLinks(ScriptEvaluation):
                 self._foreseen = self.paxos, link, effect
             else:
                 self._applying = self.paxos, link, self.now
-                background.begin(self.with_indexes(work), self.link_applied)
+                background.begin(self._with_indexes(work), self.link_applied)
 
     def _effect_of(self, link: Link) -> Effect:
         """Return what *link* does, which this instance has chosen."""

@@ -236,9 +236,9 @@ class Expiring(BaseReplicatedValue):
         self._adjust_timer()
 
     @override
-    def with_indexes(self, work: Work) -> Work:
+    def _with_indexes(self, work: Work) -> Work:
         """Follow many keys in a copy of the index, which no other link can change meanwhile."""
-        apply, ends, machine = super().with_indexes(work), self._ends, self.machine
+        apply, ends, machine = super()._with_indexes(work), self._ends, self.machine
 
         def apply_and_follow() -> Effect:
             effect = apply()

@@ -8,7 +8,7 @@ on all servers, so a watcher can resume on another server.
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import chain, islice
+from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple, TypeAlias
 
@@ -22,6 +22,7 @@ from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS, size_of
 from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.machines.pipelines import characters_in
 from multipaxos.machines.state_machine import Change, State, changes_of
 from multipaxos.machines.texts import spelled
 from multipaxos.machines.versions.conversions import told_by
@@ -217,7 +218,7 @@ class ChangeLog:
         commands = applied.commands
         # Each change keeps about a kilobyte of the previous state alive.
         count = max(len(commands), sum(map(len, commands)) // WORDS_PER_CHANGE)
-        characters = sum(map(len, chain.from_iterable(commands))) if count <= CHANGES_MAX else 0
+        characters = sum(map(characters_in, commands)) if count <= CHANGES_MAX else 0
         if not applied.is_routine and count <= CHANGES_MAX:
             characters = max(characters, _replaced_by(applied, keys) + applied.page_bytes)
         if applied.found:

@@ -15,7 +15,13 @@ from multipaxos.machines.keyed import HEAVY, TAKING
 from multipaxos.machines.keyspace.databases import TAG
 from multipaxos.machines.keyspace.reserve import Limit
 from multipaxos.machines.keyspace.work import abandoning
-from multipaxos.machines.pipelines import NAMES, characters_in, commands_of, knows_fingerprints
+from multipaxos.machines.pipelines import (
+    NAMES,
+    characters_in,
+    commands_of,
+    knows_fingerprints,
+    names_in,
+)
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
@@ -263,7 +269,7 @@ class Requests:
         """Tell whether *command* takes so little time that it need never wait for others."""
         if len(command) > WORDS_MAX and self._replica.machine.is_built_in:
             return False
-        may_be_long = not ON_COLLECTIONS.isdisjoint(command)
+        may_be_long = not ON_COLLECTIONS.isdisjoint(names_in(command))
         if may_be_long and self._element_bytes(commands_of(command)) > LONG_ELEMENT_BYTES:
             return False
         return is_light(command) or bool(self._try_out([command], FREE_WORK).finished)

@@ -72,6 +72,7 @@ class RecordWriter:
             self.append(kind, text)
             return
         offset, checksum = self.size, crc32(kind, self._checksum)
+        self.file.write(offset, bytes(HEAD_BYTES))  # The checksum is known only at the end.
         self.size += HEAD_BYTES
         for start in range(0, len(text), LONG_BYTES):
             self.file.write(self.size, piece := text[start : start + LONG_BYTES])

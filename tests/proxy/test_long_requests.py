@@ -1,0 +1,100 @@
+"""By every way in, only threads look at all the words of a long request."""
+
+from collections.abc import Callable, Iterator
+from threading import current_thread, main_thread
+from traceback import format_stack
+from typing import Any
+
+import pytest
+from tests.proxy.wiring import Front
+from tests.scripting.servers import HOP_SECONDS
+from tests.users.server import Client
+from tests.waiting.cluster import Cluster
+
+from multipaxos.chain.links import updates_in
+from multipaxos.machines.pipelines import LongRequest
+
+VALUE = '",é' * 200_000
+
+
+@pytest.fixture(params=["master", "follower", "proxy"])
+def client(request: pytest.FixtureRequest, cluster: Cluster, front: Front) -> Client:
+    """Return a client that comes by one of the ways."""
+    uids = {"master": cluster.master, "follower": cluster.followers[0]}
+    return cluster.connect(uids[request.param]) if request.param in uids else front.connect()
+
+
+@pytest.fixture
+def only_in_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Require a long request, through which no server's loop goes word by word."""
+    looks = set()
+
+    def where() -> str:
+        return "".join(format_stack(limit=7)) if current_thread() is main_thread() else "thread"
+
+    def noted(method: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda *given: looks.add(where()) or method(*given)
+
+    for name in ("__iter__", "__contains__"):
+        monkeypatch.setattr(LongRequest, name, noted(getattr(LongRequest, name)))
+    yield
+    assert looks == {"thread"}, "\n".join(looks)
+
+
+@pytest.mark.usefixtures("only_in_threads")
+def test_a_long_transaction_reaches_waiters_and_watches(cluster: Cluster, client: Client) -> None:
+    """And subscribers. Each looks for its own keys or commands in it."""
+    first = "BLPOP list 0", "SUBSCRIBE news", "WATCH undone"
+    waiter, subscriber, watcher = (cluster.connect(cluster.master, one) for one in first)
+    cluster.run()
+    watcher.read()
+    commands = [("RPUSH", "list", "x"), ("PUBLISH", "news", "y"), ("SET", "undone", "1")]
+    commands += [("SET", f"k{at}", VALUE, "EX", "99") for at in range(8)]
+
+    replies = client.ask_all(("MULTI",), *commands, ("EXEC",))
+    cluster.ask("DEL undone")
+    cluster.run()
+
+    assert replies[-1] == [1, 1, *["OK"] * 9]
+    assert (waiter.read(), subscriber.read()[-1]) == ([["list", "x"]], ["message", "news", "y"])
+    assert watcher.ask_all(("MULTI",), ("INCR", "n"), ("EXEC",))[-1] is None
+    assert {one.replica.snapshot.value["k7"][0] for one in cluster.servers.values()} == {VALUE}
+
+
+@pytest.mark.usefixtures("only_in_threads")
+def test_the_scripts_of_a_long_transaction_keep_their_order(client: Client) -> None:
+    """Their request has a few of them in each word."""
+    script = "EVAL", "return {redis.call('INCR', 'n'), #ARGV[1]}", "0", VALUE
+
+    replies = client.ask_all(("MULTI",), *[script] * 6, ("INCR", "n"), ("EXEC",))
+
+    assert replies[-1] == [*([n, len(VALUE.encode())] for n in range(1, 7)), 7]
+
+
+def test_answers_to_a_proxy_wait_behind_a_long_one(cluster: Cluster, front: Front) -> None:
+    """That one is written in pieces, between which nothing else may come."""
+    front.connect().ask("SET", "k", VALUE)
+    long = "MGET missing" + " k" * 8
+
+    writer = front.connect("INCR n")
+    nested, flat = front.connect("MULTI", long, "LLEN k", "EXEC"), front.connect(long)
+    cluster.run(2)
+
+    values, error = nested.read()[-1]
+    assert [values] == flat.read() == [[None, *[VALUE] * 8]]
+    assert (error.split()[0], writer.read()) == ("-WRONGTYPE", [1])
+
+
+def test_a_scripts_long_effects_share_their_link_with_no_later_write(cluster: Cluster) -> None:
+    """The master's reads then need no new look at their keys."""
+    script = "for at = 1, 4 do redis.call('SET', at, ('x'):rep(1000000)) end"
+    cluster.connect(cluster.master).ask("SCRIPT", "LOAD", script)
+    cluster.connect(cluster.master, "INCR first")
+    cluster.run(HOP_SECONDS / 2)
+
+    cluster.connect(cluster.master).send(("EVAL", script, "0"))
+    writer = cluster.connect(cluster.master, "INCR n")
+    cluster.run()
+
+    kinds = [[type(one.command) for one in updates_in(link)] for link in cluster.links["A"]]
+    assert (kinds[-2:], writer.read()) == ([[LongRequest], [tuple]], [1])
