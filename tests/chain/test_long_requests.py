@@ -11,12 +11,11 @@ from tests.runtime.sockets import from_a
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.links import DecidedLink, RequestID, Update, Updates
 from multipaxos.chain.messages import Decided, Forward
-from multipaxos.machines import pipelines, state_machine
+from multipaxos.machines import pieces, pipelines, state_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.pipelines import LONG_WORDS, LongRequest, measured, pack, pack_transaction
-from multipaxos.machines.texts import pieces
 from multipaxos.runtime.codec import decode_envelope, text
 from multipaxos.runtime.codec.envelopes import Encoder
 from multipaxos.runtime.codec.text import MalformedDatagramError, TakesLongError, as_json

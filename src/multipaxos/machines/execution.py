@@ -34,6 +34,7 @@ from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quo
 from multipaxos.machines.keyspace.reserve import Limit, reserve_for
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.keyspace.work import BYTES_PER_WORK, KEY_WORK, TooCostlyError
+from multipaxos.machines.pieces import ManyKeys
 from multipaxos.machines.pipelines import (
     AT,
     CONDITIONS,
@@ -73,7 +74,6 @@ from multipaxos.machines.state_machine import (
 )
 from multipaxos.machines.texts import as_text, is_packed, text_of, value_of
 from multipaxos.machines.texts.patterns import work_to_compile
-from multipaxos.machines.texts.pieces import ManyKeys
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO_LONG, characters_of
 from multipaxos.machines.versions import earlier
 

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from typing_extensions import override
 
 from multipaxos.machines.json_values import fingerprint
+from multipaxos.machines.pieces import interruptible, pieces_of
 from multipaxos.machines.state_machine import (
     SEVENTH_VERSION,
     THIRD_VERSION,
@@ -20,7 +21,6 @@ from multipaxos.machines.state_machine import (
     Result,
     StateMachine,
 )
-from multipaxos.machines.texts.pieces import interruptible, pieces_of
 from multipaxos.machines.texts.sizes import bytes_of_content
 
 T = TypeVar("T")

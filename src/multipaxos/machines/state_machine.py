@@ -16,7 +16,7 @@ from zlib import crc32
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.texts.pieces import PIECE_WORDS, pieces_of
+from multipaxos.machines.pieces import PIECE_WORDS, pieces_of
 
 Command: TypeAlias = tuple[str, ...]
 """A name in capitals, then its arguments: ``("SET", "hello")``."""

@@ -11,9 +11,9 @@ from multipaxos.chain.links import DurableState, EarlyVote, Link, Update, keep_c
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.keyed import READING_MORE
+from multipaxos.machines.pieces import ManyKeys
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts.pieces import ManyKeys
 from multipaxos.speed.transfer import OutgoingSnapshot
 
 Changing: TypeAlias = frozenset[str] | ManyKeys | None

@@ -10,7 +10,7 @@ from importlib import import_module
 from pathlib import Path
 
 from multipaxos.machines.keyspace.reserve import RESERVE_PARTS, Limit
-from multipaxos.machines.texts.pieces import count_words
+from multipaxos.machines.pieces import count_words
 
 with suppress(ImportError):  # Windows runs no servers, but its commands read backups.
     import resource

@@ -1,8 +1,8 @@
 """How large commands and results are in a message, and the limits on both."""
 
+from multipaxos.machines.pieces import pieces_of
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import is_packed, length_of
-from multipaxos.machines.texts.pieces import pieces_of
 
 VALUE_BYTES_DEFAULT = 2 * 2**20
 """The limit on a value, as JSON, unless a server is configured with another. Links rely on it."""

@@ -80,6 +80,8 @@ _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
 
 def encode_link(link: links.Link) -> bytes:
     """Return *link* as JSON; raise MalformedDatagramError if it cannot be encoded."""
+    if known := _newest.get(id(link)):
+        return known[1]
     try:
         return _encode_at_once(link)
     except TakesLongError:
@@ -89,8 +91,6 @@ def encode_link(link: links.Link) -> bytes:
 
 
 def _encode_at_once(link: links.Link) -> bytes:
-    if known := _newest.get(id(link)):
-        return known[1]
     return _remember(link, as_json(link_to_wire(link), at_once=True))
 
 
@@ -113,8 +113,9 @@ def _remember(link: links.Link, written: bytes) -> bytes:
 
 def link_to_raw(link: links.Link) -> msgspec.Raw:
     """Return *link* as a part of another structure."""
+    known = _newest.get(id(link))
     try:
-        return verbatim(_encode_at_once(link))
+        return verbatim(known[1] if known else _encode_at_once(link))
     except TakesLongError:
         return long_part(lambda: [encode_link(link)])
 

@@ -15,7 +15,7 @@ from typing import Annotated, NoReturn, TypeVar, cast
 
 import msgspec
 
-from multipaxos.machines.texts.pieces import PIECE_CHARACTERS, pieces_of
+from multipaxos.machines.pieces import PIECE_CHARACTERS, pieces_of
 from multipaxos.system.memory import MEASURE_BYTES, check_room
 
 T = TypeVar("T")

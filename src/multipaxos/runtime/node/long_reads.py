@@ -12,8 +12,8 @@ from multipaxos.machines.execution import inner, walk
 from multipaxos.machines.keyed import HEAVY, WALKING, KeyedMachine
 from multipaxos.machines.keyspace.databases import entries_of, split_name, untagged
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
+from multipaxos.machines.pieces import PIECE_WORDS
 from multipaxos.machines.state_machine import Command, Result, apply_safely
-from multipaxos.machines.texts.pieces import PIECE_WORDS
 from multipaxos.machines.versions.conversions import asked_of, told_by
 from multipaxos.runtime.loop.long_work import in_thread
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout

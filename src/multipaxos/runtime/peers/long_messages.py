@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from multipaxos.chain.messages import Envelope
-from multipaxos.machines.texts.pieces import count_words
+from multipaxos.machines.pieces import count_words
 from multipaxos.runtime.codec.notices import LongMessageComing
 from multipaxos.runtime.codec.parts import BATCH_BYTES
 from multipaxos.runtime.codec.text import LONG_BYTES

@@ -7,7 +7,7 @@ A checkpoint comes first: one ``header``, any ``history`` and ``entries``, one `
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from itertools import chain, islice
+from itertools import islice
 from pathlib import Path
 
 import msgspec
@@ -141,16 +141,20 @@ def checkpoint_records(
         has_entries=entries is not None,
     )
     links = ((HISTORY, as_json(some)) for some in _in_blocks(history))
-    first = (HEADER, as_json(header)), *islice(links, 1)
-    votes = SAVE, save_text(state, DurableState(birth=""), ())
+    first, votes = [*islice(links, 1)], save_text(state, DurableState(birth=""), ())
 
-    def of_state() -> Iterator[Record]:
+    def records() -> Iterator[Record]:
+        yield HEADER, as_json(header)
+        while first:
+            yield first.pop()
+        yield from links
         for block in () if entries is None else blocks_of(entries):
             yield ENTRIES, block
         rest = snapshot if entries is None else replace(snapshot, value=None)
         yield SNAPSHOT, encode_snapshot(rest)
+        yield SAVE, votes
 
-    return chain(first, links, of_state(), [votes])
+    return records()
 
 
 def _in_blocks(history: Sequence[KeptLink]) -> Iterator[list[tuple[int, Raw]]]:

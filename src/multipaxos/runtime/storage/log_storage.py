@@ -11,8 +11,8 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
+from multipaxos.machines.pieces import count_words
 from multipaxos.machines.state_machine import State
-from multipaxos.machines.texts.pieces import count_words
 from multipaxos.runtime.storage.base import (
     NEW,
     Contents,

@@ -7,10 +7,10 @@ from typing import Any, NamedTuple, Self, TypeAlias
 from msgspec import Raw, Struct, json, msgpack, structs
 
 from multipaxos.machines.keyspace.databases import split_name, stored_name, tagged
+from multipaxos.machines.pieces import PIECE_CHARACTERS
 from multipaxos.machines.pipelines import SCRIPT, LongRequest, measured
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of, value_of
-from multipaxos.machines.texts.pieces import PIECE_CHARACTERS
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands.resp import LOST
 

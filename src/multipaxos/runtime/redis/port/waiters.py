@@ -21,9 +21,9 @@ from multipaxos.machines.keyspace.codings import TODAY
 from multipaxos.machines.keyspace.databases import entries_of, split_name
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.machines.pieces import among
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.machines.texts.pieces import among
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.long_reads import LOOK

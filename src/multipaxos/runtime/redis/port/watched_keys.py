@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.machines.keyspace.databases import entries_of, split_name
 from multipaxos.machines.keyspace.entries import text_at
-from multipaxos.machines.texts.pieces import among
+from multipaxos.machines.pieces import among
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.redis.commands.transactions import WATCHED_KEYS_MAX
 
