@@ -189,11 +189,13 @@ def listed_rows() -> Iterator[Row]:
 def longest_rows(way: str) -> Iterator[Row]:
     """Yield the longest requests that a server with 2 GiB takes, by one *way* into a cluster."""
     size, words = LIMITS.size, ARGUMENTS_MAX - 2
-    texts = b"x" * size, "😀".encode().ljust(size, b"x"), b'",' * (size // 3), b"\xff" * 1_500_000
+    wide = "😀".encode().ljust(size, b"x")
+    texts = b"x" * size, b'",' * (size // 3), b"\xff" * 1_500_000
     keys = [b"k%d" % at for at in range(LONGEST_COMMANDS[way] * words)]
     some_keys = [keys[at : at + words] for at in range(0, len(keys), words)]
     transactions: list[Iterable[Words]] = [
         *([(b"SET", b"k%d" % at, text) for at in range(37)] for text in texts),
+        [(b"SET", b"k%d" % at, wide) for at in range(LONGEST_COMMANDS[way] // 10)],
         ((b"SETEX", key, b"%d" % (9999 + at % 977), b"x") for at, key in enumerate(keys[:300_000])),
         [(b"EXISTS", *[b"ab"] * words)] * LONGEST_COMMANDS[way],
         ((b"DEL", *some) for some in some_keys),
@@ -202,7 +204,7 @@ def longest_rows(way: str) -> Iterator[Row]:
         [(b"EVAL", b"return 1", b"0", texts[0])] * 28,
         [(b"EVAL", b"return 2", b"0")] * 280_000,
     ]
-    reads: list[Words] = [(b"SET", b"read", texts[1]), (b"MGET", *[b"read"] * 66)]
+    reads: list[Words] = [(b"SET", b"read", wide), (b"MGET", *[b"read"] * 66)]
     bulk: list[Words] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 6500)]
     for commands in (*map(in_transaction, transactions), bulk, reads):
         yield Row(way, commands)

@@ -13,6 +13,7 @@ from tests.waiting.cluster import Cluster
 
 from multipaxos.chain.links import updates_in
 from multipaxos.machines.pipelines import LongRequest
+from multipaxos.system.memory import Headroom
 
 VALUE = '",é' * 200_000
 
@@ -98,3 +99,19 @@ def test_a_scripts_long_effects_share_their_link_with_no_later_write(cluster: Cl
 
     kinds = [[type(one.command) for one in updates_in(link)] for link in cluster.links["A"]]
     assert (kinds[-2:], writer.read()) == ([[LongRequest], [tuple]], [1])
+
+
+@pytest.mark.parametrize("used_mib, takes_another", [(100, True), (1200, False)])
+def test_long_requests_take_turns(cluster: Cluster, used_mib: int, takes_another: bool) -> None:
+    """A server queues one of its own clients', and forwarded ones while it has memory to spare."""
+    uid = cluster.master
+    master = cluster.servers[uid]
+    master.requests.headroom = Headroom(2**31, lambda _: used_mib * 2**20)
+    assert master.messenger.takes_request(2**26)
+    cluster.deaf.add(uid)
+
+    for _ in range(2):
+        cluster.connect(uid).send(("MULTI",), *[("SET", "k", VALUE)] * 6, ("EXEC",))
+    cluster.run()
+
+    assert (len(master.replica.queue), master.messenger.takes_request(2**26)) == (1, takes_another)

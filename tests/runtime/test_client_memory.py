@@ -337,3 +337,13 @@ def test_a_long_transaction_is_packed_while_others_are_served(
     if stays:
         service.answer(Chosen(link=5, result=(7,)))
         assert transport.take() == b"+OK\r\n+QUEUED\r\n*1\r\n:7\r\n+PONG\r\n"
+
+
+@pytest.mark.parametrize("first, factor", [("x", 1), ("😀", 11)])
+def test_wide_texts_count_as_the_memory_that_they_take(first: str, factor: int) -> None:
+    """With one emoji in each value, three transactions of 72 MB would end servers with 2 GiB."""
+    connection, _ = Service().connect()
+
+    connection.dataReceived(MULTI + request("SET", "k", first.ljust(10_000)))
+
+    assert connection.intake.caller.transaction_bytes // 10_000 == factor

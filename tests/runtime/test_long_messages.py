@@ -10,7 +10,7 @@ from tests.runtime.test_stream import accept, connected, framed
 from twisted.internet.task import Clock
 
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import WhereAreYou
+from multipaxos.chain.messages import Forward, WhereAreYou
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
 from multipaxos.runtime.codec.notices import NOTICES_RELEASE, LongMessageComing
 from multipaxos.runtime.codec.text import LONG_BYTES
@@ -189,3 +189,15 @@ def test_the_long_messages_that_wait_are_bounded(monkeypatch: pytest.MonkeyPatch
         server.reactor.advance(0)
 
     assert (len(server.received), server.messenger.refused) == (2, {"displaced": 2})
+
+
+def test_a_server_without_room_drops_a_long_request_but_no_link() -> None:
+    """The request is forwarded again, whereas the link may be what makes room."""
+    server, link = Server(), accept(LONG_BYTES, proposer="B")
+    server.messenger.takes_request = lambda _: False
+
+    for message in (Forward(updates=link.value.updates), link):
+        connected(server).arrive(framed(encode_envelope(to_a(message))))
+    server.reactor.advance(0)
+
+    assert (server.received, server.messenger.refused) == ([to_a(link)], {"displaced": 1})

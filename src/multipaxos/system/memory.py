@@ -111,6 +111,10 @@ class Headroom:
             self.roomy = range(state_bytes - MEASURE_BYTES + 1, until)
         return self.state_bytes_max - state_bytes
 
+    def can_hold(self, size: int) -> bool:
+        """Tell whether texts of *size* bytes fit beside all that the process uses now."""
+        return self._used_bytes(self._limit_bytes) + WIDEST * size < USED_SHARE * self._limit_bytes
+
     def limit(self, state_bytes: int) -> Limit:
         """Return the present limit for a state of *state_bytes*."""
         full = state_bytes + self.room(state_bytes)

@@ -17,7 +17,7 @@ from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, measured
+from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, LongRequest, measured
 from multipaxos.machines.state_machine import Command, apply_safely
 from multipaxos.machines.versions.conversions import asked_of, told_by
 from multipaxos.runtime.driver import Driver, Observer
@@ -186,7 +186,7 @@ class Node:
             ),
         )
         self.messenger.on_long = self.driver.expect_long_save
-        self.messenger.prepare = self._prepare
+        self.messenger.takes_request, self.messenger.prepare = self._takes_request, self._prepare
         self._link_thread = replica.background = LinkThread(
             self.driver, self.change_log, reactor, clock.seconds
         )
@@ -487,6 +487,12 @@ class Node:
         if self._looks % LOOKS_PER_ALARM == 0:
             self.log.look_at_alarms(self.alarms())
         self._looks += 1
+
+    def _takes_request(self, size: int) -> bool:
+        """Queue one long request at a time if memory is short. The others are forwarded again."""
+        queued = [*self.replica.queue.values()]  # This is another thread.
+        has_long = any(type(update.command) is LongRequest for update in queued)
+        return not has_long or self.requests.headroom.can_hold(size)
 
     def _prepare(self, long: Envelope) -> None:
         """Find out what the protocol will ask of forwarded requests, in the decoding thread."""

@@ -17,6 +17,7 @@ from multipaxos.machines.keyspace.reserve import Limit
 from multipaxos.machines.keyspace.work import abandoning
 from multipaxos.machines.pipelines import (
     NAMES,
+    LongRequest,
     characters_in,
     commands_of,
     knows_fingerprints,
@@ -267,18 +268,23 @@ class Requests:
 
     def is_cheap(self, command: Command) -> bool:
         """Tell whether *command* takes so little time that it need never wait for others."""
-        if len(command) > WORDS_MAX and self._replica.machine.is_built_in:
+        if self._is_longer(command, WORDS_MAX):
             return False
         may_be_long = not ON_COLLECTIONS.isdisjoint(names_in(command))
         if may_be_long and self._element_bytes(commands_of(command)) > LONG_ELEMENT_BYTES:
             return False
         return is_light(command) or bool(self._try_out([command], FREE_WORK).finished)
 
+    def _is_longer(self, command: Command, words: int) -> bool:
+        """Tell whether *command* has more *words*, or is a pipeline that takes much memory."""
+        is_long = len(command) > words or (type(command) is LongRequest and command[0] in NAMES)
+        return is_long and self._replica.machine.is_built_in
+
     def _try_out(
         self, commands: Sequence[Command], work_max: int, limit: Limit | None = None
     ) -> Trial:
         """Run *commands* for a moment; those that take longer are not finished."""
-        if len(commands[0]) > TRIAL_WORDS and self._replica.machine.is_built_in:
+        if self._is_longer(commands[0], TRIAL_WORDS):
             return Trial(finished=0)
         deadline = self._stopwatch() + TRIAL_SECONDS
         trial = trial_of(self._replica, commands, work_max, limit=limit)

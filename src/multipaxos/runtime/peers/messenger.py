@@ -45,6 +45,7 @@ AT_ONCE_MAX = 64
 """The limit on datagrams read per reactor turn, so that other sockets are not starved."""
 
 _TOO_MANY = "a long message was dropped, because too many others wait here"
+_FORWARD = b'{"type":"forward"'
 _READS = (PACKET_BYTES_MAX,) * AT_ONCE_MAX
 _MARKED = frozenset({WhereAreYou, IAmAt})
 _GREETINGS = _MARKED | {Subscribers}
@@ -64,8 +65,9 @@ class PeerMessenger:
     messenger sends no datagrams but still accepts them, so servers need not agree on this setting.
     *long_messages* gets the size of a message that is sent by TCP, and of one from a peer whenever
     more of it arrives. A long message is encoded, sealed, opened and decoded in a thread, so that
-    shorter ones may pass it. That thread may also *prepare* it for the protocol. *on_long* is
-    called for the event that has it.
+    shorter ones may pass it. That thread drops a Forward unless the server *takes_request* of its
+    size, and lets the server *prepare* what it has decoded. *on_long* is called for
+    the event that has it.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
     and come in its sender's own name, from an address that *address_book* accepts; *position*
@@ -111,6 +113,7 @@ class PeerMessenger:
         self.long_messages = LongMessages(seconds)
         self.on_long: Callable[[], None] = lambda: None
         self._announcements: Announcements | None = None
+        self.takes_request: Callable[[int], bool] = lambda _: True
         self.prepare: Callable[[Envelope], None] = lambda _: None
         self.refused: Counter[Refusal] = Counter()
         self.last_refused: dict[Refusal, str] = {}
@@ -250,8 +253,11 @@ class PeerMessenger:
 
         def convert() -> tuple[Envelope, ClusterKey | None, int]:
             text, key = seals.open(message)
+            work = work_in(text)
+            if text.startswith(_FORWARD) and not self.takes_request(work):
+                raise RefusedError(Refusal.DISPLACED, _TOO_MANY)
             self.prepare(envelope := decode_envelope(text, self._own_messages))
-            return envelope, key, work_in(text)
+            return envelope, key, work
 
         def deliver(converted: Callable[[], tuple[Envelope, ClusterKey | None, int]]) -> None:
             try:

@@ -8,6 +8,8 @@ value, however briefly.
 """
 
 from dataclasses import replace
+from itertools import filterfalse
+from sys import getsizeof
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.keyspace.databases import stored_name
@@ -46,7 +48,7 @@ WATCHED_KEYS_MAX = 16 * 1024
 COMMAND_OVERHEAD_BYTES = 200
 """About how much memory a queued command takes beside its words."""
 FEW_WORDS, COPIES = 8, 2
-"""More words count as memory too: short ones take ten times their length, in so many copies."""
+"""More words count as memory too, as does text that is not ASCII: in so many copies."""
 
 QUEUED = resp.simple("QUEUED")
 TOO_MUCH_QUEUED = resp.error(
@@ -68,8 +70,7 @@ def queue(action: Action, caller: ConnectionState) -> Action:
         action, caller = replace(action, caller=at_exec), caller._replace(at_exec=at_exec)
     fault = _fault_of(action)
     size = caller.transaction_bytes + _size_of(action)
-    if type(action) is Propose and len(action.command) > FEW_WORDS:
-        more = COPIES * WORD_BYTES * len(action.command)
+    if type(action) is Propose and (more := COPIES * _memory_beyond_json(action.command)):
         caller, size = caller._replace(word_bytes=caller.word_bytes + more), size + more
     if size - caller.word_bytes > COMMAND_BYTES_MAX:
         fault = TOO_MUCH_QUEUED
@@ -101,6 +102,12 @@ def _fault_of(action: Action) -> resp.Reply | None:
 def size_in_transaction(command: Command) -> int:
     """Return what *command* counts towards the limit of a transaction."""
     return COMMAND_OVERHEAD_BYTES + len(as_json(command))
+
+
+def _memory_beyond_json(command: Command) -> int:
+    """Short words take ten times their length, and a text with one emoji five times."""
+    wide = sum(map(getsizeof, filterfalse(str.isascii, command)))
+    return wide + (WORD_BYTES * len(command) if len(command) > FEW_WORDS else 0)
 
 
 def _size_of(action: Action) -> int:
