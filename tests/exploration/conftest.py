@@ -5,11 +5,28 @@ from collections.abc import Iterator
 
 import pytest
 
+from multipaxos.instruments.exploration.chain.server import ChainServer
+
 
 @pytest.fixture(autouse=True)
-def _collecting_afterwards() -> Iterator[None]:
-    """Scan a search's objects once, when they are garbage: until it ends, it keeps them all."""
+def _collecting_afterwards(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """
+    Free a search's objects when the test ends: until then, the search keeps them all.
+
+    Most belong to its servers. Emptying a server frees them in one pass, where the collector
+    needs several.
+    """
+    servers: list[ChainServer] = []
+    begin = ChainServer.__post_init__
+
+    def note(server: ChainServer) -> None:
+        servers.append(server)
+        begin(server)
+
+    monkeypatch.setattr(ChainServer, "__post_init__", note)
     gc.disable()
     yield
+    for server in servers:
+        vars(server).clear()
     gc.collect(0)
     gc.enable()
