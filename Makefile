@@ -92,6 +92,10 @@ layers: test-venv  ## check who imports whom
 tests: test-venv  ## run the tests only; ARGS="-k lease" selects some
 	$(BIN)/pytest $(ARGS)
 
+# With huge pages, and a heap that keeps what was freed, the tests that only compute take 3 % less time.
+coverage simulated teaching-1 teaching-2 attacks: export GLIBC_TUNABLES := \
+	glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864:glibc.malloc.mmap_threshold=33554432
+
 coverage: test-venv  ## run the tests of the algorithm; require full branch coverage
 	$(BIN)/coverage run -m pytest $(ALGORITHM)
 	$(BIN)/coverage report

@@ -51,6 +51,7 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(number, signal.SIG_DFL)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ.pop("MULTIPAXOS_CONFIG", None)  # It may name a cluster with real data.
+    os.environ.pop("GLIBC_TUNABLES", None)  # The Makefile sets it for this process only.
     sys.dont_write_bytecode = False
     gc.set_threshold(OBJECTS_PER_COLLECTION)
     atexit.register(gc.freeze)  # pytest has just looked for garbage.
