@@ -65,7 +65,7 @@ check: test-venv  ## run all checks below; the first failures show within second
 	@# The longest come first and the shortest last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
 		$(MAKE) --no-print-directory --jobs=4 --output-sync=target \
-		live-2 live-1 others simulated browser coverage attacks teaching-2 teaching-1 types
+		live-2 live-1 others simulated attacks coverage browser teaching-2 teaching-1 types
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
 # Otherwise the four jobs that start together would each compile the project, Twisted and pytest.
