@@ -12,12 +12,14 @@ from multipaxos.chain.links import Chosen
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.runtime.codec.text import as_json
 from multipaxos.runtime.redis.commands import resp, transactions
+from multipaxos.runtime.redis.commands.actions import Propose
 from multipaxos.runtime.redis.commands.request_reader import RequestReader
 from multipaxos.runtime.redis.port import dispatch
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.replies import info_of
-from multipaxos.system.memory import Headroom, is_out_of_memory, memory_bytes
+from multipaxos.system.memory import Headroom, is_out_of_memory, memory_bytes, words_in
 
 LARGE = "x" * 100_000
 MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")
@@ -343,7 +345,17 @@ def test_a_long_transaction_is_packed_while_others_are_served(
 def test_wide_texts_count_as_the_memory_that_they_take(first: str, factor: int) -> None:
     """With one emoji in each value, three transactions of 72 MB would end servers with 2 GiB."""
     connection, _ = Service().connect()
+    caller = connection.intake.caller._replace(queued=())
 
-    connection.dataReceived(MULTI + request("SET", "k", first.ljust(10_000)))
+    queued = transactions.queue(
+        Propose(None, ("SET", "k", first.ljust(10_000)), caller.encoding), caller
+    )
 
-    assert connection.intake.caller.transaction_bytes // 10_000 == factor
+    assert queued.caller.transaction_bytes // 10_000 == factor
+
+
+@pytest.mark.parametrize("word", ['",', '\\",', "\\", "ab"])
+def test_room_is_needed_for_words_but_not_for_what_looks_like_them(word: str) -> None:
+    """Otherwise values full of quotes and commas end a server, and each restart of it."""
+    assert words_in(as_json([word * 200_000])) < 10
+    assert words_in(as_json([word] * 200_000)) == pytest.approx(200_000, abs=10)

@@ -13,6 +13,7 @@ from typing_extensions import override
 
 PIECE_CHARACTERS, PIECE_WORDS = 2**18, 2**14
 _SHARDS = 61
+_BETWEEN_WORDS = b'","'
 
 
 def pieces_of(words: Sequence[str]) -> Iterator[Sequence[str]]:
@@ -32,12 +33,12 @@ def interruptible(words: Sequence[str]) -> Iterator[str]:
     return chain.from_iterable(words[at : at + PIECE_WORDS] for at in starts)
 
 
-def count_words(text: bytes, between: bytes = b'","') -> int:
-    """Return about how many words the JSON *text* has, by what stands *between* two."""
+def count_words(text: bytes) -> int:
+    """Return about how many words the commands in the JSON *text* have."""
     if len(text) <= PIECE_CHARACTERS:
-        return text.count(between)
+        return text.count(_BETWEEN_WORDS)
     starts = range(0, len(text), PIECE_CHARACTERS)
-    return sum(text.count(between, at, at + PIECE_CHARACTERS) for at in starts)
+    return sum(text.count(_BETWEEN_WORDS, at, at + PIECE_CHARACTERS) for at in starts)
 
 
 class ManyKeys(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no further slots
