@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from immutables import Map
+from msgspec import Raw
 from tests.runtime.sockets import from_a
 
 from composable_paxos import Accept, ProposalID
@@ -40,7 +41,7 @@ def test_words_have_the_same_json_in_pieces(words: tuple[str, ...]) -> None:
     whole = as_json(words)
 
     assert b"".join(text.encode_words(words)) == whole
-    assert text.decode_words(memoryview(whole)) == words
+    assert text.decode_words(Raw(whole)) == words
 
 
 @pytest.mark.usefixtures("tiny_pieces")
@@ -52,7 +53,7 @@ def test_no_word_has_a_list_decoded_at_once(word: str, monkeypatch: pytest.Monke
         text, "decode", lambda *given: lengths.append(len(given[0])) or decode(*given)
     )
 
-    assert text.decode_words(memoryview(as_json([word] * 100))) == (word,) * 100
+    assert text.decode_words(Raw(as_json([word] * 100))) == (word,) * 100
     assert max(lengths) < 20
 
 
@@ -64,7 +65,7 @@ def test_no_word_has_a_list_decoded_at_once(word: str, monkeypatch: pytest.Monke
 def test_anything_but_a_list_of_words_is_malformed(wrong: bytes) -> None:
     """Wherever it is cut."""
     with pytest.raises(MalformedDatagramError):
-        text.decode_words(memoryview(wrong))
+        text.decode_words(Raw(wrong))
 
 
 def test_only_a_long_part_takes_long() -> None:

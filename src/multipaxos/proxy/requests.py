@@ -5,6 +5,7 @@ from functools import partial
 from itertools import count
 from typing import Any, TypeVar
 
+from msgspec import Raw, msgpack
 from msgspec.structs import replace
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID
@@ -12,13 +13,13 @@ from multipaxos.chain.proxy_sessions import NO_ROOM, size_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.keyed import WALKING
+from multipaxos.machines.pieces import pieces_of
 from multipaxos.machines.pipelines import PIPELINE_COMMANDS_MAX, READS, LongRequest, characters_in
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.proxy.line import Surroundings
 from multipaxos.proxy.long_reads import LongReads, length_in
 from multipaxos.proxy.upstream import TICK_SECONDS, Call, Upstream
-from multipaxos.runtime.codec.text import encode_words
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.contact import REASONS
 from multipaxos.runtime.node.request_ids import RequestIDPool
@@ -115,7 +116,8 @@ class Sessions:
         since = self._around.servers.progress.link
         call = Submit(number, *self._ids.take(), since, command, type(command) is Divisible)
         if type(command) is LongRequest:
-            call.command, call.long = command[:1], memoryview(b"".join(encode_words(command)))
+            call.command = command[:1]
+            call.rest = tuple(Raw(msgpack.encode(some)) for some in pieces_of(command[1:]))
         return call
 
     def _release(self, request_id: RequestID, call: Call, outcome: Outcome) -> None:

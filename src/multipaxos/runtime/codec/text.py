@@ -160,7 +160,7 @@ def copy_of(text: msgspec.Raw) -> bytes:
     return copy.getvalue()
 
 
-def decode_words(text: msgspec.Raw | memoryview) -> tuple[str, ...]:
+def decode_words(text: msgspec.Raw) -> tuple[str, ...]:
     """Return the one or more words in the JSON list *text*, or raise MalformedDatagramError."""
     if len(text) <= PIECE_CHARACTERS:
         return decode(bytes(text), _words)

@@ -72,8 +72,8 @@ class Submit(Message):
     """
     A request with its id. If it *is_divisible*, long reads get DIVIDE as their result.
 
-    A long request has only its name in *command*, and all its words in *long*, as JSON: the server
-    can decode that in pieces.
+    A long request has only its name in *command*, and its other words in lists, the *rest*,
+    which the server decodes one at a time.
     """
 
     number: int
@@ -82,7 +82,7 @@ class Submit(Message):
     since: Count
     command: Words
     is_divisible: bool
-    long: memoryview | None = None
+    rest: tuple[Raw, ...] = ()
 
 
 class Await(Message):

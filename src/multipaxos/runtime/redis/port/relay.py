@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from hashlib import blake2b
+from itertools import chain
 from operator import attrgetter
 
 from msgspec import DecodeError, msgpack
@@ -33,7 +34,7 @@ from multipaxos.machines.pipelines import (
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_of
 from multipaxos.machines.texts.sizes import characters_of
-from multipaxos.runtime.codec.text import LONG_BYTES, MalformedDatagramError, decode_words
+from multipaxos.runtime.codec.text import LONG_BYTES
 from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.node.logins import NO_PROOF
 from multipaxos.runtime.node.rights import READING_ALL, Rights
@@ -77,10 +78,11 @@ NAME_BYTES = 4096
 """The most memory that a named client takes."""
 NO_MESSAGE = "ERR this is no message of a proxy"
 
-_MALFORMED = DecodeError, MalformedDatagramError, ValueError, RecursionError
+_MALFORMED = DecodeError, ValueError, RecursionError
 _size_of = attrgetter("size")
 _LIMITS = limits_for(LINK_BYTES_MAX)
 _MESSAGES = msgpack.Decoder(list[relayed.Sent])
+_WORDS = msgpack.Decoder(Command)
 _HEADER = re.compile(re.escape(relayed.HEAD) + rb"([1-9][0-9]{,8})\r\n")
 
 
@@ -225,7 +227,7 @@ class Relay:
 
     def _submit(self, call: relayed.Submit, *, at_once: bool) -> None:
         node = self._port.node
-        size = len(call.long) if call.long else sum(map(len, call.command))
+        size = sum(map(len, call.command)) + sum(map(len, call.rest))
         request = _Request(call, self._intake.caller, size)
         if not knows_effects(node.replica.machine):
             raise RefusedError(f"REFUSED {relayed.NOT_UPGRADED}")
@@ -233,7 +235,7 @@ class Relay:
             self._answer(call.number, busy("this server has no memory yet"))
         elif len(self._submitted) >= relayed.SUBMITTED_MAX:
             self._answer(call.number, busy("too many requests of this proxy wait already"))
-        elif call.long or size > LONG_CHARACTERS or len(call.command) > WORDS_MAX:
+        elif call.rest or size > LONG_CHARACTERS or len(call.command) > WORDS_MAX:
             steps = in_thread(partial(self._check, request))
             self._submitted[request] = node.slices.begin(steps, partial(self._go_on, request))
         else:
@@ -242,8 +244,9 @@ class Relay:
 
     def _check(self, request: _Request) -> None:
         call, rights = request.call, request.caller.login.rights
-        if call.long:
-            call.command, call.long = decode_words(call.long), None
+        if call.rest:
+            pieces = (_WORDS.decode(piece) for piece in call.rest)
+            call.command, call.rest = (*call.command, *chain.from_iterable(pieces)), ()
         if call.command[0] == SCRIPT and len(call.command) > 1:
             request.task = checked_task(task_in(call.command), self._port.rules, rights)
         else:
