@@ -3,17 +3,19 @@
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from typing_extensions import override
 
-from composable_paxos import Message, Prepare, ProposalID
+from composable_paxos import Accepted, AcceptorState, Message, Prepare, ProposalID
 from multipaxos.chain.effects import Answer, Changes, LocalRead, Outbox, Save, Timer
 from multipaxos.chain.events import Event, EventKind
-from multipaxos.chain.links import Chosen, DecidedLink, DurableState, RequestID, Update
+from multipaxos.chain.links import Chosen, DecidedLink, DurableState, RequestID, Update, Updates
 from multipaxos.chain.messages import ChainMessage, Envelope, OtherChain, Sync
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock, VirtualTime
+from multipaxos.machines.pipelines import LongRequest
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
@@ -576,3 +578,27 @@ def test_an_exception_in_an_event_halts_the_server() -> None:
     assert stage.driver.halted
     assert stage.value.seen == ["start", "request client/1"]
     assert not any(line.startswith(("save", "send")) for line in stage.log)
+
+
+@pytest.mark.parametrize(
+    "was_chosen, learned, is_in_background",
+    [(False, (), True), (True, (1,), True), (False, (1,), False), (True, (1, 2), False)],
+)
+def test_a_long_link_is_saved_in_the_background_unless_a_decision_rests_on_that(
+    was_chosen: bool, learned: tuple[int, ...], is_in_background: bool
+) -> None:
+    """Clients could otherwise read a link that a crash takes back, with our vote on it."""
+    stage, number, begun = Stage(), ProposalID(1, "B"), []
+    stage.driver.worker = SimpleNamespace(begin=lambda *work: begun.append(work))
+    command = LongRequest(("PIPELINE", "1", "GET"))
+    link = Updates(updates=(Update(request_id=ASKED, command=command, since=1),))
+    for uid in "BC" * was_chosen:
+        stage.value.paxos.receive_accepted(Accepted(acceptor=uid, proposal_id=number, value=link))
+    vote = AcceptorState(promised_id=number, accepted_id=number, accepted_value=link)
+    decided = tuple(DecidedLink(at, link) for at in learned)
+    save = Save(state=DurableState(birth="b", acceptor=vote), decided=decided)
+    stage.value.take_outbox = lambda: Outbox(save=save)
+
+    stage.driver.end_long_link(lambda _: None, None)
+
+    assert (bool(begun), "save" in stage.log) == (is_in_background, not is_in_background)

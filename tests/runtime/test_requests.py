@@ -412,7 +412,7 @@ def test_dropped_work_ends_its_thread(threads: list[Thread]) -> None:
 def test_a_large_vote_beside_a_checkpoint_is_saved_in_the_background(
     *, has_checkpoint: bool
 ) -> None:
-    """Even at a sole server, which learns the link only after that save."""
+    """Even at a sole server, which learns the link only after that save, and then saves that."""
     requests, reactor = serving()
     driver, seen = requests.driver, []
     driver.replica.background = LinkThread(driver, ChangeLog(0), reactor, reactor.seconds)
@@ -427,7 +427,7 @@ def test_a_large_vote_beside_a_checkpoint_is_saved_in_the_background(
 
     (told,) = outcomes_of(requests, reactor, f"SET k {'x' * 200_000}")
 
-    assert (told.result, seen) == (True, [False] * has_checkpoint)
+    assert (told.result, seen) == (True, [False, True] * has_checkpoint)
 
 
 def test_a_slow_link_goes_to_the_thread_if_it_has_watchers(threads: list[Thread]) -> None:

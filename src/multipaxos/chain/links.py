@@ -16,7 +16,7 @@ from multipaxos.chain.record import record
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
 from multipaxos.machines.keyspace.databases import Flushed
 from multipaxos.machines.keyspace.quota import Tally, tally_of
-from multipaxos.machines.pipelines import characters_in
+from multipaxos.machines.pipelines import LongRequest, characters_in
 from multipaxos.machines.state_machine import Command, Result, State
 
 LINK_BYTES_MAX = 79 * 2**20
@@ -195,6 +195,11 @@ def renewals_in(bid: object) -> int:
 def updates_in(link: Link) -> tuple[Update, ...]:
     """Return the updates that *link* holds; only one kind of link has any."""
     return link.updates if isinstance(link, Updates) else ()
+
+
+def has_long_request(link: Link | None) -> bool:
+    """Tell whether *link* holds a :class:`LongRequest`."""
+    return type(link) is Updates and LongRequest in map(type, map(_command_of, link.updates))
 
 
 def keep_charter(updates: Iterable[Update]) -> bool:

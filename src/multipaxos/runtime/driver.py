@@ -14,7 +14,7 @@ from typing import Protocol, TypeVar, TypeVarTuple
 
 from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
 from multipaxos.chain.events import Event
-from multipaxos.chain.links import Chosen, RequestID
+from multipaxos.chain.links import Chosen, RequestID, has_long_request
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.state_machine import Command, Result
@@ -129,6 +129,7 @@ class Driver:
         self._save_seconds = 0.0
         self._slow_seconds = SLOW_SECONDS
         self._background: Outbox | None = None
+        self._chosen_earlier: int | None = None
         self._backlog: deque[Callable[[], None]] = deque()
         self._arrived: list[Envelope] = []
 
@@ -256,6 +257,16 @@ class Driver:
         """Let the next save run in the background if it may, for a long link or a checkpoint."""
         self._save_seconds = inf
 
+    def end_long_link(self, event: Callable[[T], None], effect: T) -> None:
+        """Run the *event* that takes the *effect* of a long link."""
+
+        def learn() -> None:
+            # If the link is chosen already, our vote on it was saved by an earlier event.
+            self._chosen_earlier = self.replica.instance if self.replica.paxos.resolution else None
+            event(effect)
+
+        self.run(learn)
+
     def wait_for_save(self) -> None:
         """Return when no save runs in the background."""
         while self._background is not None:
@@ -286,15 +297,24 @@ class Driver:
             return False  # An answer's callback stopped the server.
         is_slow, self._slow_seconds = self._save_seconds >= self._slow_seconds, SLOW_SECONDS
         if self.worker and (
-            (is_slow and (not self.replica.save_decides or self._is_long_vote(save)))
+            (self._is_for_long_link(save) if self.replica.save_decides else is_slow)
             or (outbox.is_save_long and not save.decided)
         ):
             self._save_in_background(outbox, self.worker)
             return False
         return self._write(save, self._timed_save)
 
-    def _is_long_vote(self, save: Save) -> bool:
-        return self.expects_long_save and not save.decided and self.replica.is_applying
+    def _is_for_long_link(self, save: Save) -> bool:
+        """Tell whether *save* is long, and yet no link that was learned rests on it."""
+        chosen_earlier, self._chosen_earlier = self._chosen_earlier, None
+        if save.decided:
+            is_long = save.decided[-1].number == chosen_earlier
+        else:
+            is_long = self.expects_long_save and self.replica.is_applying
+            is_long = is_long or has_long_request(save.state.acceptor.accepted_value)
+        if is_long:
+            self.expect_long_save()
+        return is_long
 
     def _write(self, save: Save, write: Callable[[Save], float]) -> bool:
         try:

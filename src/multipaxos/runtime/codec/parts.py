@@ -10,7 +10,6 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
-from operator import attrgetter
 from threading import Lock
 from typing import Any, TypeVar
 
@@ -68,7 +67,6 @@ _KINDS: dict[Any, Any] = {
 _WIRE_KINDS = {kind: wire_kind for wire_kind, kind in _KINDS.items()}
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
 _long_links: msgspec.json.Decoder[wire.RawLink] = msgspec.json.Decoder(wire.RawLink)
-_command_of = attrgetter("command")
 _long_encoding = Lock()
 """A link is saved in one thread while it is sent in another, and only one should encode it."""
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
@@ -166,7 +164,7 @@ def link_to_wire(link: links.Link) -> wire.Link:
     if kind is None:
         # A link travels as a Paxos value, whose type is Any: this can happen.
         raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
-    if type(link) is links.Updates and LongRequest in map(type, map(_command_of, link.updates)):
+    if type(link) is links.Updates and links.has_long_request(link):
         checked = convert(replace(link, updates=()), wire.Updates)
         return msgspec.structs.replace(checked, updates=tuple(map(update_to_wire, link.updates)))
     converted: wire.Link = convert(link, kind)

@@ -1,6 +1,7 @@
 """Where a real server applies long links; see :mod:`multipaxos.chain.long_links`."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from math import inf
 from time import thread_time
 from typing import TypeVar
@@ -75,7 +76,9 @@ class LinkThread:
             return effect
 
         self._driver.expect_long_save()
-        self.cancel = self._slices.begin(in_thread(apply), lambda end: self._driver.run(event, end))
+        self.cancel = self._slices.begin(
+            in_thread(apply), partial(self._driver.end_long_link, event)
+        )
 
     def _are_long(self, updates: Iterable[Update], size: int) -> bool:
         words = [len(update.command) for update in updates]
