@@ -88,6 +88,8 @@ def test_its_measures_are_those_of_the_plain_request(keys: list[tuple], clears: 
         assert measure(long) == measure(plain)
     assert MACHINE.keys_of_all([long]) == MACHINE.keys_of_all([plain])
     assert MACHINE.keys_of_all([long]) is MACHINE.keys_of_all([long])
+    states = Map(dict.fromkeys(keys[0], "v")), Map()
+    assert MACHINE.changes(*states, long) == MACHINE.changes(*states, plain)
 
 
 @given(WORDS, WORDS)

@@ -27,7 +27,7 @@ class Process:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.keys, self.blocks = LARGE_KEYS, 3 * LARGE_KEYS
-        self.is_applying = False
+        self.is_working = False
         self.collected: list[int] = []
         self.thresholds: list[tuple[int, ...]] = []
         monkeypatch.setattr(gc, "freeze", lambda: None)
@@ -35,7 +35,7 @@ class Process:
         monkeypatch.setattr(gc, "set_threshold", lambda *each: self.thresholds.append(each))
         monkeypatch.setattr(sys, "getallocatedblocks", lambda: self.blocks)
         self._clock = Clock()
-        Collector(self._clock, lambda: self.keys, lambda: self.is_applying).start()
+        Collector(self._clock, lambda: self.keys, lambda: self.is_working).start()
 
     def run(self) -> list[int]:
         """Run for two reviews; return the generations that were collected."""
@@ -81,7 +81,7 @@ def test_deleting_keys_causes_no_full_collection(process: Process) -> None:
 
 def test_what_a_long_link_builds_is_scanned_in_small_pieces(process: Process) -> None:
     """Its keys are not in the state yet, so their memory is no sign of garbage."""
-    process.keys, process.blocks, process.is_applying = 0, 100 * LARGE_KEYS, True
+    process.keys, process.blocks, process.is_working = 0, 100 * LARGE_KEYS, True
 
     assert process.run() == [YOUNG] * 100
 

@@ -34,7 +34,7 @@ from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, Tally, over_quo
 from multipaxos.machines.keyspace.reserve import Limit, reserve_for
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.keyspace.work import BYTES_PER_WORK, KEY_WORK, TooCostlyError
-from multipaxos.machines.pieces import ManyKeys
+from multipaxos.machines.pieces import ManyKeys, SeenKeys
 from multipaxos.machines.pipelines import (
     AT,
     CONDITIONS,
@@ -593,6 +593,11 @@ class Pipelined(StateMachine):
         }.values()
         keyed = machine if isinstance(machine, KeyedMachine) and is_bounded(machine) else None
         compare = machine.changes if keyed is None else keyed.differences
-        merged = dict(chain.from_iterable(compare(before, after, one) for one in distinct))
-        pairs = (pair for pair in merged.items())  # A generator lets other threads run.
-        return *pairs, *(() if keyed is None else _announced(keyed, before, command))
+        found = chain.from_iterable(compare(before, after, one) for one in distinct)
+        merged: Iterable[Change]
+        if keyed is not None and type(command) is LongRequest:
+            seen = SeenKeys()  # All differences of a key are the same.
+            merged = (change for change in found if seen.add(change[0]))
+        else:
+            merged = dict(found).items()
+        return *merged, *(() if keyed is None else _announced(keyed, before, command))

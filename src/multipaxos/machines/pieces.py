@@ -12,7 +12,7 @@ from typing import Self
 from typing_extensions import override
 
 PIECE_CHARACTERS, PIECE_WORDS = 2**18, 2**14
-_SHARDS = 61
+_TABLES = 61
 _BETWEEN_WORDS = b'","'
 
 
@@ -41,25 +41,37 @@ def count_words(text: bytes) -> int:
     return sum(text.count(_BETWEEN_WORDS, at, at + PIECE_CHARACTERS) for at in starts)
 
 
-class ManyKeys(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no further slots
-    """Keys in order, each once, and quick to look up. One table would take too long to grow."""
+class SeenKeys:
+    """A set that is kept in several tables: one with millions of keys takes too long to grow."""
 
-    _shards: list[dict[str, None]]
+    def __init__(self) -> None:
+        self._tables = [dict[str | None, None]() for _ in range(_TABLES)]
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._tables[hash(key) % _TABLES]
+
+    def add(self, key: str | None) -> bool:
+        """Add *key*, and tell whether it is new."""
+        table = self._tables[hash(key) % _TABLES]
+        is_new, table[key] = key not in table, None
+        return is_new
+
+
+class ManyKeys(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no further slots
+    """Keys in order, each once, and quick to look up."""
+
+    _seen: SeenKeys
 
     def __new__(cls, keys: Iterable[str]) -> Self:
         """Leave out the repetitions in *keys*."""
-        shards, distinct = [dict[str, None]() for _ in range(_SHARDS)], []
-        for key in keys:
-            if key not in (shard := shards[hash(key) % _SHARDS]):
-                shard[key] = None
-                distinct.append(key)
-        many = super().__new__(cls, interruptible(distinct))
-        many._shards = shards
+        seen = SeenKeys()
+        many = super().__new__(cls, interruptible([*filter(seen.add, keys)]))
+        many._seen = seen
         return many
 
     @override
     def __contains__(self, key: object) -> bool:
-        return key in self._shards[hash(key) % _SHARDS]
+        return key in self._seen
 
     def isdisjoint(self, keys: Iterable[str]) -> bool:
         """Tell whether it has none of *keys*."""

@@ -97,7 +97,7 @@ def measured(command: Command, machine: StateMachine | None = None) -> Command:
     ):
         return command
     try:
-        long = command if type(command) is LongRequest else LongRequest(interruptible(command))
+        long = command if type(command) is LongRequest else LongRequest(command)
     except ValueError:
         return command
     if machine is not None and machine.is_built_in and command[0] != READS:

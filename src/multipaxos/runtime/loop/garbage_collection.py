@@ -25,8 +25,6 @@ YOUNG_SECONDS = 0.1
 """How often the young objects of a large state are collected."""
 REVIEW_SECONDS = 5.0
 """How often memory is counted."""
-SMALL_SECONDS = 0.5
-"""How often a small state is checked for growth."""
 GROWTH = 2
 """A full collection is due when memory per key has grown by this factor."""
 FREE_AFTER_SECONDS = 1.0
@@ -56,11 +54,11 @@ class Collector:
     """
 
     def __init__(
-        self, clock: Scheduler, keys: Callable[[], int], is_applying: Callable[[], bool]
+        self, clock: Scheduler, keys: Callable[[], int], is_working: Callable[[], bool]
     ) -> None:
-        """Watch a state with this many *keys*. One that *is_applying* a long link may grow fast."""
+        """Watch a state with this many *keys*. A thread that *is_working* may build as much."""
         self._clock = clock
-        self._keys, self._is_applying = keys, is_applying
+        self._keys, self._is_working = keys, is_working
         self._fewest, self._most = inf, 0
         self._review_at = -inf
 
@@ -71,15 +69,14 @@ class Collector:
         self._look()
 
     def _look(self) -> None:
-        keys, is_applying = self._keys(), self._is_applying()
-        if keys < LARGE_KEYS and not is_applying:
-            self._clock.callLater(SMALL_SECONDS, self._look)
+        self._clock.callLater(YOUNG_SECONDS, self._look)
+        keys, is_working = self._keys(), self._is_working()
+        if keys < LARGE_KEYS and not is_working:
             gc.set_threshold(*THRESHOLDS)
             return
-        self._clock.callLater(YOUNG_SECONDS, self._look)
         gc.set_threshold(*THRESHOLDS_WHILE_LARGE)
         gc.collect(1)
-        if self._clock.seconds() >= self._review_at and not is_applying:
+        if self._clock.seconds() >= self._review_at and not is_working:
             self._review_at = self._clock.seconds() + REVIEW_SECONDS
             self._review(sys.getallocatedblocks(), keys)
 

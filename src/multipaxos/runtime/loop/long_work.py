@@ -7,6 +7,7 @@ Commands are pure functions of an immutable state, so they can be dropped halfwa
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from threading import Thread
+from threading import enumerate as all_threads
 from typing import TypeVar
 
 from multipaxos.machines.keyspace.steps import Steps
@@ -17,6 +18,13 @@ T = TypeVar("T")
 
 WORDS_MAX = 16 * 1024
 """Commands with more words are not tried at once: cheap ones record no work, so none ends them."""
+
+_NAME = "multipaxos-work"
+
+
+def is_working() -> bool:
+    """Tell whether any work is being done in a thread."""
+    return any(thread.name == _NAME for thread in all_threads())
 
 
 def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
@@ -34,7 +42,7 @@ def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
             outcome.set_exception(error)
 
     try:
-        Thread(target=run, name="multipaxos-work", daemon=True).start()
+        Thread(target=run, name=_NAME, daemon=True).start()
     except RuntimeError:  # The system allows no further thread.
         return work
     try:
