@@ -12,6 +12,7 @@ from functools import cache
 from random import Random
 from typing import NamedTuple
 
+from tests.allocations import start_tracing
 from tests.commands.drawing import ON_STREAMS, Drawing, Words, key_of
 from typing_extensions import override
 
@@ -194,7 +195,7 @@ def cost_of(command: Command) -> Cost:
             allocated, held = allocated + (peak - held if peak - held > FEW_BYTES else 0), now
             unpaid = max(unpaid, allocated - BYTES_PER_UNIT * keys.spent)
 
-    tracemalloc.start()
+    start_tracing()
     sys.setprofile(count)
     try:
         result = run(MACHINE, keys, command)

@@ -5,6 +5,7 @@ from collections.abc import Sized
 from functools import partial
 
 import pytest
+from tests.allocations import start_tracing
 from tests.commands.costly import (
     BYTES_PER_UNIT,
     MACHINE,
@@ -117,7 +118,7 @@ def test_a_long_request_builds_no_more_than_a_short_one(
     request, state = padded(*texts), filled()
     monkeypatch.setattr(execution, "BUILT_BYTES_MAX", SMALL.size)
 
-    tracemalloc.start()
+    start_tracing()
     after, result, _ = apply_within(0, Pipelined(MACHINE), state, request, 0)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()

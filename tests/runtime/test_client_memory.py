@@ -6,6 +6,7 @@ from pathlib import Path
 
 import hiredis
 import pytest
+from tests.allocations import start_tracing
 from tests.runtime.clients import Service, Transport, request, with_replica
 
 from multipaxos.chain.links import Chosen
@@ -182,7 +183,7 @@ def test_a_long_backlog_of_requests_is_never_copied_as_a_whole() -> None:
         reader.feed(stream[begin : begin + 2**16])
     assert len(reader) == len(stream)
 
-    tracemalloc.start()
+    start_tracing()
     numbers = [int(words[1]) for words in iter(reader.next_request, None)]
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()

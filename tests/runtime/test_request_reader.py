@@ -7,6 +7,7 @@ from math import inf
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from tests.allocations import start_tracing
 from tests.runtime.clients import request
 
 from multipaxos.runtime.redis.commands import request_reader
@@ -177,7 +178,7 @@ def test_an_announced_length_allocates_no_memory(stream: bytes, size: int) -> No
     """Memory is needed for what arrived, not for what was announced."""
     received = pieces(stream, [size] * min(len(stream) // size, 3000))
     reader = RequestReader()
-    tracemalloc.start()
+    start_tracing()
     try:
         with suppress(RequestError):
             read_all(reader, *received)
