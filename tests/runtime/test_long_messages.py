@@ -1,5 +1,6 @@
 """A long message makes servers wait, instead of repeating it or electing another master."""
 
+import sys
 from dataclasses import replace
 
 import pytest
@@ -201,3 +202,14 @@ def test_a_server_without_room_drops_a_long_request_but_no_link() -> None:
     server.reactor.advance(0)
 
     assert (server.received, server.messenger.refused) == ([to_a(link)], {"displaced": 1})
+
+
+def test_a_long_message_that_is_refused_is_freed_at_once() -> None:
+    """Its error forms no cycle, which would keep it until the next full collection."""
+    server, message = Server(), b"x" * (LONG_BYTES + 1)
+    references = sys.getrefcount(message)
+
+    server.messenger.receive([(message, B_ADDRESS)], by_stream=True)
+    server.reactor.advance(0)
+
+    assert (sys.getrefcount(message), server.messenger.refused) == (references, {"malformed": 1})

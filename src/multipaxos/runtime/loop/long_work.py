@@ -5,7 +5,6 @@ Commands are pure functions of an immutable state, so they can be dropped halfwa
 """
 
 from collections.abc import Callable
-from concurrent.futures import Future, wait
 from threading import Thread
 from threading import enumerate as all_threads
 from typing import TypeVar
@@ -33,21 +32,30 @@ def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
 
     Each step leaves the interpreter to that thread. If the steps are dropped, so is the work.
     """
-    outcome, is_dropped = Future[T](), False
+    results, errors, is_dropped = list[T](), list[Exception](), False
 
     def run() -> None:
         try:
-            outcome.set_result(abandoning(lambda: is_dropped).run(work))
+            results.append(abandoning(lambda: is_dropped).run(work))
         except Exception as error:  # noqa: BLE001 - the reactor's thread raises it
-            outcome.set_exception(error)
+            if not is_dropped:
+                errors.append(error)
 
+    def outcome() -> T:
+        if errors:
+            raise errors.pop()  # If it stayed, a cycle would keep all that the work has held.
+        return results[0]
+
+    thread = Thread(target=run, name=_NAME, daemon=True)
     try:
-        Thread(target=run, name=_NAME, daemon=True).start()
+        thread.start()
     except RuntimeError:  # The system allows no further thread.
         return work
     try:
-        while wait([outcome], SLICE_SECONDS).not_done:
+        thread.join(SLICE_SECONDS)
+        while thread.is_alive():
             yield
+            thread.join(SLICE_SECONDS)
     finally:
         is_dropped = True
-    return outcome.result
+    return outcome

@@ -272,7 +272,8 @@ class ChangeLog:
         if news.changes is None:
             self._wake_those(self._wake, self.next_number - 1)
         else:
-            keys = {None, *filter(self._wake.__contains__, map(itemgetter(0), news.changes))}
+            changes = news.changes if len(self._wake) > (None in self._wake) else ()
+            keys = {None, *filter(self._wake.__contains__, map(itemgetter(0), changes))}
             self._wake_those(keys, self.next_number - len(news.changes))
 
     def _wake_those(self, keys: Iterable[str | None], first: int) -> None:

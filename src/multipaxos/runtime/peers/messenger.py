@@ -66,8 +66,8 @@ class PeerMessenger:
     *long_messages* gets the size of a message that is sent by TCP, and of one from a peer whenever
     more of it arrives. A long message is encoded, sealed, opened and decoded in a thread, so that
     shorter ones may pass it. That thread drops a Forward unless the server *takes_request* of its
-    size, and lets the server *prepare* what it has decoded. *on_long* is called for
-    the event that has it.
+    size, and lets the server *prepare* what it has decoded. *on_long* is called for the event that
+    has it.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
     and come in its sender's own name, from an address that *address_book* accepts; *position*
