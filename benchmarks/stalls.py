@@ -92,7 +92,7 @@ LONG = (
 )
 """A long transaction has so many of these commands."""
 BULK_SCRIPT = b"""local all = {}
-for at = 1, 5000 do all[at] = at .. ARGV[1]; redis.call('RPUSH', KEYS[1], all[at]) end
+for at = 1, 500 do all[at] = at .. ARGV[1]; redis.call('RPUSH', KEYS[1], all[at]) end
 return all"""
 UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binary"))
 """So many of these commands precede a server's first watch."""
@@ -205,7 +205,7 @@ def longest_rows(way: str) -> Iterator[Row]:
         [(b"EVAL", b"return 2", b"0")] * 280_000,
     ]
     reads: list[Words] = [(b"SET", b"read", wide), (b"MGET", *[b"read"] * 66)]
-    bulk: list[Words] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 6500)]
+    bulk: list[Words] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 65_000)]
     for commands in (*map(in_transaction, transactions), bulk, reads):
         yield Row(way, commands)
 

@@ -127,7 +127,7 @@ def test_nothing_is_reported_before_the_upgrade_is_finished(
     cluster: Cluster, reports: list[Envelope], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An older member would call the report malformed."""
-    monkeypatch.setattr("multipaxos.runtime.server.SUBSCRIBERS_RELEASE", RELEASE + 1)
+    monkeypatch.setattr("multipaxos.runtime.server.NOTICES_RELEASE", RELEASE + 1)
 
     cluster.connect("A", "SUBSCRIBE news")
     cluster.run(2)
