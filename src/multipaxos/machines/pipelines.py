@@ -66,8 +66,11 @@ class LongRequest(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no furth
     """
     A pipeline or a script's request that a thread has measured, so that the server's loop need not.
 
-    It equals the plain tuple, and only saves time. State: a pipeline's unpacked *parts* and their
-    *names*; its *characters*, and its *size* as JSON; and what else was *found* out about it.
+    It equals the plain tuple and has the same effect, but servers let such requests take turns, and
+    save them in the background.
+
+    State: a pipeline's unpacked *parts* and their *names*; its *characters*, and its *size* as
+    JSON; and what else was *found* out about it.
     """
 
     def __init__(self, _words: Iterable[str]) -> None:

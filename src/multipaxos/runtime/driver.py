@@ -102,7 +102,8 @@ class Driver:
     While the disk is slow, and for long links and catch-ups, a *worker* saves in the background.
     The protocol still sees one event after the other, each with all its effects, because new events
     wait in a backlog. Only the rest of the server goes on. It may read the decided state meanwhile,
-    so a save goes to the background only if no decision depends on it. The protocol tells that.
+    so a save goes to the background only if no decision depends on it. The protocol tells that;
+    nor does one depend on the save of a long link that was *chosen earlier*.
 
     Events also wait there before the protocol starts, while the *alarm* asks if the disk is old.
     """
