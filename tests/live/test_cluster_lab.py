@@ -21,7 +21,7 @@ from multipaxos.instruments.cli.processes import loopback_servers, wait_until, w
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 WAIT_SECONDS = 60.0
-LINK = re.compile(r"(http://127\.0\.0\.1:\d+)/\?token=(\S+)")
+LINK = re.compile(r"(http://127\.0\.0\.1:\d+)/\?token=(\S+)\n")
 
 
 class Lab:
@@ -32,19 +32,21 @@ class Lab:
         config = Config(cluster="lab", servers=loopback_servers("ABC"))
         path = directory / "cluster.toml"
         write_config(path, config)
-        self.output = (directory / "output").open("w+")
-        self.process = subprocess.Popen(
-            [
-                sys.executable,
-                *("-m", "multipaxos", "cluster", "--lab", "--port", "0", "--no-browser"),
-                *("--config", str(path), "--data", str(directory / "state"), "--quiet"),
-            ],
-            stdout=self.output,
-            stderr=subprocess.STDOUT,
-        )
-        assert wait_until(lambda: LINK.search(self.said) is not None, seconds=WAIT_SECONDS)
-        found = LINK.search(self.said)
-        assert found is not None
+        self.output = directory / "output"
+        with self.output.open("w") as output:
+            self.process = subprocess.Popen(
+                [
+                    sys.executable,
+                    *("-m", "multipaxos", "cluster", "--lab", "--port", "0", "--no-browser"),
+                    *("--config", str(path), "--data", str(directory / "state"), "--quiet"),
+                ],
+                stdout=output,
+                stderr=subprocess.STDOUT,
+            )
+        found = wait_until(lambda: LINK.search(self.said), seconds=WAIT_SECONDS)
+        if found is None:
+            self.end()
+            pytest.fail(f"The lab printed no link: {self.said}")
         self.address, self.token = found[1], found[2]
         self.next = 0
         self.seen: list[Mapping[str, Any]] = []
@@ -52,8 +54,8 @@ class Lab:
     @property
     def said(self) -> str:
         """What was printed so far."""
-        self.output.seek(0)
-        return self.output.read()
+        # Opened anew: a seek in the file that the lab inherited would make it overwrite its lines.
+        return self.output.read_text(encoding="utf-8")
 
     @property
     def pids(self) -> list[int]:
@@ -98,7 +100,6 @@ class Lab:
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGINT)
             self.process.wait(WAIT_SECONDS)
-        self.output.close()
 
 
 @pytest.fixture
