@@ -416,11 +416,12 @@ def measure(rows: list[Row], keys: int, uids: str) -> Iterator[tuple[float, str]
             row = rows[0]
             try:
                 while rows:
-                    seconds = probe.longest_stall(row := rows.pop(0))
+                    tries = [probe.longest_stall(row := rows.pop(0))]
                     for _ in range(TRIES - 1):
-                        if seconds > SECONDS_MAX and LAST not in row.commands:
-                            seconds = min(seconds, probe.longest_stall(row))
-                    yield seconds, f"{described(row)}  {probe.error[:40]}"
+                        if tries[-1] > SECONDS_MAX and LAST not in row.commands:
+                            tries.append(probe.longest_stall(row))
+                    others = "".join(f"  (another try: {one:.3f} s)" for one in sorted(tries)[1:])
+                    yield min(tries), f"{described(row)}  {probe.error[:40]}{others}"
             except (OSError, RedisError, hiredis.ProtocolError) as error:
                 yield inf, f"{described(row)}  {error!r}"
 
