@@ -20,7 +20,7 @@ from multipaxos.runtime.redis.commands.request_reader import RequestReader
 from multipaxos.runtime.redis.port import dispatch
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.replies import info_of
-from multipaxos.system.memory import Headroom, is_out_of_memory, memory_bytes, words_in
+from multipaxos.system.memory import Headroom, count_strings, is_out_of_memory, memory_bytes
 
 LARGE = "x" * 100_000
 MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")
@@ -358,5 +358,5 @@ def test_wide_texts_count_as_the_memory_that_they_take(first: str, factor: int) 
 @pytest.mark.parametrize("word", ['",', '\\",', "\\", "ab"])
 def test_room_is_needed_for_words_but_not_for_what_looks_like_them(word: str) -> None:
     """Otherwise values full of quotes and commas end a server, and each restart of it."""
-    assert words_in(as_json([word * 200_000])) < 10
-    assert words_in(as_json([word] * 200_000)) == pytest.approx(200_000, abs=10)
+    assert count_strings(as_json([word * 200_000])) < 20
+    assert count_strings(as_json([word] * 200_000)) == pytest.approx(200_000, abs=30)

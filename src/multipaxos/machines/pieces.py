@@ -13,6 +13,7 @@ from typing_extensions import override
 
 PIECE_CHARACTERS, PIECE_WORDS = 2**18, 2**14
 _TABLES = 61
+_QUOTED_BYTES = 2**16
 _BETWEEN_WORDS = b'","'
 
 
@@ -35,10 +36,17 @@ def interruptible(words: Sequence[str]) -> Iterator[str]:
 
 def count_words(text: bytes) -> int:
     """Return about how many words the commands in the JSON *text* have."""
-    if len(text) <= PIECE_CHARACTERS:
+    if len(text) <= _QUOTED_BYTES:
         return text.count(_BETWEEN_WORDS)
-    starts = range(0, len(text), PIECE_CHARACTERS)
-    return sum(text.count(_BETWEEN_WORDS, at, at + PIECE_CHARACTERS) for at in starts)
+    return sum(piece.count(_BETWEEN_WORDS) for piece in pieces_with_quotes(text))
+
+
+def pieces_with_quotes(text: bytes) -> Iterator[bytes]:
+    """Yield the JSON *text* without the middle of long strings: to skip is ten times as fast."""
+    end = 0
+    while (start := text.find(b'"', end)) >= 0:
+        end = start + _QUOTED_BYTES
+        yield text[start:end]
 
 
 class SeenKeys:

@@ -10,7 +10,7 @@ from importlib import import_module
 from pathlib import Path
 
 from multipaxos.machines.keyspace.reserve import RESERVE_PARTS, Limit
-from multipaxos.machines.pieces import PIECE_CHARACTERS
+from multipaxos.machines.pieces import pieces_with_quotes
 
 with suppress(ImportError):  # Windows runs no servers, but its commands read backups.
     import resource
@@ -54,18 +54,19 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 def check_room(text: bytes) -> None:
     """Raise MemoryError unless there is room to decode the JSON *text*: msgspec would crash."""
-    words = words_in(text) if len(text) >= MEASURE_BYTES else 0
+    words = count_strings(text) if len(text) >= MEASURE_BYTES else 0
     # This takes addresses only: the pages are never touched.
     bytes(RESERVE_BYTES + len(text) + WORD_BYTES * words)
 
 
-def words_in(text: bytes) -> int:
+def count_strings(text: bytes) -> int:
     """Return about how many strings precede a comma in the JSON *text*, whatever they hold."""
     count = 0
-    for start in range(0, len(text), PIECE_CHARACTERS):
-        # Without the escaped backslashes, one before a quote always escapes it.
-        piece = text[start : start + PIECE_CHARACTERS].replace(b"\\\\", b"")
-        count += piece.count(b'",') - piece.count(b'\\",')
+    for piece in pieces_with_quotes(text):
+        count += piece.count(b'",')
+        if b"\\" in piece:
+            # Without the escaped backslashes, one before a quote always escapes it.
+            count -= piece.replace(b"\\\\", b"").count(b'\\",')
     return count
 
 
