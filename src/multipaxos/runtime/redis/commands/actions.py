@@ -53,7 +53,7 @@ class ConnectionState(NamedTuple):
     watched_at: Map[str, int] = Map()
     premises: tuple[Command, ...] = ()
     transaction_bytes: int = 0
-    word_bytes: int = 0
+    overhead_bytes: int = 0
     """The part of that which counts as memory, but not towards the limit of a transaction."""
     channels: int = 0
     patterns: int = 0
@@ -96,7 +96,7 @@ class ConnectionState(NamedTuple):
             watched_at=Map(),
             premises=(),
             transaction_bytes=0,
-            word_bytes=0,
+            overhead_bytes=0,
         )
 
 

@@ -71,8 +71,8 @@ def queue(action: Action, caller: ConnectionState) -> Action:
     fault = _fault_of(action)
     size = caller.transaction_bytes + _size_of(action)
     if type(action) is Propose and (more := COPIES * _memory_beyond_json(action.command)):
-        caller, size = caller._replace(word_bytes=caller.word_bytes + more), size + more
-    if size - caller.word_bytes > COMMAND_BYTES_MAX:
+        caller, size = caller._replace(overhead_bytes=caller.overhead_bytes + more), size + more
+    if size - caller.overhead_bytes > COMMAND_BYTES_MAX:
         fault = TOO_MUCH_QUEUED
     if fault is not None or caller.is_spoilt:
         return Become(caller=spoilt(caller), reply=fault or QUEUED)

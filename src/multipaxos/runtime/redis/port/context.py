@@ -2,7 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
-from functools import cached_property, partial
+from functools import cached_property
 from operator import methodcaller
 from typing import Any, TypeAlias, cast
 
@@ -13,7 +13,6 @@ from multipaxos.machines.execution import inner
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.node import Node
@@ -124,12 +123,7 @@ class PortContext:
 
         def ended(outcome: Outcome) -> None:
             if count := self.on_served:
-                kind, seconds = type(outcome), self.clock.seconds() - began
-                if len(command) <= WORDS_MAX:
-                    count(commands_of(command), kind, seconds)
-                else:
-                    steps = in_thread(partial(commands_of, command))
-                    self.service.slices.begin(steps, lambda found: count(found(), kind, seconds))
+                count(commands_of(command), type(outcome), self.clock.seconds() - began)
             # A job reports its own writes, even if its client has left.
             if self.recorder.is_auditing and not is_job:
                 self.recorder.ended(caller, command, outcome)

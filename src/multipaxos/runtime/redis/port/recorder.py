@@ -3,10 +3,9 @@
 import json
 import os
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from errno import ENOSPC
-from functools import partial
 from operator import itemgetter
 from pathlib import Path
 from typing import TypeAlias
@@ -22,7 +21,6 @@ from multipaxos.machines.pipelines import NAMES, TRANSACTION, commands_of
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.escapes import readable
-from multipaxos.runtime.loop.long_work import WORDS_MAX, in_thread
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.redis.commands import resp
@@ -136,11 +134,8 @@ class Recorder:
     def _lines_of(self, caller: ConnectionState, request: Command, outcome: Outcome) -> _Lines:
         if isinstance(outcome, Chosen) and _is_void(request, outcome):
             return
-        unpack: Callable[[], Sequence[Command]] = partial(commands_of, request)
-        if len(request) > WORDS_MAX:
-            unpack = yield from in_thread(unpack)
         machine, writes = self._machine, list[Command]()
-        for command in unpack():
+        for command in commands_of(request):
             if command[0] == MULTIPAXOS:
                 writes.append((" ".join(command[:3]),))
             elif command[0] in machine.forms and not machine.is_read(command):
