@@ -12,6 +12,7 @@ from multipaxos.runtime.loop.garbage_collection import (
     FREE_AFTER_SECONDS,
     LARGE_KEYS,
     REVIEW_SECONDS,
+    SOON_SECONDS,
     THRESHOLDS,
     THRESHOLDS_WHILE_LARGE,
     YOUNG_SECONDS,
@@ -34,13 +35,13 @@ class Process:
         monkeypatch.setattr(gc, "collect", self.collected.append)
         monkeypatch.setattr(gc, "set_threshold", lambda *each: self.thresholds.append(each))
         monkeypatch.setattr(sys, "getallocatedblocks", lambda: self.blocks)
-        self._clock = Clock()
-        Collector(self._clock, lambda: self.keys, lambda: self.is_working).start()
+        self.clock = Clock()
+        Collector(self.clock, lambda: self.keys, lambda: self.is_working).start()
 
     def run(self) -> list[int]:
         """Run for two reviews; return the generations that were collected."""
         self.collected.clear()
-        self._clock.pump([YOUNG_SECONDS] * round(2 * REVIEW_SECONDS / YOUNG_SECONDS))
+        self.clock.pump([YOUNG_SECONDS] * round(2 * REVIEW_SECONDS / YOUNG_SECONDS))
         return self.collected
 
 
@@ -83,7 +84,22 @@ def test_what_a_long_link_builds_is_scanned_in_small_pieces(process: Process) ->
     """Its keys are not in the state yet, so their memory is no sign of garbage."""
     process.keys, process.blocks, process.is_working = 0, 100 * LARGE_KEYS, True
 
-    assert process.run() == [YOUNG] * 100
+    assert set(process.run()) == {YOUNG}
+
+    process.collected.clear()
+    process.clock.pump([SOON_SECONDS] * 10)
+    assert process.collected == [YOUNG] * 10
+
+
+def test_a_collection_does_not_add_to_another_pause(process: Process) -> None:
+    """It waits only once, or a server that is always late would never collect."""
+    process.collected.clear()
+
+    process.clock.advance(2 * YOUNG_SECONDS)
+    assert process.collected == []
+
+    process.clock.advance(2 * YOUNG_SECONDS)
+    assert process.collected == [YOUNG]
 
 
 def test_a_small_state_uses_the_default_collector(process: Process) -> None:

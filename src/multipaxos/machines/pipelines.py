@@ -131,11 +131,14 @@ def pack(commands: Sequence[Command], *, reads: bool) -> Command:
 
 
 def _packed(name: str, commands: Iterable[Command]) -> Command:
-    words = [name]
-    for command in commands:
-        words.append(str(len(command)))
-        words += command
-    return tuple(words)
+    def pieces() -> Iterator[Command]:
+        yield (name,)
+        for command in commands:
+            yield (str(len(command)),)
+            yield command
+
+    # Without a list in between, which takes long to copy and to free if it has millions of words.
+    return tuple(chain.from_iterable(pieces()))
 
 
 def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Command]) -> Command:

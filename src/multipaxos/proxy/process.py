@@ -6,6 +6,7 @@ import os
 import select
 import signal
 import socket
+import sys
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address
@@ -25,6 +26,7 @@ from multipaxos.proxy.wires import TcpWire, TlsWire
 from multipaxos.runtime.loop.garbage_collection import THRESHOLDS
 from multipaxos.runtime.loop.keepalive import Keepalive
 from multipaxos.runtime.loop.lean_reactor import import_reactor
+from multipaxos.runtime.loop.long_work import SWITCH_SECONDS
 from multipaxos.runtime.loop.timers import make_count
 from multipaxos.runtime.node.operator_log import LOGGER, release
 from multipaxos.runtime.node.request_ids import client_id
@@ -117,6 +119,7 @@ class ProxyProcess:
         if self._options.ends_with_input:
             heed_input(self._reactor, lambda _: None, LOGGER.warning, self._finish)
         self._manager.follow_proxy(self._proxy.why_not_ready, self._reactor)
+        sys.setswitchinterval(SWITCH_SECONDS)
         gc.freeze()
         gc.set_threshold(THRESHOLDS[0])
         self._reactor.run(installSignalHandlers=False)

@@ -20,7 +20,7 @@ from multipaxos.machines.keyspace.flat import entry_count
 from multipaxos.runtime.building import build_server
 from multipaxos.runtime.loop.garbage_collection import Collector
 from multipaxos.runtime.loop.lean_reactor import import_reactor
-from multipaxos.runtime.loop.long_work import is_working
+from multipaxos.runtime.loop.long_work import SWITCH_SECONDS, is_working
 from multipaxos.runtime.loop.timers import make_count
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.operator_log import LOGGER
@@ -152,6 +152,7 @@ class _Process:
         if self._server is not None and not self._is_ended:
             say_ready = partial(self.console.print, Text("ready", style="bold"))
             self.reactor.callWhenRunning(self._server.when_open, say_ready)
+            sys.setswitchinterval(SWITCH_SECONDS)
             Collector(self.reactor, self._count_keys, is_working).start()
             self.reactor.run(installSignalHandlers=False)
 

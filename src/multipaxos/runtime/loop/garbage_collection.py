@@ -23,6 +23,8 @@ THRESHOLDS_WHILE_LARGE = (50_000, 4, 2**30)
 """With these, Python never begins a full collection."""
 YOUNG_SECONDS = 0.1
 """How often the young objects of a large state are collected."""
+SOON_SECONDS = 0.01
+"""The same while a thread works: it can fill tuples faster than a collection scans them."""
 REVIEW_SECONDS = 5.0
 """How often memory is counted."""
 GROWTH = 2
@@ -69,7 +71,18 @@ class Collector:
         self._look()
 
     def _look(self) -> None:
-        self._clock.callLater(YOUNG_SECONDS, self._look)
+        self._collect()
+        seconds = SOON_SECONDS if self._is_working() else YOUNG_SECONDS
+        self._clock.callLater(seconds, self._look_or_wait, self._clock.seconds() + seconds)
+
+    def _look_or_wait(self, due: float) -> None:
+        """If something has just held up the server, let it answer before it pauses again."""
+        if self._clock.seconds() > due + SOON_SECONDS:
+            self._clock.callLater(SOON_SECONDS, self._look)
+        else:
+            self._look()
+
+    def _collect(self) -> None:
         keys, is_working = self._keys(), self._is_working()
         if keys < LARGE_KEYS and not is_working:
             gc.set_threshold(*THRESHOLDS)

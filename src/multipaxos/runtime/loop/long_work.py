@@ -17,6 +17,11 @@ T = TypeVar("T")
 
 WORDS_MAX = 16 * 1024
 """Commands with more words are not tried at once: cheap ones record no work, so none ends them."""
+SWITCH_SECONDS = 0.0005
+"""
+The interpreter's switch interval in a server's process or a proxy's. After each system call, the
+loop waits so long for a working thread to yield. Python's 5 ms add up to 0.15 s in a busy turn.
+"""
 
 _NAME = "multipaxos-work"
 
