@@ -27,6 +27,12 @@ class _Ends:
     by_key: dict[str, int] = field(default_factory=dict)
     runs: list[list[tuple[int, str]]] = field(default_factory=list)
 
+    def make_runs(self) -> None:
+        items = [(end, key) for key, end in self.by_key.items()]
+        items.sort(key=itemgetter(0))  # Numbers compare faster than pairs, so this saves time.
+        items.sort()
+        self.runs = [items[at : at + RUN_MAX] for at in range(0, len(items), RUN_MAX)]
+
     def add(self, key: str, end: int) -> None:
         self.by_key[key], item, runs = end, (end, key), self.runs
         if not runs:
@@ -68,8 +74,11 @@ class Deadlines:
     def of(cls, machine: StateMachine, state: State) -> Self:
         """Return the index of a whole *state*."""
         index = cls()
-        times = index._note_ties(machine.ends(state))
-        index._note((), dict(sorted(times.items(), key=_last)))  # In order, it is much quicker.
+        for key, end in index._note_ties(machine.ends(state)).items():
+            index.databases[split_name(key)[0]].by_key[key] = end
+        for ends in index.databases.values():
+            ends.make_runs()
+        index._note((), {})
         return index
 
     def copy(self) -> Self:
