@@ -123,6 +123,9 @@ MISTAKES = {
     "promise taken for a vote": Mistake(
         planted=instead(DistinguishedLearner, "take_hint", take_promise_for_vote)
     ),
+    "deciding save in the background": Mistake(
+        planted=instead(Driver, "_is_for_long_link", lambda *_: True)
+    ),
     "read at once without the clock": Mistake(
         planted=instead(Driver, "read_at_once", trust_any_lease)
     ),

@@ -5,9 +5,10 @@ from random import Random
 
 import pytest
 from tests.simulation.campaigns import all_runs
-from tests.simulation.mistakes import MISTAKES
+from tests.simulation.mistakes import MISTAKES, Method, instead
 
 from composable_paxos import Accepted, Promise
+from multipaxos.chain.effects import Save
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.diagram.matching import match_messages
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -23,6 +24,7 @@ from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
 from multipaxos.instruments.simulation.network import NONE, Hindrance
 from multipaxos.instruments.simulation.plan import PlanError, RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.runtime.driver import Driver
 
 AIM = Aim(Trigger.ACCEPTS, count=1, hits=True)
 
@@ -57,6 +59,7 @@ def brief(kind: FaultKind) -> Fault:
         ("lease respected from the bid", "elections", "I10", 29),
         ("acceptance without a value", "rounds", "I10", 2),
         ("forward never repeated", "rounds", "I12", 0),
+        ("deciding save in the background", "collections", "I7", 0),
     ],
 )
 def test_a_mistake_does_harm(name: str, focus: str, invariant: str, first_seed: int) -> None:
@@ -81,6 +84,21 @@ def test_an_ordinary_campaign_finds_a_stale_vote_that_is_learned(name: str) -> N
         failing = next(plan for plan in plans if RandomRun(plan).violation())
 
     assert RandomRun(failing).violation() is None
+
+
+def test_servers_without_a_master_save_long_links_in_the_background() -> None:
+    """They do so while they apply one, and when they have learned it; I7 holds meanwhile."""
+    have_learned = set()
+
+    def noted(right: Method, driver: Driver, save: Save) -> bool:
+        if is_long := right(driver, save):
+            have_learned.add(bool(save.decided))
+        return is_long
+
+    with instead(Driver, "_is_for_long_link", noted)():
+        assert RandomRun(plan_of("collections", 0, master=False)).violation() is None
+
+    assert have_learned == {False, True}
 
 
 def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:

@@ -199,6 +199,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
     "collections": Focus(
         settings={"retransmit_seconds": 0.05, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
         limits={"part_characters": 4096, "kept_links_max": 2, "link_bytes_max": 8192},
+        applying_seconds=0.1,
         messages=(Accept, Forward, SnapshotPart),
         delay_seconds=0.05,
         aimed=0.7,

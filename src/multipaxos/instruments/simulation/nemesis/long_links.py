@@ -31,6 +31,7 @@ class SimulatedBackground:
     def begin(self, work: Callable[[], T], event: Callable[[Callable[[], T]], None]) -> None:
         """Run *event* when the work that was just attempted has had its time."""
         assert self.server.driver is not None
+        self.server.driver.expect_long_save()
         ended = partial(self.server.driver.end_long_link, event, work)
         self.server.clock.call_later(self._last_seconds, ended)
 

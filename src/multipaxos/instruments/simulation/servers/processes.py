@@ -329,11 +329,23 @@ class Processes(ClusterAssembly):
                 else:
                     self.crash(server.uid)
         server.clock.in_event = False
-        replica = driver.replica if driver is not None and server.driver is driver else None
-        if replica is not None and (replica.lease or replica.snapshot.master):
-            self._check_leases(server)
+        if driver is not None and server.driver is driver:
+            self._check_after_event(server, driver)
         if server.stalled:
             self.resume(server.uid)
+
+    def _check_after_event(self, server: SimulatedServer, driver: Driver) -> None:
+        if driver.replica.lease or driver.replica.snapshot.master:
+            self._check_leases(server)
+        if driver.is_saving:
+            self._check_readable(server)
+
+    def _check_readable(self, server: SimulatedServer) -> None:
+        """I7: clients read *server* during a background save, so no decision may rest on that."""
+        saved, replica = server.disk.state, server.replica
+        if saved is not None and saved.founding and saved.chain_id == replica.chain_id:
+            checks = self.chains.on_disk(server.uid, saved).invariants
+            checks.run_check(checks.applied.position, server.uid, replica.instance)
 
     def _check_leases(self, server: SimulatedServer) -> None:
         """I10, I14: check the lease that *server* trusts or respects, if it may have changed."""
