@@ -124,6 +124,7 @@ class Node:
             on_greeting=self._greeted,
             seconds=clock.seconds,
         )
+        self.messenger.blocked_streams.on_change = self.log.stream_changed
         self.last_heard = self.messenger.last_heard
         self.contact = Contact(replica, clock.seconds, ask=self._ask_where, log=self.log)
         self.health = Health(replica, self.messenger, clock.seconds)

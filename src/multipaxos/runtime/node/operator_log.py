@@ -126,6 +126,14 @@ class OperatorLog:
             text = f"{uid} runs {which} release, with protocol {protocol}"
             self.note("peer release", text, peer=uid, protocol=protocol)
 
+    def stream_changed(self, uid: str, trouble: str | None) -> None:
+        """Log the *trouble* with TCP to a peer that runs, or its end."""
+        if trouble is None:
+            self.note("tcp open", f"reaches {uid} by TCP again", peer=uid)
+        else:
+            text = f"hears {uid}, but cannot reach its peer port by TCP; check the firewall"
+            self.alert("tcp blocked", f"{text} ({trouble.rstrip('.')})", peer=uid)
+
     def saved_slowly(self, seconds: float) -> None:
         """Log a save that took so many *seconds*, unless another was logged just now."""
         self._slow_saves += 1

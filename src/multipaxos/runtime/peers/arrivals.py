@@ -5,6 +5,7 @@ from enum import StrEnum
 from typing import Protocol, TypeAlias
 
 from multipaxos.runtime.peers.address_book import AddressBook
+from multipaxos.runtime.peers.blocked_streams import BlockedStreams
 from multipaxos.runtime.peers.long_messages import LongMessages
 from multipaxos.runtime.peers.resolver import SocketAddress
 
@@ -44,6 +45,7 @@ class Arrivals(Protocol):
     """What the TCP connections between servers need of their messenger."""
 
     address_book: AddressBook
+    blocked_streams: BlockedStreams
     long_messages: LongMessages
 
     def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:

@@ -28,6 +28,7 @@ from multipaxos.runtime.codec.text import LONG_BYTES, TakesLongError
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook, Position
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
+from multipaxos.runtime.peers.blocked_streams import BlockedStreams
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.peers.long_messages import Announcements, LongMessages, is_long, work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
@@ -111,6 +112,9 @@ class PeerMessenger:
         self._on_refused = on_refused
         self._ask = ask
         self.long_messages = LongMessages(seconds)
+        self.blocked_streams = BlockedStreams(
+            self.last_heard, seconds, config.settings.retransmit_seconds
+        )
         self.on_long: Callable[[], None] = lambda: None
         self._announcements: Announcements | None = None
         self.takes_request: Callable[[int], bool] = lambda _: True
@@ -174,7 +178,8 @@ class PeerMessenger:
             self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", receiver)
             return
         address = self.address_book.settled.get(receiver)
-        if address and len(text) <= self._datagram_bytes_max and not self.seals.extra_bytes:
+        is_plain = not self.seals.extra_bytes and not self.blocked_streams.peers
+        if address and is_plain and len(text) <= self._datagram_bytes_max:
             self.udp.send(text, receiver, address)
         elif is_long(text):
             self._send_long(envelope, text)
@@ -216,10 +221,11 @@ class PeerMessenger:
         """Send the *text* of *envelope* to wherever its receiver may be, in the way that fits."""
         receiver = envelope.receiver
         addresses = self.address_book.destinations(receiver)
+        fits_datagram = len(text) + self.seals.extra_bytes <= self._datagram_bytes_max
         if not addresses:
             reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
             self.refuse(Refusal.UNREACHABLE, reason, receiver)
-        elif len(text) + self.seals.extra_bytes <= self._datagram_bytes_max:
+        elif fits_datagram and receiver not in self.blocked_streams.peers:
             for datagram in self.seals.seal(text, receiver):
                 for address in addresses:
                     self.udp.send(datagram, receiver, address)

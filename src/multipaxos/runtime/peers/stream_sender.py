@@ -242,6 +242,7 @@ class Line(ClientFactory):
     def buildProtocol(self, addr: Any) -> Protocol:
         """Return the connection for the successful attempt."""
         self._attempt = None
+        self._sender.arrivals.blocked_streams.connected(self._peer)
         self._connected_at = self.reactor.seconds()
         self._connection = SendingConnection(self)
         return self._connection
@@ -250,6 +251,7 @@ class Line(ClientFactory):
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
         """Back off."""
         self._attempt = None
+        self._sender.arrivals.blocked_streams.failed(self._peer, reason.getErrorMessage())
         self._pause(reason.getErrorMessage())
 
     def lose(self, connection: "SendingConnection", reason: str) -> None:
