@@ -204,6 +204,27 @@ def test_a_follower_that_hears_of_its_master_through_a_peer_keeps_naming_it(
         assert cluster.ask(question, follower) == address
 
 
+@pytest.mark.parametrize("question, role", [("REPLICAS", "slave"), ("SENTINELS", "sentinel")])
+def test_sentinel_flags_a_follower_that_is_cut_off(
+    cluster: Cluster, question: str, role: str
+) -> None:
+    """Clients that read from replicas pass it over."""
+    server = cluster.servers["A"]
+    mute = max(cluster.followers)
+
+    def flags() -> str:
+        listed = cluster.ask(f"SENTINEL {question} {server.cluster}", "A")
+        found = next(one for one in listed if str(server.client_addresses()[mute]) in one)
+        return found[found.index("flags") + 1]
+
+    cluster.blocked = {(mute, uid) for uid in UIDS}
+    cluster.run(NOTICE_SECONDS)
+    assert flags() == f"s_down,{role}"
+    cluster.blocked.clear()
+    cluster.run(1.5)
+    assert flags() == role
+
+
 def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster) -> None:
     """Both are healthy, but they depend on the third."""
 

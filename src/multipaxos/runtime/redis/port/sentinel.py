@@ -22,12 +22,18 @@ def sentinel_reply(asked: Ask, server: Node, caller: ConnectionState) -> resp.Re
     if asked.words not in ((), (server.cluster,)):
         is_address = question == "GET-MASTER-ADDR-BY-NAME"
         return encoding.null if is_address else resp.error("ERR No such master with that name")
-    others = [address for address in server.client_addresses().values() if address != own]
+    addresses = server.client_addresses()
+    others = [address for address in addresses.values() if address != own]
     replicas = [address for address in (own, *others) if address != master]
     state = partial(_state, encoding=encoding, server=server, others=len(others))
     # A server that is cut off sends clients on to the next one, which may know a working master.
     is_cut_off = server.role().is_cut_off
     flags = "s_down,master" if is_cut_off else "master"
+    down = [*map(addresses.get, server.contact.peers_gone()), own if is_cut_off else None]
+
+    def states(listed: list[Address], role: str) -> resp.Reply:
+        return resp.array([state(one, flags="s_down," * (one in down) + role) for one in listed])
+
     match question:
         case "GET-MASTER-ADDR-BY-NAME":
             place = resp.array([resp.bulk(master.host), resp.bulk(str(master.port))])
@@ -37,9 +43,9 @@ def sentinel_reply(asked: Ask, server: Node, caller: ConnectionState) -> resp.Re
         case "MASTERS":
             return resp.array([state(master, flags=flags)])
         case "SENTINELS":
-            return resp.array([state(address, flags="sentinel") for address in others])
+            return states(others, "sentinel")
         case _:
-            return resp.array([state(address, flags="slave") for address in replicas])
+            return states(replicas, "slave")
 
 
 def followed_by(server: Service) -> Address | None:
