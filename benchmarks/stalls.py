@@ -5,9 +5,12 @@ The server has 2 GiB. Its state has a million keys, half of which expire, values
 2 MB, and large collections. The requests are the costliest that ``tests/commands/costly.py`` finds
 for each declaration, and some for the port's own commands. Each is sent with the most arguments,
 also through the proxy to another database, and repeated in a pipeline, a transaction and a script.
-Then come crowds of clients. Last, three servers get the longest requests. Meanwhile one client
-watches all keys, one reads, and one sends PING. A stall is the time until its PONG, or the server's
-processor time if that is less. The exit code is 1 if one is over 0.25 s, or if a server ends.
+Then come crowds of clients, and scripts that pass the largest values to and from Lua. Last, three
+servers get the longest requests.
+
+Meanwhile one client watches all keys, one reads, and one sends PING. A stall is the time until its
+PONG, or the server's processor time if that is less. The exit code is 1 if one is over 0.25 s, or
+if a server ends.
 """
 
 import argparse
@@ -20,7 +23,7 @@ import tempfile
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import chain
+from itertools import chain, product
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -94,6 +97,29 @@ LONG = (
 BULK_SCRIPT = b"""local all = {}
 for at = 1, 500 do all[at] = at .. ARGV[1]; redis.call('RPUSH', KEYS[1], all[at]) end
 return all"""
+LUA_TEXTS = ("('x'):rep(64)", r"('\1'):rep(64)", r"('\255'):rep(64)", "('x'):rep(60) .. '😀'")
+LUA_TEXT_BYTES = (33_000_000, 48_000_000, 66_000_000, 120_000_000)
+"""Each is just within a limit of scripts."""
+USES_OF_TEXT = (
+    *("return s", "error({err = s})", "redis.sha1hex(s)", "cjson.decode('\"' .. s .. '\"')"),
+    *("redis.call(s)", "redis.call('ECHO', s)", "redis.call('GET', s)"),
+    "for i = 1, #s / 1e6 do redis.call('SET', i, s:sub(1, 1e6)) end",
+)
+LUA_LISTS = (
+    *((30, r"('\255'):rep(1.5e6)"), (30, "('x'):rep(2e6) .. '😀'")),
+    *((7000, "t[1] or ('x'):rep(2e6)"), (500_000, "'k' .. i"), (1_000_000, "'k' .. i")),
+)
+"""A list has so many items like this."""
+USES_OF_LIST = (
+    *("return t", "redis.call('RPUSH', 'other', unpack(t))", "redis.call('DEL', unpack(t))"),
+    """cjson.decode('{"' .. table.concat(t, '":"","') .. '":1}')""",
+)
+ALIKE = ((1000, 60_000), (60_000, 150))
+"""So many texts of this length have the same hash in Lua."""
+USES_OF_ALIKE = (
+    b"next(redis.call('SMEMBERS', 'other'))",
+    b"redis.setresp(3) redis.call('SMEMBERS', 'other')",
+)
 UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binary"))
 """So many of these commands precede a server's first watch."""
 PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
@@ -206,8 +232,32 @@ def longest_rows(way: str) -> Iterator[Row]:
     ]
     reads: list[Words] = [(b"SET", b"read", wide), (b"MGET", *[b"read"] * 66)]
     bulk: list[Words] = [(b"EVAL", BULK_SCRIPT, b"1", b"k", b"x" * 65_000)]
-    for commands in (*map(in_transaction, transactions), bulk, reads):
+    scripts = (
+        f"local s = ({text}):rep({LUA_TEXT_BYTES[1] // 64}) {use}".encode()
+        for text, use in product(LUA_TEXTS[2:], (USES_OF_TEXT[0], USES_OF_TEXT[-1]))
+    )
+    evals: list[Words] = [(b"EVAL", script, b"0") for script in scripts]
+    for commands in (*map(in_transaction, transactions), bulk, evals, reads):
         yield Row(way, commands)
+
+
+def lua_rows() -> Iterator[Row]:
+    """Yield scripts that pass the largest values between Lua and the server, by every way."""
+    uses = [
+        f"(function(s) {use} end)(({text}):rep({size // 64}))"
+        for use, text, size in product(USES_OF_TEXT, LUA_TEXTS, LUA_TEXT_BYTES)
+    ] + [
+        f"(function(t) for i = 1, {count} do t[i] = {item} end {use} end)({{}})"
+        for use, (count, item) in product(USES_OF_LIST, LUA_LISTS)
+    ]
+    for use in uses:
+        yield Row("Lua", [(b"EVAL", f"return {use}".encode(), b"0"), (b"FLUSHDB", b"SYNC")])
+    for count, size in ALIKE:
+        texts = [(b"%04x." % at).rjust(size, b"x") for at in range(count)]
+        step = count // 50
+        added = [(b"SADD", b"other", *texts[at : at + step]) for at in range(0, count, step)]
+        yield from (Row("Lua", [*added, (b"EVAL", use, b"0")]) for use in USES_OF_ALIKE)
+    yield Row("Lua", [(b"EVAL", b"return #KEYS", b"%d" % len(texts), *texts)])
 
 
 class Pinger:
@@ -399,6 +449,8 @@ def check_replay(text: str) -> str:
 
 def described(row: Row) -> str:
     """Return the way of *row*, and the beginning of its commands."""
+    if row.way == "Lua":
+        return f"{row.way:10}{next(one[1] for one in row.commands if one[0] == b'EVAL').decode()}"
     is_wrapped = row.commands[0] == (b"MULTI",) or (b"SELECT", b"1") in row.commands[:2]
     commands = row.commands[2:4] if is_wrapped else row.commands[:1]
     words = (
@@ -445,6 +497,7 @@ def main() -> int:
     parts = [(rows, options.keys, "A")]
     if options.commands is names or not options.commands:
         rows += listed_rows()
+        parts.append(([*lua_rows()], 0, "A"))
         parts += [([row], 0, "ABC") for way in LONGEST_COMMANDS for row in longest_rows(way)]
     found = []
     for rows, keys, uids in parts:

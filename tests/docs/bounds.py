@@ -178,9 +178,12 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "Its writes and its reply together: "
             "<runtime.redis.commands.script_tasks.DATA_BYTES_MAX> bytes. Binary data counts a "
-            "third more."
+            "third more, as does a reply of over 1 MiB that is not ASCII."
         ),
-        "The items in `cjson.decode`: <runtime.redis.scripting.sandbox.JSON_ITEMS_MAX>.",
+        (
+            "What `cjson.decode` reads: <runtime.redis.scripting.sandbox.JSON_BYTES_MAX> bytes, "
+            "with <runtime.redis.scripting.sandbox.JSON_ITEMS_MAX> items."
+        ),
         "The script cache: <runtime.redis.commands.script_sources.CACHED_BYTES_MAX> bytes.",
     ],
     "The client library": [

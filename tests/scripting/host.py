@@ -16,6 +16,7 @@ class Host:
         """Start a sandbox."""
         self.reason: Stop | None = None
         self._result, self.asks = result, asks
+        self.shape = PLAIN
         self.sandbox = Sandbox(self)
 
     def run(self, script: str, version: int = 2) -> bytes:
@@ -25,7 +26,7 @@ class Host:
 
     def perform(self, words: list[bytes]) -> tuple[Result, Shape]:  # noqa: ARG002
         """Return the result."""
-        return self._result(), PLAIN
+        return self._result(), self.shape
 
     def stop(self, reason: Stop) -> None:
         """Keep the first *reason*."""

@@ -56,6 +56,11 @@ def value_of(data: bytes) -> str:
     return text if len(text) == len(data) or escapes.BEGINNING not in data else _pack(data)
 
 
+def ascii_of(data: bytes) -> str:
+    """Like :func:`value_of`, but pack all that is not ASCII: that is quick, and stays small."""
+    return value_of(data) if data.isascii() else _pack(data)
+
+
 def bytes_of(text: str) -> bytes:
     r"""
     Return the bytes that *text* stands for; UnicodeEncodeError for one with lone surrogates.

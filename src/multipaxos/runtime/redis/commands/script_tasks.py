@@ -10,7 +10,7 @@ from multipaxos.machines.keyspace.databases import split_name, stored_name, tagg
 from multipaxos.machines.pieces import PIECE_CHARACTERS
 from multipaxos.machines.pipelines import SCRIPT, LongRequest, measured
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts import bytes_of, text_of, value_of
+from multipaxos.machines.texts import ascii_of, bytes_of, text_of, value_of
 from multipaxos.runtime.node.rights import Rights
 from multipaxos.runtime.redis.commands.resp import LOST
 
@@ -27,6 +27,10 @@ DATA_BYTES_MAX = 64 * 2**20
 """The limit on a script's writes and its reply together, as they travel in a link."""
 WORK_MAX = 3_000_000_000
 """What its writes may spend, in about nanoseconds. All other writes wait meanwhile."""
+REPLY_WORD_BYTES = 2**20
+"""A longer reply travels in several words, since each is converted in one step ..."""
+CONTINUED = ""
+"""... with this between them. No reply is empty, and sessions keep so short a word."""
 
 UNKNOWN_DIGEST = ""
 """Stands for a script that the server that was asked does not have."""
@@ -191,14 +195,35 @@ class Report(NamedTuple):
     def words(self) -> Command:
         """Return the report as the result of a request."""
         logged = json.encode(self.logged).decode() if self.logged else ""
-        return self.refusal, logged, *map(value_of, self.replies or ())
+        words = [self.refusal, logged]
+        for reply in self.replies or ():
+            words += (value_of(reply),) if len(reply) <= REPLY_WORD_BYTES else _cut(reply)
+        return tuple(words)
 
     @classmethod
     def parse(cls, words: Sequence[Any]) -> Self:
         """Invert :meth:`words`. If they come from a session, it may have dropped the long ones."""
-        refusal, logged, *replies = words
+        refusal, logged, *rest = words
+        replies = [bytes_of(one) if isinstance(one, str) else LOST for one in rest]
         return cls(
-            [bytes_of(one) if isinstance(one, str) else LOST for one in replies] or None,
+            _joined(replies) if CONTINUED in rest else replies or None,
             _LOGS.decode(logged or "[]") if isinstance(logged, str) else None,
             refusal,
         )
+
+
+def _cut(reply: bytes) -> Iterator[str]:
+    for start in range(0, len(reply), REPLY_WORD_BYTES):
+        if start:
+            yield CONTINUED
+        yield ascii_of(reply[start : start + REPLY_WORD_BYTES])
+
+
+def _joined(pieces: list[bytes]) -> list[bytes]:
+    replies, remaining = list[list[bytes]](), iter(pieces)
+    for piece in remaining:
+        if piece:
+            replies.append([piece])
+        else:
+            replies[-1].append(next(remaining))
+    return [LOST if LOST in reply else b"".join(reply) for reply in replies]

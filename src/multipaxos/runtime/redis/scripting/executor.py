@@ -11,7 +11,7 @@ from multipaxos.machines.keyspace.databases import untagged
 from multipaxos.machines.keyspace.work import abandoning
 from multipaxos.machines.pipelines import knows_databases, knows_fingerprints
 from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.texts import spelled, value_of
+from multipaxos.machines.texts import ascii_of, spelled
 from multipaxos.machines.texts.patterns import matcher, work_to_compile, work_to_match
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, characters_of
 from multipaxos.machines.versions.conversions import asked_of
@@ -161,8 +161,6 @@ class Executor:
         if self._commands > COMMANDS_MAX:
             raise StoppedError(Stop.COMMANDS)
         size = sum(map(len, words))
-        if size > DATA_BYTES_MAX:
-            raise StoppedError(Stop.DATA)
         command = (
             self._parse(words) if ESCAPE_BYTES_MAX * size < self._rules.value_bytes_max else None
         )
@@ -174,6 +172,8 @@ class Executor:
                 return self._result_without_state(name, words[1:]), STATUS if is_status else PLAIN
             if not form.fits(len(words) - 1):
                 return WRONG_NUMBER, PLAIN
+            if max(map(len, words[1:]), default=0) > self._rules.value_bytes_max:
+                raise StoppedError(Stop.COMMAND)  # Before it becomes text, many times as large.
             try:
                 command = self._dated(machine_command(words[0], words[1:], self._rules))
             except RefusedError as error:
@@ -245,7 +245,7 @@ class Executor:
             case "PING", []:
                 return "PONG"
             case "PING" | "ECHO", [message]:
-                return value_of(message)
+                return ascii_of(message)
             case "SELECT", [number]:
                 return self._select(number)
             case "TIME", []:

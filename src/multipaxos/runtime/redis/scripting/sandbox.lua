@@ -80,12 +80,18 @@ end
 
 -- Many words travel in parts: a call to Python needs some of the stack that they may fill.
 local function call(...)
-  local words, count = { ... }, select("#", ...)
+  local words, count, bytes = { ... }, select("#", ...), 0
   for place = 1, count do
     local kind = type(words[place])
-    if kind ~= "string" and kind ~= "number" then
+    if kind == "string" then
+      bytes = bytes + #words[place]
+    elseif kind ~= "number" then
       return { err = "ERR Lua redis lib command arguments must be strings or integers" }, true
     end
+  end
+  -- Lua holds a repeated string once, but Python gets a copy for each place.
+  if bytes > host.data_bytes then
+    checked(host.exceeds_data())
   end
   if count > STACKED_WORDS_MAX then
     for first = 1, count, STACKED_WORDS_MAX do

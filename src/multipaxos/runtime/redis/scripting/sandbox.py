@@ -2,16 +2,18 @@
 
 import json
 import secrets
+import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib.resources import files
 from itertools import cycle
+from json import scanner
 from math import isnan
 from struct import Struct
-from typing import Any, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from lupa.lua51 import LuaError, LuaRuntime
 from msgspec import msgpack
@@ -19,6 +21,7 @@ from msgspec import msgpack
 from multipaxos.machines.commands.numbers import text_of_double
 from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type, as_map
 from multipaxos.machines.keyspace.work import AbandonedError
+from multipaxos.machines.pieces import PIECE_CHARACTERS
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import characters_of
@@ -28,6 +31,8 @@ from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, diges
 from multipaxos.runtime.redis.commands.script_tasks import DATA_BYTES_MAX, MEMORY_BYTES_MAX, Stop
 from multipaxos.runtime.redis.scripting import bits, bytecode
 
+T = TypeVar("T")
+
 COMPILED_BYTES_MAX = 2**20
 """The compiled scripts are dropped when their sources are longer than this in total."""
 GARBAGE_BYTES_MAX = 16 * 2**20
@@ -36,8 +41,15 @@ ITEMS_TOGETHER = 1000
 """A longer array stays in Python, or passes in parts of this length: see ``arrays.lua``."""
 ITEM_BYTES = 64
 """About how much memory an item takes beside its characters."""
+ITEMS_AT_ONCE = 16
+"""So few strings are given to Lua in one call, whatever they hold."""
 JSON_ITEMS_MAX = 2**20
-"""The limit for ``cjson.decode``. No other thread can run while Python parses."""
+JSON_BYTES_MAX = 32 * 2**20
+"""The limits for ``cjson.decode``. No other thread can run while Python parses ..."""
+JSON_KEYS_AT_ONCE = 2**17
+"""... unless it uses its slow scanner, as it does for more keys than this."""
+PAUSE_SECONDS = 0.01
+"""Between two passes over long JSON, the server gets this long to answer its clients."""
 
 _SINGLE = Struct(">f")
 _NO_COMMAND = Failure("ERR Please specify at least one argument for this redis lib call")
@@ -104,6 +116,7 @@ class Sandbox:
             b"gather": lambda *words: self._gathered.extend(words),
             b"lift": lambda: None,
             b"lacks_memory": partial(host.stop, Stop.MEMORY),
+            b"exceeds_data": partial(host.stop, Stop.DATA),
             b"fault_of": lambda dump: None if bytecode.is_safe(dump) else bytecode.FAULT,
             b"get_item": lambda array, place: bytes_of(array.items[int(place)]),
             b"get_some": self._get_some,
@@ -118,6 +131,7 @@ class Sandbox:
         names = {name: self._guarded(function) for name, function in functions.items()} | {
             b"must_stop": self._must_stop,
             b"memory_bytes": MEMORY_BYTES_MAX,
+            b"data_bytes": DATA_BYTES_MAX,
             b"null": self._null,
             b"seed": secrets.randbits(31),
             b"version": REDIS_VERSION.encode(),
@@ -148,7 +162,7 @@ class Sandbox:
 
     def run(self, digest: str, keys: list[bytes], arguments: list[bytes], version: int) -> bytes:
         """Run the script that was just compiled, and return its reply in that *version* of RESP."""
-        script, table, self._gathered = self._compiled[digest], self._lua.table_from, []
+        script, table, self._gathered = self._compiled[digest], self._list_of, []
         is_long, self._array_bytes = len(arguments) > ITEMS_TOGETHER, 0
         given = (_Array(arguments), len(arguments)) if is_long else (table(arguments), None)
         reply = self._enter(self._run, digest.encode(), script, table(keys), *given, version)
@@ -206,7 +220,7 @@ class Sandbox:
 
     def _get_some(self, array: _Array, begin: int) -> Any:
         some = array.items[int(begin) : int(begin) + ITEMS_TOGETHER]
-        return self._lua.table_from([one if type(one) is bytes else bytes_of(one) for one in some])
+        return self._list_of([one if type(one) is bytes else bytes_of(one) for one in some])
 
     def _value_of(self, result: Result, shape: Shape, *, null: bool | None) -> Any:
         match result:
@@ -228,23 +242,42 @@ class Sandbox:
         table, pairs = self._lua.table_from, zip(items[::2], items[1::2], strict=False)
         match shape.type:
             case Type.MAP:
-                return table({b"map": table(dict(pairs))})
+                return table({b"map": self._map_of(pairs)})
             case Type.SET:
-                return table({b"set": table(dict.fromkeys(items, True))})
+                return table({b"set": self._map_of((item, True) for item in items)})
             case Type.PAIRS:
-                return table([*map(table, pairs)])
+                return table([*map(table, self._in_steps(pairs))])
             case _:
-                return self._lua.table(*items)
+                return self._list_of(items)
+
+    def _list_of(self, items: Sequence[Any]) -> Any:
+        return self._lua.table_from(items if len(items) <= ITEMS_AT_ONCE else self._in_steps(items))
+
+    def _map_of(self, pairs: Iterable[tuple[Any, Any]]) -> Any:
+        table = self._lua.table()
+        for key, item in self._in_steps(pairs):
+            table[key] = item
+        return table
+
+    def _in_steps(self, items: Iterable[T]) -> Iterator[T]:
+        """
+        Yield *items* for Lua. Between two, other threads can run and the script can be stopped.
+
+        Lua compares a new string with all that look alike, which can add up to minutes.
+        """
+        for item in items:
+            if self._host.must_stop():
+                raise StoppedError(Stop.TIME)  # The host keeps the reason that it has.
+            yield item
 
     def _parse_json(self, text: bytes, depth_max: int) -> tuple[Any, bytes | None]:
         """Return the Lua value that *text* stands for, or else an error."""
-        if len(text) > JSON_ITEMS_MAX and sum(map(text.count, b",[{")) > JSON_ITEMS_MAX:
+        if len(text) > JSON_BYTES_MAX:
+            return None, b"Found more than %d bytes" % JSON_BYTES_MAX
+        if len(text) > JSON_ITEMS_MAX and _count(text, b",[{") > JSON_ITEMS_MAX:
             return None, b"Found too many items"
         try:
-            parsed = json.loads(
-                text.decode(errors="surrogateescape"), parse_int=float, strict=False
-            )
-            return self._from_json(parsed, depth_max), None
+            return self._from_json(_parsed(text), depth_max), None
         except RecursionError:
             return None, b"Found too many nested data structures"
         except ValueError as error:
@@ -258,7 +291,8 @@ class Sandbox:
         if depth_max < 1:
             raise RecursionError
         table = self._lua.table()
-        for key, item in enumerate(parsed, 1) if isinstance(parsed, list) else parsed.items():
+        pairs = enumerate(parsed, 1) if isinstance(parsed, list) else parsed.items()
+        for key, item in self._in_steps(pairs):
             table[self._from_json(key, 0)] = self._from_json(item, depth_max - 1)
         return table
 
@@ -270,6 +304,23 @@ def reason_for(error: Exception) -> Stop:
     if not isinstance(error, AbandonedError):  # Then it has a reason already.
         traceback.print_exception(error)
     return Stop.FAULT
+
+
+def _count(text: bytes, marks: bytes) -> int:
+    starts = range(0, len(text), PIECE_CHARACTERS)
+    return sum(text.count(mark, at, at + PIECE_CHARACTERS) for at in starts for mark in marks)
+
+
+def _parsed(text: bytes) -> object:
+    decoder: Any = json.JSONDecoder(parse_int=float, strict=False)
+    characters = text.decode(errors="surrogateescape")
+    if len(text) <= JSON_ITEMS_MAX:
+        return decoder.decode(characters)
+    if _count(text, b":") > JSON_KEYS_AT_ONCE:
+        decoder.scan_once = scanner.py_make_scanner(decoder)  # type: ignore[attr-defined]
+    parsed = decoder.decode(characters)
+    time.sleep(PAUSE_SECONDS)
+    return parsed
 
 
 def _is_long(result: tuple[Result, ...]) -> bool:

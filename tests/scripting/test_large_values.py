@@ -1,0 +1,116 @@
+"""What passes between Lua and Python is bounded first, and converted in steps."""
+
+import tracemalloc
+
+import pytest
+from tests.allocations import start_tracing
+from tests.scripting.host import Host
+from tests.scripting.servers import Client
+
+from multipaxos.machines.declaring.reply_shapes import Shape, Type
+from multipaxos.machines.texts.sizes import TOO_LARGE
+from multipaxos.runtime.redis.commands.resp import LOST
+from multipaxos.runtime.redis.commands.script_tasks import Report, Stop
+from multipaxos.runtime.redis.scripting import executor, sandbox
+
+MIB = 2**20
+
+
+@pytest.mark.parametrize("count", [900, 1100])
+def test_repeated_arguments_are_counted_before_they_are_copied(count: int) -> None:
+    """Lua holds such a string once, but Python would hold each copy."""
+    host = Host()
+    start_tracing()
+    try:
+        host.run(
+            f"local s, t = ('x'):rep(1e5), {{}} for i = 1, {count} do t[i] = s end "
+            "pcall(redis.pcall, 'del', unpack(t))"
+        )
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert (host.reason, peak < MIB) == (Stop.DATA, True)
+
+
+def test_an_oversized_argument_is_refused_unread(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As text, binary data would take many times its size."""
+    monkeypatch.delattr(executor, "machine_command")
+
+    reply = client.eval(r"redis.call('get', ('\255'):rep(3e6))")
+
+    assert reply == f"-REFUSED {Stop.COMMAND.refusal}"
+
+
+@pytest.mark.parametrize("count", [900, 1100])
+@pytest.mark.parametrize("kind", [None, Type.MAP, Type.SET, Type.PAIRS])
+def test_a_script_can_be_stopped_while_a_reply_becomes_a_table(
+    kind: Type | None, count: int
+) -> None:
+    """Lua takes quadratic time for strings that look alike."""
+    host = Host(lambda: tuple(map(str, range(count))), asks=200)
+    host.shape = Shape(kind) if kind else host.shape
+
+    host.run("redis.setresp(3) next(redis.call('any'))")
+
+    assert host.reason is Stop.TIME
+
+
+@pytest.mark.parametrize("keys, arguments", [(900, 0), (0, 900)])
+def test_a_script_can_be_stopped_while_it_gets_its_arguments(keys: int, arguments: int) -> None:
+    """That is before its first instruction."""
+    host = Host(asks=200)
+    host.sandbox.compile("digest", b"return 1")
+
+    with pytest.raises(sandbox.StoppedError):
+        host.sandbox.run("digest", [b"k"] * keys, [b"a"] * arguments, 2)
+
+
+def test_a_script_can_be_stopped_while_json_becomes_a_table() -> None:
+    """Its strings may look alike too."""
+    host = Host(asks=200)
+
+    host.run("cjson.decode('[' .. ('1,'):rep(900) .. '1]')")
+
+    assert host.reason is Stop.TIME
+
+
+@pytest.mark.parametrize(
+    "item", [r'{"a": [1, -2.5e3, null, true, "\u00e9é\n"]}', '{"a": 1,}', '{"a": "\t"}']
+)
+def test_long_json_means_the_same(item: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is read by another scanner, which lets other threads run."""
+    script = f"return cjson.encode(cjson.decode([==[{item}]==] .. (' '):rep(2^20)))"
+    usual = Host().run(script)
+    monkeypatch.setattr(sandbox, "JSON_KEYS_AT_ONCE", 0)
+
+    assert Host().run(script) == usual
+
+
+def test_json_beyond_the_limit_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A string in it is read in one step."""
+    monkeypatch.setattr(sandbox, "JSON_BYTES_MAX", 100)
+
+    assert b"more than 100 bytes" in Host().run("cjson.decode((' '):rep(100) .. 1)")
+
+
+@pytest.mark.parametrize("unit", [b"abcde", "a😀".encode(), b"\xff\0abc"])
+def test_a_long_reply_travels_in_short_words(unit: bytes) -> None:
+    """One emoji would also make all of its text four times as large."""
+    report = Report([b":1\r\n", unit * MIB, unit * MIB, b":2\r\n"], [])
+
+    words = report.words()
+
+    assert all(word.isascii() and len(word) < 2 * MIB for word in words)
+    assert Report.parse(words) == report
+
+
+@pytest.mark.parametrize("place", [2, 4, -2])
+def test_a_reply_is_lost_with_any_of_its_words(place: int) -> None:
+    """A session may have dropped it."""
+    words = [*Report([b"x" * 5 * MIB, b":1\r\n"], []).words()]
+    words[place] = TOO_LARGE
+
+    assert Report.parse(words).replies == [LOST, b":1\r\n"]
