@@ -134,6 +134,22 @@ def test_a_server_forgets_the_ties_of_its_last_anchor() -> None:
     assert replica.expiring_keys == {}
 
 
+def test_a_server_finds_its_expiries_while_it_loads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """At the start its ports are open, and its peers expect answers."""
+    cluster, start = running(), expiry.Expiring.start
+    ask(cluster, "A", "SET k v EX 100")
+    cluster.crash("A")
+
+    def start_without_a_search(replica: expiry.Expiring) -> None:
+        monkeypatch.delattr(deadlines.Deadlines, "of")
+        start(replica)
+
+    monkeypatch.setattr(expiry.Expiring, "start", start_without_a_search)
+    cluster.restart("A")
+
+    assert cluster.run_until(lambda: cluster.servers["A"].replica.expiring_keys, limit_seconds=5)
+
+
 def make_links_long(cluster: SimulatedCluster, seconds: float, patch: pytest.MonkeyPatch) -> None:
     """Have each link applied in the background, and its keys tracked there."""
     patch.setattr(expiry, "FOLLOWED_AT_ONCE", 0)

@@ -29,8 +29,9 @@ class _Ends:
 
     def make_runs(self) -> None:
         items = [(end, key) for key, end in self.by_key.items()]
-        items.sort(key=itemgetter(0))  # Numbers compare faster than pairs, so this saves time.
-        items.sort()
+        # Pairs compare slowly if many have the same time, as after a bulk load.
+        items.sort(key=_last)
+        items.sort(key=itemgetter(0))
         self.runs = [items[at : at + RUN_MAX] for at in range(0, len(items), RUN_MAX)]
 
     def add(self, key: str, end: int) -> None:

@@ -58,7 +58,7 @@ class Expiring(BaseReplicatedValue):
       accepted.
     - *_proposed_at*: when it made each link that it proposes, by number.
     - *_ends*: the expiry time of each key.
-    - *_ends_ahead*: the snapshot after a long link, and the expiry times in it.
+    - *_ends_ahead*: the snapshot that was loaded or follows a long link, with its expiry times.
     - *_awaited*: the expiry time that the timer is set for.
     - *_removal*: the newest request to remove keys.
     """
@@ -74,6 +74,8 @@ class Expiring(BaseReplicatedValue):
         self._ends_ahead: tuple[Snapshot, Deadlines] | None = None
         self._awaited: int | None = None
         self._removal: RequestID | None = None
+        if self.machine.keeps_time:  # This is part of loading: at the start, clients would wait.
+            self._ends_ahead = self.snapshot, Deadlines.of(self.machine, self.snapshot.value)
 
     @override
     def start(self) -> None:
@@ -217,10 +219,14 @@ class Expiring(BaseReplicatedValue):
             self.propose_next()
 
     def _find_ends(self) -> None:
-        self._ends, self._ends_ahead = Deadlines(), None
-        if self.machine.keeps_time:
+        ahead, self._ends, self._ends_ahead = self._ends_ahead, Deadlines(), None
+        if not self.machine.keeps_time:
+            return
+        if ahead and ahead[0] is self.snapshot:
+            self._ends = ahead[1]
+        else:
             self._ends = Deadlines.of(self.machine, self.snapshot.value)
-            self._adjust_timer()
+        self._adjust_timer()
 
     def _follow_ends(self) -> None:
         """Track the expiry of the newest link's keys."""
