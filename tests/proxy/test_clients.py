@@ -134,6 +134,19 @@ def test_a_guess_of_a_known_password_waits_its_turn(site: Site, leaves: bool) ->
     assert guesser.read() == ["OK"]
 
 
+@pytest.mark.parametrize("user, named", [("ann", "ann"), ("my-password", "an unknown user")])
+def test_its_log_names_a_guesser(site: Site, user: str, named: str) -> None:
+    """The servers see only the proxy's address."""
+    front = front_of(site)
+    log_in_from(front, "192.0.2.2", "ann pw")
+    site.run(1)
+
+    log_in_from(front, "192.0.2.1", f"{user} wrong")
+    site.run(1)
+
+    assert f"refused a wrong password for {named} from 192.0.2.1:1" in front.log[-1]
+
+
 @pytest.mark.parametrize("own, warnings", [((), 0), (("ann", b"pw"), 0), (("ann", b"no"), 1)])
 def test_it_warns_once_if_its_own_password_is_wrong(site: Site, own: Any, warnings: int) -> None:
     """Its readiness then says nothing about a majority."""

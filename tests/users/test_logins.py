@@ -14,8 +14,12 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import matches
 from multipaxos.configuration.users import User, written
 from multipaxos.runtime.node import guessing
-from multipaxos.runtime.node.guessing import DELAY_SECONDS, FORGET_SECONDS, FREE_MISTAKES
-from multipaxos.runtime.node.logins import QUIET_SECONDS
+from multipaxos.runtime.node.guessing import (
+    DELAY_SECONDS,
+    FORGET_SECONDS,
+    FREE_MISTAKES,
+    QUIET_SECONDS,
+)
 from multipaxos.runtime.tls.certificate import ServerCertificate
 from multipaxos.runtime.tls.connections import TlsConnections
 

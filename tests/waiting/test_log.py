@@ -46,6 +46,21 @@ def test_servers_log_a_failover(cluster: Cluster, caplog: pytest.LogCaptureFixtu
     assert [*reasons.values()] == [f"{old} did not renew its lease in time"] * 2
 
 
+def test_a_master_knows_why_it_was_elected_after_an_outage(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """It may win before it has found itself ready."""
+    old = cluster.master
+    cluster.cut_off.update("ABC")
+    cluster.run(8)
+    caplog.set_level(logging.INFO, "multipaxos")
+
+    cluster.cut_off.intersection_update(old)
+    cluster.run(5)
+
+    assert dict(logged(caplog, "master"))[cluster.master].endswith("renew its lease in time")
+
+
 def test_servers_log_the_removal_of_the_master(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:

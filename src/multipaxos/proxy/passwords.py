@@ -12,8 +12,9 @@ from typing import TypeAlias
 from multipaxos.proxy.account import Account
 from multipaxos.proxy.line import Credentials
 from multipaxos.runtime.loop.reactor import Scheduler
-from multipaxos.runtime.node.guessing import DELAY_SECONDS, Guessing, host_of
+from multipaxos.runtime.node.guessing import DELAY_SECONDS, Guessing, RefusalLog, host_of
 from multipaxos.runtime.node.logins import STRANGER, Attempt, Login
+from multipaxos.runtime.redis.service import Log
 
 TRIED_TOGETHER = 32
 """So many passwords are with the servers at a time. Each has a connection to every server."""
@@ -32,12 +33,14 @@ class Passwords:
     def __init__(
         self,
         clock: Scheduler,
+        log: Log,
         accounts: dict[Credentials, Account],
         account_for: Callable[[Credentials], Account | None],
     ) -> None:
         """*account_for* adds to the *accounts*, if there is room."""
         self._clock, self._accounts, self.account_for = clock, accounts, account_for
         self._guessing = Guessing(clock.seconds)
+        self._refusals = RefusalLog(clock, log.alert)
         self._waiting: dict[_Who, dict[Attempt, None]] = {}
         self._tried: set[_Who] = set()
 
@@ -88,7 +91,10 @@ class Passwords:
     def _tell(self, who: _Who, password: bytes, login: Login | None) -> None:
         self._tried.remove(who)
         for attempt in [one for one in self._waiting.get(who, ()) if one.password == password]:
-            if login not in (None, STRANGER):
+            if login is STRANGER:
+                known = {key[0] for key, one in self._accounts.items() if key and one.is_admitted}
+                self._refusals.note(who[1] if who[1] in known else None, attempt.address)
+            elif login is not None:
                 self._guessing.logged_in(*who)
             self.withdraw(attempt)
             attempt.on_verdict(login)

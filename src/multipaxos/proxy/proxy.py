@@ -58,7 +58,7 @@ class Proxy(Factory):
         self.accounts: dict[Credentials, Account] = {}
         self.is_stopping = self._was_refused = False
         self._around, self._own, self._make_worker = around, own, make_worker
-        self._passwords = Passwords(around.clock, self.accounts, self._account_for)
+        self._passwords = Passwords(around.clock, around.log, self.accounts, self._account_for)
         self._numbers = count(1)
         self._unused: Counter[Credentials] = Counter()
         self._closed: Counter[str] = Counter()

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from ipaddress import IPv6Address
 from typing import TypeVar
 
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
+
 K = TypeVar("K")
 V = TypeVar("V")
 
@@ -20,6 +22,8 @@ DELAY_SECONDS = 0.5
 """After that, each password takes this long. A client with a short timeout must still get in."""
 FORGET_SECONDS = 60.0
 """A host's mistakes are forgotten this long after its last."""
+QUIET_SECONDS = 10.0
+"""Wrong passwords get at most one line of the log in this time."""
 HOSTS_MAX = 4096
 """The limit on remembered hosts with mistakes, and on remembered logins; the oldest go first."""
 
@@ -54,6 +58,36 @@ class Guessing:
     def logged_in(self, host: str, user: str) -> None:
         """Note that a client at *host* was told that its password for *user* is right."""
         _keep(self._known, (host, user), None)
+
+
+class RefusalLog:
+    """Logs wrong passwords. State: how many it has held back while it *is_quiet*, and the last."""
+
+    def __init__(self, clock: Scheduler, alert: Callable[..., None]) -> None:
+        """Log by *alert*."""
+        self.is_quiet = False
+        self._clock, self._alert, self._quiet = clock, alert, Timeout()
+        self._count = 0
+        self._last: tuple[str | None, str] = None, ""
+
+    def note(self, user: str | None, address: str) -> None:
+        """Log one. Name only a known *user*: another name may be a password in the wrong field."""
+        self._count, self._last = self._count + 1, (user, address)
+        if not self.is_quiet:
+            self._log()
+
+    def close(self) -> None:
+        """Log no more."""
+        self._quiet.cancel()
+
+    def _log(self) -> None:
+        count, self._count, self.is_quiet = self._count, 0, self._count > 0
+        if count:
+            user, address = self._last
+            which = "a wrong password" if count == 1 else f"{count} wrong passwords, the last"
+            text = f"refused {which} for {user or 'an unknown user'} from {address}"
+            self._alert("wrong password", text, count=count, user=user, address=address)
+            self._quiet.set(self._clock, QUIET_SECONDS, self._log)
 
 
 def host_of(address: str) -> str:

@@ -16,12 +16,10 @@ from multipaxos.configuration.password import spellings
 from multipaxos.configuration.password_hash import matches
 from multipaxos.configuration.users import DEFAULT_USER, User, Users, changes_between, digest_of
 from multipaxos.runtime.loop.reactor import Reactor, Timeout
-from multipaxos.runtime.node.guessing import DELAY_SECONDS, Guessing, host_of
+from multipaxos.runtime.node.guessing import DELAY_SECONDS, Guessing, RefusalLog, host_of
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 
-QUIET_SECONDS = 10.0
-"""Wrong passwords get at most one line of the log in this time."""
 MISMATCHES_MAX = 4096
 """So many wrong passwords are remembered."""
 
@@ -68,8 +66,7 @@ class Logins:
 
     State: the *users*, if there is a file; the logins in use; for each hash, a quick digest of the
     password that *matched* it; the *mismatches*; the attempts that are *waiting* for a hash, by
-    host and user, and those whose verdict is *delayed*; how many passwords were *wrong*, and how
-    many of those are not logged yet.
+    host and user, and those whose verdict is *delayed*; and how many passwords were *wrong*.
     """
 
     def __init__(self, config: Config, reactor: Reactor, log: OperatorLog) -> None:
@@ -92,9 +89,7 @@ class Logins:
         self._guessing = Guessing(reactor.seconds)
         self._delayed: dict[tuple[str, str], tuple[Timeout, dict[Attempt, Proof]]] = {}
         self._is_hashing = False
-        self._unlogged = 0
-        self._last_wrong: dict[str, str | None] = {}
-        self._quiet: Timeout | None = None
+        self._refusals = RefusalLog(reactor, log.alert)
 
     def take(self, users: Users) -> None:
         """Switch to *users*, and revoke the logins that lose anything by that."""
@@ -117,8 +112,7 @@ class Logins:
         while self._delayed:
             _, (turn, _) = self._delayed.popitem()
             turn.cancel()
-        if self._quiet is not None:
-            self._quiet.cancel()
+        self._refusals.close()
 
     # -- logging in --------------------------------------------------------------------------------
 
@@ -264,33 +258,17 @@ class Logins:
 
     def _fail(self, attempt: Attempt, error: Exception) -> None:
         """Refuse *attempt*, but remember nothing: its password may be right."""
-        if self._quiet is None:
+        if not self._refusals.is_quiet:
             self._log.alert("wrong password", f"cannot compute a password's hash: {error!r}")
         if self.withdraw(attempt):
             self._judge(attempt)
         self._is_hashing = False
         self._hash_next()
 
-    # -- wrong passwords ---------------------------------------------------------------------------
-
     def _count_wrong(self, attempt: Attempt) -> None:
         self.wrong += 1
-        self._unlogged += 1
-        # An unknown name may be a password that was typed into the wrong field.
         is_known = attempt.user == DEFAULT_USER or attempt.user in (self.users or {})
-        self._last_wrong = {"user": attempt.user if is_known else None, "address": attempt.address}
-        if self._quiet is None:
-            self._log_wrong()
-
-    def _log_wrong(self) -> None:
-        count, self._unlogged, self._quiet = self._unlogged, 0, None
-        if count:
-            user, address = self._last_wrong.values()
-            which = "a wrong password" if count == 1 else f"{count} wrong passwords, the last"
-            text = f"refused {which} for {user or 'an unknown user'} from {address}"
-            self._log.alert("wrong password", text, count=count, **self._last_wrong)
-            self._quiet = Timeout()
-            self._quiet.set(self._reactor, QUIET_SECONDS, self._log_wrong)
+        self._refusals.note(attempt.user if is_known else None, attempt.address)
 
 
 def _line_of(attempt: Attempt) -> tuple[str, str]:

@@ -156,7 +156,8 @@ class OperatorLog:
         replica = self._replica
         if old not in replica.voters:
             return f"{old} was removed"
-        if lease_seconds is None or self._readiness != "":
+        has_won = lease_seconds is not None and replica.master == replica.uid
+        if lease_seconds is None or (self._readiness != "" and not has_won):
             return "this server missed the change"
         if old == replica.uid:
             has_handed_over = replica.is_handing_over
