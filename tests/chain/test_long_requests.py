@@ -13,6 +13,7 @@ from composable_paxos import Accept, ProposalID
 from multipaxos.chain.links import DecidedLink, RequestID, Update, Updates
 from multipaxos.chain.messages import Decided, Forward
 from multipaxos.machines import pieces, pipelines, state_machine
+from multipaxos.machines.collections import tree
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.keyspace.databases import tagged
@@ -148,3 +149,12 @@ def test_it_travels_as_a_plain_request_does(kind: type) -> None:
     message = arrived.message
     holder = message.links[0].link if kind is Decided else getattr(message, "value", message)
     assert [type(update.command) for update in holder.updates] == [tuple, LongRequest]
+
+
+def test_a_collection_has_the_same_digest_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Servers of 0.5.0 compute it at once."""
+    machine, push = Dictionary(), ("RPUSH", "list", *(f"é{at}" for at in range(300)))
+    at_once = machine.apply(machine.initial(), push)
+    monkeypatch.setattr(tree, "PIECE_CHARACTERS", 0)
+
+    assert machine.apply(machine.initial(), push) == at_once

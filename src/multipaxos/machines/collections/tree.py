@@ -19,6 +19,7 @@ from multipaxos.machines.keyspace.entries import Expiry, stamp_of, text_at
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE, Keyspace
 from multipaxos.machines.keyspace.pages import HEAD, Branch, Head, Page, leaf_in
 from multipaxos.machines.keyspace.work import PAGE_WORK
+from multipaxos.machines.pieces import PIECE_CHARACTERS
 from multipaxos.machines.state_machine import FailedError
 
 LINES_MAX = 128
@@ -323,5 +324,10 @@ def _fitting(path: _Path, names: list[str], begin: int) -> int:
 
 def _digest(head: str, change: list[str]) -> str:
     # The head so far may have many lines, so its length tells where it ends.
-    data = f"{len(head)}\n{head}\n" + "\n".join(change)
-    return blake2b(data.encode(), digest_size=DIGEST_BYTES).hexdigest()
+    data = f"{len(head)}\n{head}\n"
+    if sum(map(len, change)) <= PIECE_CHARACTERS:
+        return blake2b((data + "\n".join(change)).encode(), digest_size=DIGEST_BYTES).hexdigest()
+    digest = blake2b(data[:-1].encode(), digest_size=DIGEST_BYTES)
+    for line in change:
+        digest.update(f"\n{line}".encode())
+    return digest.hexdigest()

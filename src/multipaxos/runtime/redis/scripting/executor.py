@@ -16,6 +16,7 @@ from multipaxos.machines.texts.patterns import matcher, work_to_compile, work_to
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX, characters_of
 from multipaxos.machines.versions.conversions import asked_of
 from multipaxos.machines.versions.earlier import with_durations
+from multipaxos.runtime.loop.long_work import SWITCH_SECONDS
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
@@ -140,6 +141,8 @@ class Executor:
         """Tell whether the run has exceeded a limit, or its server has stopped it."""
         if (now := time.monotonic()) > self._look_at:
             self._look_at = now + LOOK_SECONDS
+            # Lua takes and drops the interpreter's lock so often that the server may never get it.
+            time.sleep(SWITCH_SECONDS)
             for_work = min(WORK_SECONDS * self._run.workspace.spent, ALL_WORK_SECONDS)
             added = COMMAND_SECONDS * self._commands + for_work
             if time.thread_time() - self._began > min(
