@@ -44,7 +44,7 @@ from multipaxos.instruments.cli.processes import (
     write_config,
 )
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.runtime.redis.commands.request_reader import ARGUMENTS_MAX
+from multipaxos.runtime.redis.commands.request_reader import ARGUMENTS_MAX, SCRIPT_BYTES
 
 SECONDS_MAX = 0.25
 TRIES = 3
@@ -114,7 +114,7 @@ USES_OF_LIST = (
     *("return t", "redis.call('RPUSH', 'other', unpack(t))", "redis.call('DEL', unpack(t))"),
     """cjson.decode('{"' .. table.concat(t, '":"","') .. '":1}')""",
 )
-ALIKE = ((1000, 60_000), (60_000, 150))
+ALIKE = ((1000, 60_000), (55_000, 150))
 """So many texts of this length have the same hash in Lua."""
 USES_OF_ALIKE = (
     b"next(redis.call('SMEMBERS', 'other'))",
@@ -138,6 +138,7 @@ CROWDS = (
     (2000, "BLPOP other 0", "RPUSH other x"),
     (2000, "BLPOP other 1", "PING"),
     (200, "BLMOVE r:text r:text LEFT LEFT 0", "PING"),
+    (2000, "GET text", "PING"),
     (500, "HGET h:text 0", "PING"),
     (100, "HGET h:binary 0", "PING"),
     (100, "SADD s:binary #; SREM s:binary #", "PING"),
@@ -257,7 +258,8 @@ def lua_rows() -> Iterator[Row]:
         step = count // 50
         added = [(b"SADD", b"other", *texts[at : at + step]) for at in range(0, count, step)]
         yield from (Row("Lua", [*added, (b"EVAL", use, b"0")]) for use in USES_OF_ALIKE)
-    yield Row("Lua", [(b"EVAL", b"return #KEYS", b"%d" % len(texts), *texts)])
+        if count * size < SCRIPT_BYTES:
+            yield Row("Lua", [(b"EVAL", b"return #KEYS", b"%d" % count, *texts)])
 
 
 class Pinger:

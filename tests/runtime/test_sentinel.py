@@ -1,5 +1,6 @@
 """What clients that know Redis Sentinel are told."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import hiredis
@@ -21,6 +22,7 @@ class Source:
 
     cluster = "main"
     is_cut_off = False
+    contact = SimpleNamespace(peers_gone=set)
 
     def __init__(self, master: Address | None = None, *, is_followed: bool = True) -> None:
         """Follow *master*, None: be it."""

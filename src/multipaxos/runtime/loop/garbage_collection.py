@@ -12,6 +12,7 @@ the next collection scans all of it: half a second for a million keys.
 import gc
 import sys
 from collections.abc import Callable
+from functools import partial
 from math import inf
 
 from multipaxos.runtime.loop.reactor import Scheduler
@@ -73,7 +74,7 @@ class Collector:
     def _look(self) -> None:
         self._collect()
         seconds = SOON_SECONDS if self._is_working() else YOUNG_SECONDS
-        self._clock.callLater(seconds, self._look_or_wait, self._clock.seconds() + seconds)
+        self._clock.callLater(seconds, partial(self._look_or_wait, self._clock.seconds() + seconds))
 
     def _look_or_wait(self, due: float) -> None:
         """If something has just held up the server, let it answer before it pauses again."""

@@ -21,9 +21,11 @@ class Slices:
     State: the jobs, of which the first *works_max* run; and whether the next turn is scheduled.
     """
 
-    def __init__(self, clock: Scheduler, works_max: int = WORKS_MAX) -> None:
-        """Begin without jobs. *clock* measures and schedules the slices."""
-        self._clock, self._works_max = clock, works_max
+    def __init__(
+        self, clock: Scheduler, works_max: int = WORKS_MAX, turn_seconds: float = 0
+    ) -> None:
+        """Schedule on *clock*. A job that ends within *turn_seconds* is followed by the next."""
+        self._clock, self._works_max, self._turn_seconds = clock, works_max, turn_seconds
         self._works: deque[tuple[Steps[Any], Callable[[Any], None]]] = deque()
         self._is_planned = False
 
@@ -55,9 +57,12 @@ class Slices:
             self._clock.callLater(0, self._take_turn)
 
     def _take_turn(self) -> None:
-        self._is_planned = False
-        if not self._works:
-            return
+        self._is_planned, until = False, self._clock.seconds() + self._turn_seconds
+        while self._works and self._run_slice() and self._clock.seconds() < until:
+            pass
+
+    def _run_slice(self) -> bool:
+        """Run the first job for a slice; tell whether it has ended."""
         work = steps, on_done = self._works.popleft()
         until = self._clock.seconds() + SLICE_SECONDS
         try:
@@ -67,6 +72,7 @@ class Slices:
         except StopIteration as end:
             self._plan()
             on_done(end.value)
-        else:
-            self._works.insert(self._works_max - 1, work)
-            self._plan()
+            return True
+        self._works.insert(self._works_max - 1, work)
+        self._plan()
+        return False

@@ -1,4 +1,4 @@
-"""Reads that look at all keys or are costly, answered by the server that is asked."""
+"""Reads that look at all keys, are costly or fetch long values: the asked server answers them."""
 
 from collections.abc import Callable, Collection
 from functools import partial
@@ -68,17 +68,28 @@ class LongReads:
         )
 
     def begin(
-        self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None]
+        self,
+        request_id: RequestID,
+        command: Command,
+        on_outcome: Callable[[Outcome], None],
+        *,
+        is_cheap: bool = False,
     ) -> None:
-        """Run *command* and call *on_outcome*. A retry does not start a second read."""
+        """
+        Run *command*, in one step if it *is_cheap*, and call *on_outcome*.
+
+        A retry does not start a second read.
+        """
         if request_id in self._ends:
             return
 
         def confirmed(outcome: Outcome) -> None:
-            if isinstance(outcome, Chosen):
-                self._ends[request_id] = self._slices.begin(self.steps(command), tell)
-            else:
+            if not isinstance(outcome, Chosen):
                 tell(outcome)
+            elif is_cheap:
+                tell(self.at_once(command))
+            else:
+                self._ends[request_id] = self._slices.begin(self.steps(command), tell)
 
         def tell(outcome: Outcome) -> None:
             del self._ends[request_id]
@@ -91,6 +102,13 @@ class LongReads:
         end = self._ends.pop(request_id, None)
         if end is not None:
             end()
+
+    def at_once(self, command: Command) -> Chosen:
+        """Read from the local state, however stale it is."""
+        replica = self._replica
+        machine = replica.machine.at(replica.time_to_read_at())
+        _, result = apply_safely(machine, replica.snapshot.value, asked_of(machine, command))
+        return Chosen(link=replica.instance - 1, result=told_by(machine, result))
 
     def steps(self, command: Command) -> Steps[Chosen]:
         """Read from the local state as of the first step, however stale it is."""

@@ -18,8 +18,7 @@ from multipaxos.configuration.config import Address
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, LongRequest, measured
-from multipaxos.machines.state_machine import Command, apply_safely
-from multipaxos.machines.versions.conversions import asked_of, told_by
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.loop.garbage_collection import free_gradually
 from multipaxos.runtime.loop.reactor import Timeout
@@ -305,12 +304,7 @@ class Node:
 
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's local state; return None while it has no memory."""
-        replica = self.replica
-        if replica.memoryless:
-            return None
-        machine = replica.machine.at(replica.time_to_read_at())
-        _, result = apply_safely(machine, replica.snapshot.value, asked_of(machine, command))
-        return Chosen(link=replica.instance - 1, result=told_by(machine, result))
+        return None if self.replica.memoryless else self.requests.long_reads.at_once(command)
 
     def stale_steps(self, command: Command) -> Steps[Chosen] | None:
         """Return the steps of a stale read if *command* may take long, otherwise None."""

@@ -17,10 +17,12 @@ from multipaxos.machines.keyspace.reserve import Limit
 from multipaxos.machines.keyspace.work import abandoning
 from multipaxos.machines.pipelines import (
     NAMES,
+    READS,
     LongRequest,
     characters_in,
     commands_of,
     knows_fingerprints,
+    knows_transactions,
     names_in,
 )
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command, Result
@@ -43,6 +45,7 @@ from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.long_reads import MAY_WALK, LongReads
 from multipaxos.runtime.node.request_ids import client_id
 from multipaxos.runtime.node.trials import (
+    FETCHING,
     FREE_WORK,
     HUGE_ELEMENT_BYTES,
     LONG_ELEMENT_BYTES,
@@ -52,6 +55,7 @@ from multipaxos.runtime.node.trials import (
     WORK_TOGETHER,
     Trial,
     element_bytes,
+    fetched_characters,
     is_light,
     trial_of,
 )
@@ -72,6 +76,8 @@ ROOM_SECONDS = 0.002
 LOOK_SECONDS = 0.005
 """How often a server checks whether it has reached the link that a read must see."""
 LONG_CHARACTERS = 64 * 1024
+SENDING_WORK = 8
+"""What a byte of a long element costs in a reply. Results must not pile up faster than they go."""
 ABANDONED_CHARACTERS_MAX = 64 * 2**20
 """The limit on long requests that stay queued after their clients gave up, as in an outage."""
 
@@ -85,6 +91,7 @@ TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_COSTLY.text.removeprefix("REFUSED "))
 """An earlier version of the machine would not refuse such a request itself."""
 
 _MAY_BE_HEAVY = HEAVY | NAMES | ON_COLLECTIONS
+_MAY_FETCH = FETCHING | {READS}
 _first, _second = itemgetter(0), itemgetter(1)
 
 
@@ -130,6 +137,7 @@ class Requests:
         self._gathered: list[_Request] = []
         self._costly: dict[RequestID, _Request] = {}
         self._costs: dict[RequestID, int] = {}
+        self._ended_work = 0
         self._aside: dict[RequestID, Callable[[], None]] = {}
         self._abandoned: dict[RequestID, int] = {}
         self._is_plain = is_plain
@@ -204,7 +212,7 @@ class Requests:
             self._clock.callLater(seconds, self._hand_over_as_planned)
 
     def _hand_over_as_planned(self) -> None:
-        self._is_planned = False
+        self._is_planned, self._ended_work = False, 0
         self.hand_over()
 
     def hand_over(self) -> None:
@@ -217,7 +225,9 @@ class Requests:
         for source in self._sources:
             if source.waits:
                 self._coalesce(source, requests, is_full=is_full)
-        names = map(_first, map(_second, requests))
+        names = {*map(_first, map(_second, requests))}
+        if not replica.lease and replica.master and not _MAY_FETCH.isdisjoint(names):
+            requests = [one for one in requests if not self._reads_long_values(one)]
         if is_full or self._costly or not _MAY_BE_HEAVY.isdisjoint(names):
             requests = self._that_fit(self._in_turn(requests), size)
         if replica.machine.version < NEWEST_VERSION or replica.snapshot.charter is None:
@@ -307,7 +317,7 @@ class Requests:
             else:
                 self._costly[request[0]] = request
                 is_pop_costly |= request[1][0] in TAKING
-        room = WORK_TOGETHER - sum(self._costs.values()) if self._costly else 0
+        room = WORK_TOGETHER - sum(self._costs.values(), self._ended_work) if self._costly else 0
         while self._costly and room > 0:
             request = request_id, command, _ = self._costly.pop(next(iter(self._costly)))
             machine = self._replica.machine
@@ -318,21 +328,48 @@ class Requests:
             ).finished:
                 self.answer(Answer(request_id=request_id, outcome=TOO_COSTLY_FOR_OLDER))
                 continue
-            self._costs[request_id] = trial.spent if trial.finished else WORK_TOGETHER
+            self._costs[request_id] = WORK_TOGETHER
+            if trial.finished:
+                sending = SENDING_WORK * self._element_bytes(commands_of(command))
+                self._costs[request_id] = trial.spent + sending
             room -= self._costs[request_id]
             is_long_read = not trial.finished and machine.is_built_in and machine.is_read(command)
             if not is_long_read or tells_idle_times(command):
                 ready.append(request)
             else:
-                self._aside[request_id] = partial(self.long_reads.end, request_id)
-                self.long_reads.begin(request_id, command, partial(self._conclude, request_id))
+                self.long_reads.begin(request_id, command, self._set_aside(request_id))
         return ready
+
+    def _reads_long_values(self, request: _Request) -> bool:
+        """
+        If *request* fetches long values, begin to read them here, and return true.
+
+        A master would otherwise have to send the values of a thousand such reads in one event.
+        """
+        request_id, command, _ = request
+        is_long = (
+            command[0] in _MAY_FETCH
+            and len(command) <= TRIAL_WORDS
+            and knows_transactions(self._replica.machine)
+            and fetched_characters(self._replica.snapshot.value, command) > LONG_CHARACTERS
+            and self.is_cheap(command)
+            and not tells_idle_times(command)
+        )
+        if is_long:
+            self.long_reads.begin(request_id, command, self._set_aside(request_id), is_cheap=True)
+        return is_long
+
+    def _set_aside(self, request_id: RequestID) -> Callable[[Outcome], None]:
+        """Note that a long read begins; return what takes its outcome."""
+        self._aside[request_id] = partial(self.long_reads.end, request_id)
+        return partial(self._conclude, request_id)
 
     def _note_end(self, request_id: RequestID) -> None:
         self._abandoned.pop(request_id, None)
         if cancel := self._aside.pop(request_id, None):
             cancel()
-        if self._costs.pop(request_id, None) is not None and self._costly:
+        if (work := self._costs.pop(request_id, None)) is not None:
+            self._ended_work += work  # It counts until the next turn: a master's reads end at once.
             self._plan(0)
 
     def _that_fit(self, requests: list[_Request], size: int) -> list[_Request]:
@@ -401,7 +438,7 @@ class Requests:
         self._conclude(request_id, outcome)
 
     def _conclude(self, request_id: RequestID, outcome: Outcome) -> None:
-        if self._costs or self._abandoned:
+        if self._costs or self._aside or self._abandoned:
             self._note_end(request_id)
         if self._traced:
             self._trace_return(request_id, outcome)

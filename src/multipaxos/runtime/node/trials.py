@@ -37,6 +37,7 @@ HUGE_ELEMENT_BYTES = 256 * 1024
 """... and beyond this, each goes alone: even trials would add up, if many clients ask at once."""
 
 ON_COLLECTIONS = frozenset(COMMANDS.keys() - FIFTH.keys() - {*PUBLISHING})
+FETCHING = frozenset({"GET", "MGET"})
 _MAY_SPEND = HEAVY | {EXPECT}
 
 
@@ -61,6 +62,17 @@ def element_bytes(state: State, commands: Iterable[Command]) -> int:
             head = Head.parse(text)
             longest = max(longest, head.characters // head.lines)
     return longest
+
+
+def fetched_characters(state: State, read: Command) -> int:
+    """Return the length of the values that GET and MGET fetch in *read*, which spends no work."""
+    count = 0
+    for command in commands_of(read):
+        if command[0] in FETCHING:
+            entries = entries_of(state, untagged(command)[1])
+            for key in command[1:]:
+                count += len(text_at(0, entries.get(key)) or "")
+    return count
 
 
 class Trial(NamedTuple):

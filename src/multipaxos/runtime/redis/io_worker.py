@@ -280,7 +280,7 @@ class IoWorker:
                 self._send(client, result if isinstance(result, bytes) else resp.integer(result))
                 continue
             encoding = self._port.rules.encoding_of(command, client.encoding)
-            if _is_short(result):
+            if resp.is_short(result):
                 self._send(client, encoding.result(result))
             else:
                 # Its connection sends it as fast as the client reads.
@@ -338,7 +338,3 @@ def _read_alone(received: bytes) -> list[bytes] | None:
     """
     arguments = received[:-2].split(b"\r\n", _SPLITS.get(received[1:3], -1))[2::2]
     return arguments if arguments and _pack(tuple(arguments)) == received else None
-
-
-def _is_short(result: Result) -> bool:
-    return len(result) <= resp.PIECE_CHARACTERS if type(result) is str else resp.is_short(result)

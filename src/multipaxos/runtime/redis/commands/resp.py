@@ -139,10 +139,13 @@ class Encoding:
 
     def pieces(self, told: Result) -> Pieces:
         """Encode a result of any size."""
-        if not isinstance(told, tuple) or is_short(told):
+        if is_short(told):
             yield self.result(told)
             return
         yield b""
+        if not isinstance(told, tuple):
+            yield self.result(told)
+            return
         yield array_header(len(told))
         for run in _runs_of(told):
             yield from self.pieces(run[0]) if len(run) == 1 else (self.items(run), b"")
@@ -179,7 +182,7 @@ class ShapedEncoding(Encoding):
     @override
     def pieces(self, told: Result) -> Pieces:
         if not isinstance(told, tuple):
-            yield self.result(told)
+            yield from Encoding.pieces(self, told)
         elif self.version < NEWER_VERSION:
             if any(item.type is Type.ARRAY for item in self.shape.items):  # It has its own null.
                 yield array_header(len(told))
@@ -232,13 +235,17 @@ def link_and_pieces(link: int, result: Result, *, is_packed: bool = False) -> Re
 
 
 def is_short(result: Result) -> bool:
-    """Tell whether *result* is encoded in one piece."""
+    """Tell whether *result* is encoded at once. A longer one waits for its turn."""
     if type(result) is not tuple:
-        return True
+        return type(result) is not str or len(result) <= PIECE_CHARACTERS
     return len(result) <= ITEMS_TOGETHER and characters_of(result) <= PIECE_CHARACTERS
 
 
 def _link_and_pieces(link: int, result: Result, encode: Callable[[object], bytes]) -> Pieces:
+    if isinstance(result, str):
+        yield b""
+        yield array([integer(link), bulk(encode(result))])
+        return
     # The length comes first. To encode twice takes less memory than to keep the text.
     size = 0
     for piece in _json_pieces(result, encode):

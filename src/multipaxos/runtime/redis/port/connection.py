@@ -107,7 +107,7 @@ class ClientConnection(Protocol):
         self.tcp = cast("TcpTransport", self.transport)
         with suppress(OSError):  # A Unix socket has no such option.
             self.tcp.setTcpNoDelay(True)
-        self.output = Output(self.tcp, self.port.service.slices, self._long_reply_ended)
+        self.output = Output(self.tcp, self.port.replying, self._long_reply_ended)
         self._assemble()
         # As a producer, we are paused when the client stops reading its replies.
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
@@ -331,7 +331,12 @@ class ClientConnection(Protocol):
     def _serve(self) -> None:
         if self._recall is not None:
             return
-        self._is_serving, has_served, until = True, False, 0.0
+        turns, seconds = self.port.turns, self.port.clock.seconds
+        if turns.seconds_left < 0:
+            turns.put_off(self._serve)
+            self._end_turn(has_served=False)
+            return
+        self._is_serving, has_served, began = True, False, seconds()
         try:
             while self._is_free:
                 unserved_bytes = len(self.intake) + self.intake.caller.transaction_bytes
@@ -348,15 +353,13 @@ class ClientConnection(Protocol):
                     self.subscriber.flush()  # No message may follow an UNSUBSCRIBE.
                 self._dispatcher.perform(action)
                 self._served_bytes = unserved_bytes - (left_bytes := len(self.intake))
-                if left_bytes and self._is_free:
+                if left_bytes and seconds() > began + SLICE_SECONDS and self._is_free:
                     # A pipeline of requests that need no link lets other clients have their turn.
-                    now = self.port.clock.seconds()
-                    until = until or now + SLICE_SECONDS
-                    if now > until:
-                        self.port.clock.callLater(0, self._serve)
-                        break
+                    self.port.clock.callLater(0, self._serve)
+                    break
         finally:
             self._is_serving = False
+            turns.seconds_left -= seconds() - began
         self._end_turn(has_served=has_served)
 
     def _end_turn(self, *, has_served: bool) -> None:

@@ -14,13 +14,14 @@ from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import Scheduler
-from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.loop.slices import SLICE_SECONDS, Slices
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
 from multipaxos.runtime.redis.port.budget import Budget
 from multipaxos.runtime.redis.port.channels import Channels
 from multipaxos.runtime.redis.port.message_log import MessageLog
 from multipaxos.runtime.redis.port.recorder import Recorder
+from multipaxos.runtime.redis.port.turns import Turns
 from multipaxos.runtime.redis.port.waiters import Waiters
 from multipaxos.runtime.redis.port.watched_keys import WatchedKeys
 from multipaxos.runtime.redis.scripting.scripts import ScriptRequests
@@ -39,9 +40,9 @@ class PortContext:
     """
     The client port, as its connections see it. :class:`ClientPort` opens and ends them.
 
-    State: the open *connections*; the *budget* for their memory; the *backups* in progress; the
-    queue of watchers to notify; the subscribers' *channels*; the *waiters* of blocking pops;
-    the *watched keys*; and counters for INFO.
+    State: the open *connections*, and their *turns*; the *budget* for their memory; the *backups*
+    in progress; the queue of watchers to notify; the subscribers' *channels*; the *waiters* of
+    blocking pops; the *watched keys*; and counters for INFO.
     """
 
     def __init__(
@@ -65,9 +66,11 @@ class PortContext:
             service.log, self.rules.machine, service.uid, service.config.audit_file, self.clock
         )
         self.scripts = scripts
-        # Scheduled separately, so that notifications never wait behind a scan of all keys.
+        # Scheduled separately, so that replies and notifications never wait behind a scan.
+        self.replying = Slices(self.clock, turn_seconds=SLICE_SECONDS)
         self._telling = Slices(self.clock)
         self._to_be_told: OrderedDict[Callable[[], None], None] = OrderedDict()
+        self.turns = Turns(self.clock)
         self.connections: set[Any] = set()
         self.named_at_proxies: dict[object, dict[int, ConnectionState]] = {}
         self.backups: set[object] = set()

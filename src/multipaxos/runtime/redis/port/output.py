@@ -73,11 +73,12 @@ class Output:
     def _write_some(self) -> None:
         """Write the next pieces as one, up to a size or to an empty one."""
         assert self._rest is not None, "a reply is under way"
-        together, size = [], 0
+        together, size = list[bytes](), 0
         for piece in self._rest:
-            together.append(piece)
-            size += len(piece)
-            if not piece or size >= resp.PIECE_CHARACTERS:
+            together += (piece,) if piece else ()
+            # It goes one piece further, to find the end of a long value: that frees the result.
+            was_enough, size = size >= resp.PIECE_CHARACTERS, size + len(piece)
+            if not piece or was_enough:
                 break
         else:
             self._rest = None
