@@ -181,8 +181,9 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "third more, as does a reply of over 1 MiB that is not ASCII."
         ),
         (
-            "What `cjson.decode` reads: <runtime.redis.scripting.sandbox.JSON_BYTES_MAX> bytes, "
-            "with <runtime.redis.scripting.sandbox.JSON_ITEMS_MAX> items."
+            "What `cjson.decode` reads: "
+            "<runtime.redis.scripting.json_reading.JSON_BYTES_MAX> bytes, "
+            "with <runtime.redis.scripting.json_reading.JSON_ITEMS_MAX> items."
         ),
         "The script cache: <runtime.redis.commands.script_sources.CACHED_BYTES_MAX> bytes.",
     ],

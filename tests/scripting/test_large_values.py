@@ -1,6 +1,8 @@
 """What passes between Lua and Python is bounded first, and converted in steps."""
 
+import json
 import tracemalloc
+from random import Random
 
 import pytest
 from tests.allocations import start_tracing
@@ -11,7 +13,7 @@ from multipaxos.machines.declaring.reply_shapes import Shape, Type
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.redis.commands.resp import LOST
 from multipaxos.runtime.redis.commands.script_tasks import Report, Stop
-from multipaxos.runtime.redis.scripting import executor, sandbox
+from multipaxos.runtime.redis.scripting import executor, json_reading, sandbox
 
 MIB = 2**20
 
@@ -84,14 +86,30 @@ def test_long_json_means_the_same(item: str, monkeypatch: pytest.MonkeyPatch) ->
     """It is read by another scanner, which lets other threads run."""
     script = f"return cjson.encode(cjson.decode([==[{item}]==] .. (' '):rep(2^20)))"
     usual = Host().run(script)
-    monkeypatch.setattr(sandbox, "JSON_KEYS_AT_ONCE", 0)
+    monkeypatch.setattr(json_reading, "KEYS_AT_ONCE", 0)
 
     assert Host().run(script) == usual
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_json_is_read_and_counted_wherever_its_pieces_end(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What stands in strings is no item, and an escape becomes the bytes of its character."""
+    rng, units = Random(seed), [*',[{:"\\\né€😀', "u00e9", "u005c"]
+    texts = ["".join(rng.choices(units, k=rng.randrange(900))) for _ in range(40)]
+    text = f"[{','.join(json.dumps(one, ensure_ascii=rng.random() < 0.5) for one in texts)}]"
+    script = f"return table.concat(cjson.decode([==[{text}]==]), '|')"
+
+    monkeypatch.setattr(json_reading, "JSON_ITEMS_MAX", len(texts))
+    assert "|".join(texts).encode() in Host().run(script)
+    monkeypatch.setattr(json_reading, "JSON_ITEMS_MAX", len(texts) - 1)
+    assert b"too many items" in Host().run(script)
+
+
 def test_json_beyond_the_limit_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """A string in it is read in one step."""
-    monkeypatch.setattr(sandbox, "JSON_BYTES_MAX", 100)
+    monkeypatch.setattr(json_reading, "JSON_BYTES_MAX", 100)
 
     assert b"more than 100 bytes" in Host().run("cjson.decode((' '):rep(100) .. 1)")
 

@@ -1,8 +1,6 @@
 """A Lua 5.1 interpreter in which scripts reach nothing but Redis commands."""
 
-import json
 import secrets
-import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -10,7 +8,6 @@ from dataclasses import dataclass
 from functools import partial
 from importlib.resources import files
 from itertools import cycle
-from json import scanner
 from math import isnan
 from struct import Struct
 from typing import Any, NoReturn, Protocol, TypeVar
@@ -21,7 +18,6 @@ from msgspec import msgpack
 from multipaxos.machines.commands.numbers import text_of_double
 from multipaxos.machines.declaring.reply_shapes import DOUBLE, PLAIN, STATUS, Shape, Type, as_map
 from multipaxos.machines.keyspace.work import AbandonedError
-from multipaxos.machines.pieces import PIECE_CHARACTERS
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import characters_of
@@ -30,6 +26,7 @@ from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION
 from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, digest_of
 from multipaxos.runtime.redis.commands.script_tasks import DATA_BYTES_MAX, MEMORY_BYTES_MAX, Stop
 from multipaxos.runtime.redis.scripting import bits, bytecode
+from multipaxos.runtime.redis.scripting.json_reading import ENCODING, ExcessError, parsed_json
 
 T = TypeVar("T")
 
@@ -43,13 +40,6 @@ ITEM_BYTES = 64
 """About how much memory an item takes beside its characters."""
 ITEMS_AT_ONCE = 16
 """So few strings are given to Lua in one call, whatever they hold."""
-JSON_ITEMS_MAX = 2**20
-JSON_BYTES_MAX = 32 * 2**20
-"""The limits for ``cjson.decode``. No other thread can run while Python parses ..."""
-JSON_KEYS_AT_ONCE = 2**17
-"""... unless it uses its slow scanner, as it does for more keys than this."""
-PAUSE_SECONDS = 0.01
-"""Between two passes over long JSON, the server gets this long to answer its clients."""
 
 _SINGLE = Struct(">f")
 _NO_COMMAND = Failure("ERR Please specify at least one argument for this redis lib call")
@@ -272,12 +262,10 @@ class Sandbox:
 
     def _parse_json(self, text: bytes, depth_max: int) -> tuple[Any, bytes | None]:
         """Return the Lua value that *text* stands for, or else an error."""
-        if len(text) > JSON_BYTES_MAX:
-            return None, b"Found more than %d bytes" % JSON_BYTES_MAX
-        if len(text) > JSON_ITEMS_MAX and _count(text, b",[{") > JSON_ITEMS_MAX:
-            return None, b"Found too many items"
         try:
-            return self._from_json(_parsed(text), depth_max), None
+            return self._from_json(parsed_json(text), depth_max), None
+        except ExcessError as error:
+            return None, str(error).encode()
         except RecursionError:
             return None, b"Found too many nested data structures"
         except ValueError as error:
@@ -285,7 +273,7 @@ class Sandbox:
 
     def _from_json(self, parsed: object, depth_max: int) -> Any:
         if isinstance(parsed, str):
-            return parsed.encode(errors="surrogateescape")
+            return parsed.encode(ENCODING)
         if not isinstance(parsed, list | dict):
             return self._null if parsed is None else parsed
         if depth_max < 1:
@@ -304,23 +292,6 @@ def reason_for(error: Exception) -> Stop:
     if not isinstance(error, AbandonedError):  # Then it has a reason already.
         traceback.print_exception(error)
     return Stop.FAULT
-
-
-def _count(text: bytes, marks: bytes) -> int:
-    starts = range(0, len(text), PIECE_CHARACTERS)
-    return sum(text.count(mark, at, at + PIECE_CHARACTERS) for at in starts for mark in marks)
-
-
-def _parsed(text: bytes) -> object:
-    decoder: Any = json.JSONDecoder(parse_int=float, strict=False)
-    characters = text.decode(errors="surrogateescape")
-    if len(text) <= JSON_ITEMS_MAX:
-        return decoder.decode(characters)
-    if _count(text, b":") > JSON_KEYS_AT_ONCE:
-        decoder.scan_once = scanner.py_make_scanner(decoder)  # type: ignore[attr-defined]
-    parsed = decoder.decode(characters)
-    time.sleep(PAUSE_SECONDS)
-    return parsed
 
 
 def _is_long(result: tuple[Result, ...]) -> bool:
