@@ -3,6 +3,8 @@
 import pytest
 from tests.runtime.sockets import Server, from_a, to_a
 from tests.runtime.test_stream import catch_up, read
+from twisted.internet.error import ConnectError, ConnectionDone
+from twisted.python.failure import Failure
 
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers.blocked_streams import FORGET_SECONDS
@@ -39,6 +41,19 @@ def test_a_peer_that_takes_no_connection_gets_nothing_until_it_does(stays_heard:
     assert read(server.attempt.succeed().drain()) == [encode_envelope(from_a())]
     assert sends_datagrams(server)
     assert told == [("B", True), ("B", False)]
+
+
+def test_the_reason_is_told_without_a_traceback() -> None:
+    """Twisted nests two failures if the socket is hung up while it connects."""
+    server, told = Server(), []
+    server.messenger.blocked_streams.on_change = lambda _, why: told.append(why)
+    fail_to_connect(server, 5, is_heard=True)
+    server.messenger.send(catch_up(100_000))
+
+    nested = Failure(ConnectError(string=Failure(ConnectionDone())))
+    server.attempt.factory.clientConnectionFailed(server.attempt, nested)
+
+    assert told == ["An error occurred while connecting"]
 
 
 def test_a_peer_that_was_down_gets_datagrams_at_once() -> None:

@@ -251,8 +251,10 @@ class Line(ClientFactory):
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
         """Back off."""
         self._attempt = None
-        self._sender.arrivals.blocked_streams.failed(self._peer, reason.getErrorMessage())
-        self._pause(reason.getErrorMessage())
+        # If the socket is hung up, as after a firewall's ICMP, Twisted quotes another failure.
+        trouble = reason.getErrorMessage().partition(": [Failure instance")[0]
+        self._sender.arrivals.blocked_streams.failed(self._peer, trouble)
+        self._pause(trouble)
 
     def lose(self, connection: "SendingConnection", reason: str) -> None:
         """Handle the loss of *connection* and of its messages in transit."""
