@@ -21,7 +21,7 @@ from tests.commands.costly import (
 )
 
 from multipaxos.machines import execution
-from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX
+from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, Set
 from multipaxos.machines.execution import TOO_COSTLY, Pipelined, apply_within
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace import work
@@ -88,6 +88,36 @@ def test_removing_long_text_that_is_not_ascii_can_be_abandoned(command: Command)
 
     with pytest.raises(work.AbandonedError):
         work.abandoning(lambda: True).run(execution.run, MACHINE, keys, command)
+
+
+def test_a_reply_that_was_paid_ahead_can_be_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its server would otherwise finish it as a trial, and again in the same turn."""
+    keys, converted = MACHINE.keyspace_of(filled().state, filled()), []
+    execution.run(MACHINE, keys, ("SADD", "k", *map(str, range(2000))))
+    monkeypatch.setattr(Set, "_item", converted.append)
+
+    with pytest.raises(work.AbandonedError):
+        work.abandoning(lambda: bool(converted)).run(
+            execution.run, MACHINE, keys, ("SMEMBERS", "k")
+        )
+
+    assert len(converted) < 1000
+
+
+@pytest.mark.parametrize("name, copies", [("RPUSH", 1), ("SADD", 3)])
+def test_long_elements_are_not_joined_on_their_way_to_their_leaves(name: str, copies: int) -> None:
+    """That would be one long step."""
+    elements = [str(number).ljust(100_000) for number in range(32)]
+    keys = MACHINE.keyspace_of(filled().state, filled())
+    start_tracing()
+    try:
+        added = execution.run(MACHINE, keys, (name, "k", *elements))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert added == len(elements)
+    assert peak < copies * sum(map(len, elements))
 
 
 def padded(*texts: str) -> Command:

@@ -26,6 +26,7 @@ from multipaxos.machines import texts
 from multipaxos.machines.collections.leaves import TAB
 from multipaxos.machines.collections.tree import LINES_MAX, LIST, Tree, open_tree
 from multipaxos.machines.keyspace.keyspace import Keyspace
+from multipaxos.machines.keyspace.work import LOOK_WORK, end_if_abandoned
 from multipaxos.machines.state_machine import FailedError
 
 T = TypeVar("T")
@@ -43,6 +44,7 @@ BYTE_WORK = 10
 _ESCAPE = "\f"
 _ESCAPES = [(chr(code), _ESCAPE + chr(ord("A") + code)) for code in range(ord(_ESCAPE) + 1)]
 """The lowest bytes, tab and line feed among them, take two characters, which sort as they do."""
+_LINES_PER_LOOK = LOOK_WORK // ELEMENT_WORK
 _CHECKSUM = 8
 _SCORE = 16
 _BY_SCORE = "s"
@@ -107,7 +109,15 @@ class Collection(Lines, ABC, Generic[T]):
 
     def range(self, begin: int, end: int) -> list[T]:
         """Return the items from *begin* up to *end*, as far as they exist."""
-        return [*map(self._item, self._lines(begin, min(end, len(self))))]
+        return self._items(self._lines(begin, min(end, len(self))))
+
+    def _items(self, lines: list[str]) -> list[T]:
+        """Convert *lines*. They are paid for already, so no charge would notice an abandonment."""
+        items = [*map(self._item, lines[:_LINES_PER_LOOK])]
+        while len(items) < len(lines):
+            end_if_abandoned()
+            items += map(self._item, lines[len(items) : len(items) + _LINES_PER_LOOK])
+        return items
 
     @abstractmethod
     def _item(self, line: str) -> T:
@@ -166,13 +176,13 @@ class _Named(Collection[T]):
             (last,) = tree.lines(begin + count - 1, begin + count)
             end = tree.below(last[:_CHECKSUM] + ABOVE)
             cursor = int(last[:_CHECKSUM], 16) + 1 if end < total else 0
-        return cursor, [*map(self._item, self._lines(begin, end))]
+        return cursor, self._items(self._lines(begin, end))
 
     def all(self) -> list[T]:
         """Return the items of a set or a hash, in the order of their bytes."""
         self._keys.charge(ELEMENT_WORK * len(self))
         lines = sorted(self._lines(0, len(self)), key=lambda line: line[_CHECKSUM:])
-        return [*map(self._item, lines)]
+        return self._items(lines)
 
     def _name(self, member: str) -> str:
         spelled = self._spelled(member)
@@ -247,7 +257,7 @@ class SortedSet(_Named[tuple[str, float]]):
     def range(self, begin: int, end: int) -> list[tuple[str, float]]:
         """Return the members at the positions from *begin* up to *end*, each with its score."""
         count = len(self)
-        return [*map(self._item, self._lines(count + begin, count + min(end, count)))]
+        return self._items(self._lines(count + begin, count + min(end, count)))
 
     def update(self, pairs: Iterable[tuple[str, float]]) -> int:
         """Give members their scores; return how many members are new."""

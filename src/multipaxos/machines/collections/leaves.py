@@ -62,11 +62,11 @@ def line_at(text: str, begin: int, name: str) -> str | None:
 
 def merged(
     text: str, names: Iterable[str], lines: Mapping[str, str | None], found: dict[str, str]
-) -> tuple[str, int, list[str]]:
+) -> tuple[list[str], int, list[str]]:
     """
     Give each of the sorted *names* its one of the *lines*, or none; put the old ones into *found*.
 
-    Return the new text, by how many lines it has grown, and what has changed.
+    Return the pieces of the new text, by how many lines it has grown, and what has changed.
     """
     pieces, change = [], []
     kept = begin = added = 0
@@ -90,4 +90,4 @@ def merged(
         kept = begin
     if kept < len(text):
         pieces.append(text[kept:])
-    return "\n".join(pieces), added, change
+    return pieces, added, change

@@ -111,7 +111,7 @@ class Tree:
             gone += pieces[place : place + removed]
             pieces[place : place + removed] = added
             change = [f"{begin} {removed}", *added]
-            self._replace(leaf, "\n".join(pieces), len(added) - removed, change)
+            self._replace(leaf, pieces, len(added) - removed, change)
         if self._recounted:
             self._finish()
         return gone
@@ -164,9 +164,9 @@ class Tree:
         while begin < len(names):
             leaf = self._with(names[begin])
             end = begin + 1 if begin + 1 == len(names) else _fitting(leaf[0], names, begin)
-            text, added, change = merged(leaf[2], names[begin:end], lines, found)
+            pieces, added, change = merged(leaf[2], names[begin:end], lines, found)
             if change:
-                self._replace(leaf, text, added, change)
+                self._replace(leaf, pieces, added, change)
             begin = end
         if is_last and self._recounted:
             self._finish()
@@ -189,18 +189,21 @@ class Tree:
 
     # -- changing ----------------------------------------------------------------------------------
 
-    def _replace(self, leaf: _Leaf, text: str, added: int, change: list[str]) -> None:
-        """Give *leaf* this *text*, which has *added* lines. *change* goes into the digest."""
+    def _replace(self, leaf: _Leaf, pieces: list[str], added: int, change: list[str]) -> None:
+        """Give *leaf* the lines in *pieces*, *added* more. *change* goes into the digest."""
         keys, head, recounted = self._keys, self.head, self._recounted
         path, key, old, count = leaf
-        keys.charge(CHANGE_WORK + len(text))
+        length = _length(pieces)
+        keys.charge(CHANGE_WORK + length)
         # Each line counts its line feed, even the last one of a leaf.
-        head.characters += len(text) - len(old) + (count + added > 0) - (count > 0)
-        page: Page = text
+        head.characters += length - len(old) + (count + added > 0) - (count > 0)
         own_leaf = ""
-        if not (0 < count + added <= LINES_MAX and len(text) <= LEAF_CHARACTERS_MAX):
+        if 0 < count + added <= LINES_MAX and length <= LEAF_CHARACTERS_MAX:
+            page: Page = "\n".join(pieces)
+        else:
             self._store_counts()
-            parts = [*self._leaves(text.split("\n"))] if count + added else []
+            lines = [line for piece in pieces for line in piece.split("\n")]
+            parts = [*self._leaves(lines)] if count + added else []
             key, page = self._make_fit(path, key, parts)
         if path:
             keys.put_page(key, page)
@@ -282,12 +285,10 @@ class Tree:
 
     def _leaves(self, lines: list[str]) -> Iterator[_Part]:
         """Cut *lines* into halves until each fits a leaf."""
-        if len(lines) <= LINES_MAX:
-            text = "\n".join(lines)
-            if len(text) <= LEAF_CHARACTERS_MAX or len(lines) == 1:
-                bound = "" if self.head.kind == LIST else lines[0].partition(TAB)[0]
-                yield text, len(lines), bound
-                return
+        if len(lines) == 1 or (len(lines) <= LINES_MAX and _length(lines) <= LEAF_CHARACTERS_MAX):
+            bound = "" if self.head.kind == LIST else lines[0].partition(TAB)[0]
+            yield "\n".join(lines), len(lines), bound
+            return
         yield from self._leaves(lines[: len(lines) // 2])
         yield from self._leaves(lines[len(lines) // 2 :])
 
@@ -300,6 +301,11 @@ def open_tree(keys: Keyspace, key: str, kind: str) -> Tree:
     if tree.head.kind != kind:
         raise FailedError(WRONG_TYPE)
     return tree
+
+
+def _length(pieces: list[str]) -> int:
+    """Return the length of *pieces* if they were joined, which could take hundreds of megabytes."""
+    return sum(map(len, pieces), len(pieces) - 1) if pieces else 0
 
 
 def _branches(branch: Branch) -> Iterator[_Part]:
