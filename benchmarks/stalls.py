@@ -101,7 +101,8 @@ LUA_TEXTS = ("('x'):rep(64)", r"('\1'):rep(64)", r"('\255'):rep(64)", "('x'):rep
 LUA_TEXT_BYTES = (33_000_000, 48_000_000, 66_000_000, 120_000_000)
 """Each is just within a limit of scripts."""
 USES_OF_TEXT = (
-    *("return s", "error({err = s})", "redis.sha1hex(s)", "cjson.decode('\"' .. s .. '\"')"),
+    *("return s", "error({err = s})", "redis.sha1hex(s)"),
+    r"""cjson.decode('"\\ud83d\\ude00' .. s .. '"')""",
     *("redis.call(s)", "redis.call('ECHO', s)", "redis.call('GET', s)"),
     "for i = 1, #s / 1e6 do redis.call('SET', i, s:sub(1, 1e6)) end",
 )
@@ -120,6 +121,11 @@ USES_OF_ALIKE = (
     b"next(redis.call('SMEMBERS', 'other'))",
     b"redis.setresp(3) redis.call('SMEMBERS', 'other')",
 )
+SCRIPTS_OF_CROWDS = (
+    *(b"for _ = 1, %d do end" % count for count in (10**6, 4 * 10**6, 3 * 10**7)),
+    *(b"return #('x'):rep(4e7)", b"return #('x'):rep(2.5e8)", b"return ('x'):rep(1e7)"),
+)
+SCRIPT_CLIENTS = 20
 UNWATCHED = ((9000, "ZADD z:many # #x"), (300, "SINTERSTORE other s:text s:binary"))
 """So many of these commands precede a server's first watch."""
 PADDING = (b"EXISTS", *[b"x" * 4096] * 400)
@@ -240,6 +246,9 @@ def longest_rows(way: str) -> Iterator[Row]:
     evals: list[Words] = [(b"EVAL", script, b"0") for script in scripts]
     for commands in (*map(in_transaction, transactions), bulk, evals, reads):
         yield Row(way, commands)
+    for script in SCRIPTS_OF_CROWDS:
+        evals = [(b"EVAL", script, b"0")]
+        yield Row(way, evals, [evals] * SCRIPT_CLIENTS)
 
 
 def lua_rows() -> Iterator[Row]:
@@ -321,7 +330,7 @@ class Probe:
         else:
             self.watch()
         with ExitStack() as stack:
-            crowd = [stack.enter_context(self._connect()) for _ in row.crowd]
+            crowd = [stack.enter_context(self._connect(row.way)) for _ in row.crowd]
             link = self._next_link() if crowd else b""
             requests = [
                 b"".join(pack((*(link if w == b"@" else w for w in one),)) for one in commands)

@@ -33,7 +33,7 @@ from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.runtime.redis.scripting.executor import Executor
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
 from multipaxos.runtime.redis.scripting.scripts import Scripts
-from multipaxos.runtime.redis.scripting.threads import Threads
+from multipaxos.runtime.redis.scripting.threads import THREADS_MAX, Threads
 
 UIDS = "ABC"
 HOP_SECONDS = 0.001
@@ -43,16 +43,23 @@ SLOW, SLOW_SECONDS = b"-- slow", 0.6
 
 
 class LocalThreads(Threads):
-    """Runs scripts at once, in virtual time. *runs* counts them."""
+    """Runs scripts at once, in virtual time. *runs* counts them, and some were *slow*."""
 
     def __init__(self, server: Any) -> None:
         """Work for *server*."""
         super().__init__(server.value_bytes_max)
         self.runs = 0
+        self.slow: list[Run] = []
         self._reactor = server.reactor
 
     @override
+    def are_busy(self) -> bool:
+        return sum(not run.is_done for run in self.slow) >= THREADS_MAX
+
+    @override
     def run(self, batch: Batch, *, waits: bool = True) -> None:
+        assert not self.are_busy(), "the script would be refused"
+
         def execute(run: Run) -> bool:
             self.runs += 1
             _executor(self._value_bytes_max).execute(run)
@@ -61,6 +68,7 @@ class LocalThreads(Threads):
         batch.work(execute)
         if _is_slow(last := batch.begun[-1]):
             last.is_done = False
+            self.slow.append(last)
             self._reactor.callLater(SLOW_SECONDS, setattr, last, "is_done", True)
 
 

@@ -172,7 +172,9 @@ def test_the_server_goes_on_without_a_slow_script_and_can_stop_it(
     runs = [Run(Task([Call("d", 0, [])], [], 2), {"d": b"while true do end"}) for _ in range(3)]
     batch = Batch(runs[:2], Dictionary(), state, lambda _: ended.set())
 
+    assert not pool.are_busy()
     pool.run(batch, waits=False)
+    assert pool.are_busy()
     pool.run(Batch(runs[2:], Dictionary(), state, lambda _: state))
     is_done, runs[0].stop = runs[0].is_done, Stop.TIME
     ended.wait()

@@ -10,6 +10,7 @@ from tests.scripting.test_replication import ADD, stop_all
 
 from multipaxos.machines import workspace
 from multipaxos.machines.keyspace import work
+from multipaxos.runtime.redis.scripting import runner
 
 SLOW_ADD = f"{ADD} -- slow"
 
@@ -25,6 +26,41 @@ def test_a_slow_script_runs_once_and_delays_nobody(cluster: Cluster) -> None:
     assert (replies, slow.replies) == ([1, 2, None], [])
     cluster.run_until(lambda: bool(slow.replies))
     assert (slow.replies, cluster.servers[cluster.master].threads.runs) == ([1], 2)
+
+
+def test_a_crowd_of_slow_scripts_waits_for_threads(cluster: Cluster) -> None:
+    """None is refused, and other writes pass them."""
+    clients = [cluster.connect(uid) for uid in UIDS * 3]
+    for number, client in enumerate(clients):
+        client.send(["EVAL", SLOW_ADD, 1, number])
+    cluster.run(0.1)
+
+    assert cluster.connect().ask("INCR", "n") == 1
+    assert not any(client.replies for client in clients)
+    assert cluster.connect().ask("EVAL", ADD, 1, "n") == 2
+    cluster.run_until(lambda: all(client.replies for client in clients))
+    assert [client.replies for client in clients] == [[1]] * len(clients)
+
+
+def test_scripts_pause_once_the_server_has_waited_for_them(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its waits would add up if many requests arrive in one turn of the reactor."""
+    server, client = cluster.servers[cluster.master], cluster.connect(cluster.master)
+    evaluator: Any = server.replica.evaluator
+    evaluate, repeated = evaluator.evaluate, []
+
+    def evaluate_twice(*arguments: Any) -> Any:
+        done = evaluate(*arguments)
+        repeated.append(len(evaluate(*arguments)))
+        return done
+
+    monkeypatch.setattr(evaluator, "evaluate", evaluate_twice)
+    client.ask("EVAL", ADD, 1, "n")
+    monkeypatch.setattr(runner, "TURN_SECONDS", -1)
+
+    assert [client.ask("EVAL", ADD, 1, "n") for _ in range(2)] == [2, 3]
+    assert repeated == [1, 0, 0]
 
 
 def test_scripts_that_arrive_with_a_slow_one_do_not_wait_for_it(cluster: Cluster) -> None:

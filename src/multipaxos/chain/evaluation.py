@@ -52,7 +52,7 @@ class Evaluator(Protocol):
         """Read the long request *script* ahead of its run. Any thread may do so."""
 
     def is_held(self, update: Update) -> bool:
-        """Tell whether *update* waits for a slow script. ``propose_next`` is called after that."""
+        """Tell whether *update* waits for other scripts. ``propose_next`` is called after that."""
 
 
 class Background(Protocol):

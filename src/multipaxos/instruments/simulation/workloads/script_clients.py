@@ -33,6 +33,7 @@ from multipaxos.runtime.redis.commands.script_sources import SourceCache
 from multipaxos.runtime.redis.commands.script_tasks import Apply, Report, Task, request_for
 from multipaxos.runtime.redis.scripting.runner import ScriptRunner
 from multipaxos.runtime.redis.scripting.runs import Batch, Run
+from multipaxos.runtime.redis.scripting.threads import THREADS_MAX
 
 WORK_SECONDS = (0.0, 0.0, 0.0, 0.002, 0.0, 0.0, 0.0, 0.08)
 """How long each run takes. One that takes any time is slow."""
@@ -57,6 +58,7 @@ class SimulatedThreads:
         """Give the protocol of *requests* a runner. *perform* returns the replies of a run."""
         self.cache, self._reactor, self._perform = SourceCache(), requests.reactor, perform
         self._seconds = cycle(WORK_SECONDS)
+        self._slow: list[Run] = []
         driver, replica = requests.driver, requests.driver.replica
         parts: dict[str, Any] = {"replica": replica, "machine": replica.newest_machine}
         server: Any = SimpleNamespace(
@@ -64,6 +66,10 @@ class SimulatedThreads:
         )
         itself: Any = self
         replica.evaluator = ScriptRunner(server, self.cache, itself)
+
+    def are_busy(self) -> bool:
+        """Tell whether slow runs occupy all threads."""
+        return sum(not run.is_done for run in self._slow) >= THREADS_MAX
 
     def run(self, batch: Batch, *, waits: bool = True) -> None:  # noqa: ARG002
         """Work off *batch* up to a slow run, which is done only later."""
@@ -78,6 +84,7 @@ class SimulatedThreads:
         if seconds:
             slow = batch.begun[-1]
             slow.is_done = False
+            self._slow.append(slow)
             self._reactor.callLater(seconds, lambda: setattr(slow, "is_done", True))
 
 

@@ -28,6 +28,10 @@ from multipaxos.runtime.redis.scripting.threads import Threads
 
 LOOK_SECONDS = 0.005
 """How often the server looks after its slow scripts."""
+TURN_SECONDS = 0.05
+"""Once the server has waited so long for scripts, no further one begins ..."""
+PAUSE_LOOKS = 2
+"""... for so many looks, between which it serves its clients and peers."""
 RUNS_MAX = 4
 """A slow script is refused once so many of its runs were outdated."""
 LATE_SECONDS = 0.01
@@ -68,8 +72,9 @@ class ScriptRunner:
     that it has read is still the same there, so that it would have done the same (Linearizable,
     I11). Otherwise it runs again, and this time the writes to its keys wait.
 
-    State: the *slow* scripts, of which only the first runs; and the scripts that are *blocked*
-    because they would write its keys.
+    State: the *slow* scripts, of which only the first runs; the scripts that are *blocked*
+    because they would write its keys; how long the server has *waited* for scripts since their last
+    pause; and the looks that are left of a *pause*, which also lasts until a thread is free.
     """
 
     def __init__(self, server: Node, cache: SourceCache, threads: Threads) -> None:
@@ -78,6 +83,7 @@ class ScriptRunner:
         self._slow: dict[RequestID, Slow] = {}
         self._blocked: set[RequestID] = set()
         self._look = Timeout()
+        self._waited, self._pause = 0.0, 0
 
     def close(self) -> None:
         """Stop the slow script."""
@@ -92,21 +98,23 @@ class ScriptRunner:
         task_in(script)
 
     def is_held(self, update: Update) -> bool:
-        """Tell whether *update* is a slow script that is not ready, or must wait for one."""
-        if not self._slow:
+        """Tell whether *update* is a slow script that is not ready, or waits for scripts."""
+        if not (self._slow or self._pause):
             return False
         request_id, command, machine = update.request_id, update.command, self._server.machine
         if command[0] == SCRIPT:
             slow = self._slow.get(request_id)
-            return slow.ready is None if slow else request_id in self._blocked
+            return slow.ready is None if slow else self._pause > 0 or request_id in self._blocked
         is_write = command[0] != EXPIRED and not machine.is_read(command)
         return is_write and writes_any(machine, [command], self._held())
 
     def evaluate(self, scripts: Sequence[Update], before: Snapshot, time: int) -> list[Evaluated]:
         """Return the effects of some *scripts* for the link that follows *before* at *time*."""
         ready = [self._slow[one.request_id] for one in scripts if one.request_id in self._slow]
+        if self._pause and not ready:
+            return []
         done = self._conclude(ready[0], before, time) if ready else self._run(scripts, before, time)
-        if self._slow or not done:
+        if self._slow or self._pause or not done:
             self._look.set(self._server.reactor, 0, self._look_after_slow)
         return done
 
@@ -116,6 +124,9 @@ class ScriptRunner:
         began, done = self._server.driver.clock.seconds(), []
         batch, settlement = self._batch(scripts, before, time, self._held())
         self._threads.run(batch)
+        self._waited += self._server.driver.clock.seconds() - began
+        if self._waited > TURN_SECONDS or self._threads.are_busy():
+            self._waited, self._pause = 0.0, PAUSE_LOOKS
         for script, run in zip(scripts, batch.begun, strict=False):
             if run.task.is_coalesced and not run.is_done:
                 run.stop = Stop.COALESCED
@@ -156,16 +167,20 @@ class ScriptRunner:
         for request_id in [one for one in self._slow if not (is_proposer and one in replica.queue)]:
             self._drop(request_id)
         if self._slow and not driver.halted:
-            self._look.set(self._server.reactor, LOOK_SECONDS, self._look_after_slow)
             replica.now = driver.clock.seconds()  # The last event may be long past.
             self._advance(next(iter(self._slow.values())), replica.now, replica.time_to_read_at())
+        are_busy = self._threads.are_busy()
+        self._pause = max(self._pause - 1, int(are_busy))
+        if (self._slow or self._pause) and not driver.halted:
+            seconds = LOOK_SECONDS if self._slow or are_busy else 0
+            self._look.set(self._server.reactor, seconds, self._look_after_slow)
         if is_proposer and not replica.links_in_flight():
             driver.run(replica.propose_next)
 
     def _advance(self, slow: Slow, now: float, time: int) -> None:
         replica, run = self._server.replica, slow.run
         if run is None:
-            if replica.instance >= slow.link:
+            if replica.instance >= slow.link and not self._threads.are_busy():
                 time += slow.ahead
                 batch, slow.settlement = self._batch(
                     [slow.script], replica.snapshot, time, frozenset()

@@ -20,8 +20,8 @@ WAITS = 3
 """... unless the system has let it run for less than half of that: then it waits up to so often."""
 BATCH_SECONDS = 0.03
 """Once a batch has taken this long, its other scripts wait for the next."""
-THREADS_MAX = 8
-"""Two are enough, unless scripts that were stopped take a while to notice."""
+THREADS_MAX = 3
+"""For quick scripts, a slow one, and one that was stopped and takes a while to notice."""
 
 _Inbox: TypeAlias = "SimpleQueue[tuple[Batch, Lock] | None]"
 
@@ -38,6 +38,10 @@ class Threads:
         self._value_bytes_max = value_bytes_max
         self._all: list[_Inbox] = []
         self._idle: list[_Inbox] = []
+
+    def are_busy(self) -> bool:
+        """Tell whether a further batch would find no thread."""
+        return not self._idle and len(self._all) >= THREADS_MAX
 
     def run(self, batch: Batch, *, waits: bool = True) -> None:
         """Begin *batch*. On return it is closed, and only its last run may still be going on."""
