@@ -1,5 +1,6 @@
 """A script can be stopped wherever it is, and cannot harm the process that runs it."""
 
+import sys
 from itertools import count
 from math import inf
 from random import Random
@@ -181,6 +182,23 @@ def test_the_server_goes_on_without_a_slow_script_and_can_stop_it(
     pool.close()
 
     assert (is_done, batch.begun, runs[2].stop) == (False, runs[:1], Stop.THREADS)
+
+
+def test_what_a_stopped_script_wrote_is_freed_in_its_thread() -> None:
+    """The server's loop would free up to 256 MiB of it in one step."""
+    run, state = Run(Task([], [], 2), {}), tally_of(Dictionary().initial())
+    key = str(object())
+    references = sys.getrefcount(key)
+
+    def write_and_stop(run: Run) -> bool:
+        run.workspace.put_page(key, "leaf")
+        assert sys.getrefcount(key) > references
+        run.stop = Stop.MEMORY
+        return True
+
+    Batch([run], Dictionary(), state, lambda _: state).work(write_and_stop)
+
+    assert sys.getrefcount(key) == references
 
 
 def test_a_stopped_script_gives_up_a_long_command(

@@ -1,6 +1,7 @@
 """The keyspace of a script, which records what it reads and writes."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from gc import get_referents
 from itertools import chain, islice
 from math import inf
 from typing import TypeAlias
@@ -96,6 +97,13 @@ class Workspace(Keyspace):
             self.writes.append(command)
             self._work.append(None if has_failed else self.spent - spent + WRITE_WORK)
         return result
+
+    def discard(self) -> None:
+        """Free the changed entries branch by branch, so that other threads can run meanwhile."""
+        branches = get_referents(*get_referents(self._changed))
+        self._entries, self._changed = self._before, None
+        while branches:
+            branches.pop()
 
     def _is_invalid(self, command: Command) -> bool:
         return self.machine.refusal(asked_of(self.machine, command)) is not None

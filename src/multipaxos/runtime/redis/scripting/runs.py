@@ -66,6 +66,8 @@ class Batch:
             except MemoryError:
                 run.stop = Stop.SERVER_MEMORY
                 after = self._settle(run)
+            if run.stop is not None:
+                run.workspace.discard()
             with self._lock:
                 run.is_done = True
                 if has_time and after is not None:
