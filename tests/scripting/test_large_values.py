@@ -97,14 +97,25 @@ def test_json_is_read_and_counted_wherever_its_pieces_end(
 ) -> None:
     """What stands in strings is no item, and an escape becomes the bytes of its character."""
     rng, units = Random(seed), [*',[{:"\\\né€😀', "u00e9", "u005c"]
-    texts = ["".join(rng.choices(units, k=rng.randrange(900))) for _ in range(40)]
+    texts = ["".join(rng.choices(units, k=rng.randrange(90))) for _ in range(40)]
     text = f"[{','.join(json.dumps(one, ensure_ascii=rng.random() < 0.5) for one in texts)}]"
     script = f"return table.concat(cjson.decode([==[{text}]==]), '|')"
 
+    monkeypatch.setattr(json_reading, "PIECE_CHARACTERS", 1 + 3 * seed)
     monkeypatch.setattr(json_reading, "JSON_ITEMS_MAX", len(texts))
     assert "|".join(texts).encode() in Host().run(script)
     monkeypatch.setattr(json_reading, "JSON_ITEMS_MAX", len(texts) - 1)
     assert b"too many items" in Host().run(script)
+
+
+@pytest.mark.parametrize("number", [b"1e-300", b"9" * 300])
+def test_long_json_returns_to_python_for_each_number(
+    number: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only then can another thread run, and a million such numbers take a second."""
+    monkeypatch.setattr(json_reading, "_number", len)
+
+    assert json_reading.parsed_json(number.rjust(2 * MIB)) == len(number)
 
 
 def test_json_beyond_the_limit_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,6 +13,7 @@ from json import scanner
 from typing import Any
 
 from multipaxos.machines.keyspace.work import end_if_abandoned
+from multipaxos.machines.pieces import PIECE_CHARACTERS
 
 ENCODING = "latin-1"
 JSON_ITEMS_MAX = 2**20
@@ -23,14 +24,11 @@ KEYS_AT_ONCE = 2**17
 PAUSE_SECONDS = 0.01
 """Between two passes over long JSON, the server gets this long to answer its clients."""
 
-_PIECE = re.compile(
-    rb"""(?: [^\\]{1,1024}
-           | (?: \\u[dD][89abAB]\w\w )? \\u\w{4}  # A pair of surrogates stays together.
-           | \\.?
-         ){1,256}""",
-    re.VERBOSE | re.DOTALL,
-)
-_ESCAPES_BEYOND_ASCII = re.compile(rb"(?:\\u(?!00[0-7])[0-9a-fA-F]{4})+")
+_LAST_ESCAPE = re.compile(rb"(\\u[dD][89abAB]..)?(\\.{0,4})?\Z")
+"""What the next piece may continue: the first of two surrogates, and the beginning of an escape."""
+_PAIR_BYTES = len(rb"\ud83d\ude00")
+_BEYOND_ASCII = rb"\\u(?!00[0-7])\w\w\w\w"
+_ESCAPES_BEYOND_ASCII = re.compile(b"(%b(?:%b)*)" % (_BEYOND_ASCII, _BEYOND_ASCII))
 _BACKSLASH, _BACKSLASH_BY_NUMBER = rb"\\", rb"\u005c"
 
 
@@ -43,46 +41,64 @@ def parsed_json(text: bytes) -> object:
     if len(text) > JSON_BYTES_MAX:
         message = f"Found more than {JSON_BYTES_MAX} bytes"
         raise ExcessError(message)
-    decoder: Any = json.JSONDecoder(parse_int=float, strict=False)
     if len(text) <= JSON_ITEMS_MAX:
-        return decoder.decode(_characters(text))
-    items = keys = 0
-    for piece in _outside_strings(text):
-        items += sum(map(piece.count, b",[{"))
-        keys += piece.count(b":")
-    if items > JSON_ITEMS_MAX:
+        return json.loads(_characters(text), parse_int=float, strict=False)
+    if all(_count(way(text), b",[{") > JSON_ITEMS_MAX for way in (_pieces, _outside_strings)):
         message = "Found too many items"
         raise ExcessError(message)
-    if keys > KEYS_AT_ONCE:
+    decoder: Any = json.JSONDecoder(parse_int=_number, parse_float=_number, strict=False)
+    if _count(_pieces(text), b":") > KEYS_AT_ONCE:
         decoder.scan_once = scanner.py_make_scanner(decoder)  # type: ignore[attr-defined]
-    parsed = decoder.decode("".join(map(_characters, _pieces(text))))
+    characters = _characters(text)
+    time.sleep(PAUSE_SECONDS)
+    parsed = decoder.decode(characters)
     time.sleep(PAUSE_SECONDS)
     return parsed
 
 
+def _number(text: str) -> float:
+    """Unlike the built-in alone, this lets other threads run between two numbers."""
+    return float(text)
+
+
+def _count(pieces: Iterator[bytes], marks: bytes) -> int:
+    return sum(piece.count(mark) for piece in pieces for mark in marks)
+
+
 def _pieces(text: bytes) -> Iterator[bytes]:
-    """Yield all of *text*, without cutting an escape."""
-    for piece in _PIECE.finditer(text):
+    for start in range(0, len(text), PIECE_CHARACTERS):
         end_if_abandoned()
-        yield piece[0]
+        yield text[start : start + PIECE_CHARACTERS]
+
+
+def _with_whole_escapes(text: bytes) -> Iterator[bytes]:
+    """Yield *text* in pieces that cut no escape, and in which each backslash begins one."""
+    rest = b""
+    for more in _pieces(text):
+        piece = (rest + more).replace(_BACKSLASH, _BACKSLASH_BY_NUMBER)
+        last = next(_LAST_ESCAPE.finditer(piece, len(piece) - _PAIR_BYTES))
+        yield piece[: last.start()]
+        rest = last[0]
+    yield rest
 
 
 def _outside_strings(text: bytes) -> Iterator[bytes]:
     quotes = 0
-    for piece in _pieces(text):
-        parts = piece.replace(_BACKSLASH, b"").replace(rb"\"", b"").split(b'"')
+    for piece in _with_whole_escapes(text):
+        parts = piece.replace(rb"\"", b"").split(b'"')
         yield b"".join(parts[quotes % 2 :: 2])
         quotes += len(parts) - 1
 
 
 def _characters(text: bytes) -> str:
     """Return *text* with their bytes in place of the escapes that stand for several."""
-    if rb"\u" in text:
-        text = text.replace(_BACKSLASH, _BACKSLASH_BY_NUMBER)  # Now each one begins an escape.
-        text = _ESCAPES_BEYOND_ASCII.sub(_unescaped, text).replace(_BACKSLASH_BY_NUMBER, _BACKSLASH)
-    return text.decode(ENCODING)
+    if len(text) <= PIECE_CHARACTERS and rb"\u" not in text:
+        return text.decode(ENCODING)
+    return "".join(map(_unescaped, _with_whole_escapes(text)))
 
 
-def _unescaped(escapes: re.Match[bytes]) -> bytes:
-    characters: str = json.loads(f'"{escapes[0].decode()}"')
-    return characters.encode(errors="surrogateescape")
+def _unescaped(piece: bytes) -> str:
+    parts = _ESCAPES_BEYOND_ASCII.split(piece)
+    if escapes := b" ".join(parts[1::2]):
+        parts[1::2] = json.loads(b'"%b"' % escapes).encode(errors="surrogateescape").split(b" ")
+    return b"".join(parts).replace(_BACKSLASH_BY_NUMBER, _BACKSLASH).decode(ENCODING)
