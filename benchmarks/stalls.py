@@ -115,6 +115,17 @@ USES_OF_LIST = (
     *("return t", "redis.call('RPUSH', 'other', unpack(t))", "redis.call('DEL', unpack(t))"),
     """cjson.decode('{"' .. table.concat(t, '":"","') .. '":1}')""",
 )
+SLOW_CALLS = (
+    "cjson.decode('[' .. ('1.2345678901234567e-300,'):rep(1e6) .. '1]')",
+    "cjson.decode('[' .. (('9'):rep(4000) .. ','):rep(8000) .. '1]')",
+    "cjson.decode('0.' .. ('12345678'):rep(4e6))",
+    "cjson.decode('[' .. ('[],'):rep(5e5) .. '1]')",
+    *(
+        f"""cjson.decode('"' .. ([[{unit}]]):rep(33e6 / {len(unit)}) .. '"')"""
+        for unit in (r"\n", r"\\", r"\\\u00e9", "u")
+    ),
+    "loadstring('local a if a ' .. ('or a '):rep(2e5) .. 'then end')",
+)
 ALIKE = ((1000, 60_000), (55_000, 150))
 """So many texts of this length have the same hash in Lua."""
 USES_OF_ALIKE = (
@@ -260,7 +271,7 @@ def lua_rows() -> Iterator[Row]:
         f"(function(t) for i = 1, {count} do t[i] = {item} end {use} end)({{}})"
         for use, (count, item) in product(USES_OF_LIST, LUA_LISTS)
     ]
-    for use in uses:
+    for use in (*uses, *SLOW_CALLS):
         yield Row("Lua", [(b"EVAL", f"return {use}".encode(), b"0"), (b"FLUSHDB", b"SYNC")])
     for count, size in ALIKE:
         texts = [(b"%04x." % at).rjust(size, b"x") for at in range(count)]

@@ -41,6 +41,7 @@ RUNAWAYS = (
     "local t = {} for i = 1, 99 do t[i] = t end cmsgpack.pack(t)",
     "local t = {} for i = 1, 40 do t = {t, t} end return t",
     "while true do redis.pcall('get', 'k') end",
+    "loadstring((' '):rep(1e6))",  # To compile can take quadratic time.
 )
 
 
@@ -55,15 +56,30 @@ def test_a_runaway_script_is_stopped(script: str) -> None:
     assert host.reason is Stop.TIME
 
 
-def test_a_script_with_long_strings_is_asked_more_often() -> None:
-    """Each of its instructions may take milliseconds."""
+@pytest.mark.parametrize("seconds, reason", [(1, Stop.TIME), (0, None)])
+def test_a_script_with_long_strings_is_asked_more_often_if_time_passes(
+    seconds: int, reason: Stop | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each of its instructions may take milliseconds. If they don't, to ask would slow it down."""
+    clock = b"local now = 0 function os.time() now = now + %d return now end " % seconds
+    monkeypatch.setitem(sandbox._LUA, "limits", clock + sandbox._LUA["limits"])  # noqa: SLF001
     loop = "for _ = 1, 1e4 do end"
     small, large = Host(asks=100), Host(asks=100)
 
     small.run(loop)
     large.run(f"local s = ('x'):rep(1e7) {loop}")
 
-    assert (small.reason, large.reason) == (None, Stop.TIME)
+    assert (small.reason, large.reason) == (None, reason)
+
+
+def test_a_script_can_be_stopped_while_it_is_compiled() -> None:
+    """Nothing of it is kept."""
+    host, source = Host(asks=5), "local a if a " + "or a " * 3000 + "then end return 1"
+
+    host.sandbox.compile(source, source.encode())
+
+    reason, host.reason, host.asks = host.reason, None, inf
+    assert (reason, host.run(source)) == (Stop.TIME, b":1\r\n")
 
 
 @pytest.mark.uncounted

@@ -10,15 +10,17 @@ local host, patterns = ...
 
 local INSTRUCTIONS_MIN, INSTRUCTIONS_MAX = 8, 1000
 local KILOBYTES_PER_HOOK = 500000
+local SOURCE_BYTES_AT_ONCE = 1024
 local PLACE_MIN = -1000
 local INDEX_LIMIT = 2 ^ 30
 local NO_MEMORY = "not enough memory"
 
 local must_stop, rep, insert, sort = host.must_stop, string.rep, table.insert, table.sort
 local create, resume, sethook = coroutine.create, coroutine.resume, debug.sethook
-local max, min, kilobytes = math.max, math.min, gcinfo
+local max, min, kilobytes, time = math.max, math.min, gcinfo, os.time
 
-local hook
+-- The hook is called after `interval` instructions. It asks when none are `left`, or in a new second.
+local hook, interval, left, asked_at
 
 -- One instruction may copy all that Lua holds, so the more that is, the sooner the hook is called.
 local function instructions()
@@ -27,7 +29,8 @@ end
 
 -- Returns its arguments, unless the script must stop.
 local function checked(...)
-  sethook(hook, "", instructions())
+  interval, left, asked_at = instructions(), INSTRUCTIONS_MAX, time()
+  sethook(hook, "", interval)
   if must_stop() then
     error("the script was stopped", 0)
   end
@@ -53,7 +56,10 @@ end
 local limits = { checked = checked, notice = notice, survived = survived }
 
 function hook()
-  checked()
+  left = left - interval
+  if left <= 0 or time() ~= asked_at then
+    checked()
+  end
 end
 
 local function limited(body, ...)
@@ -70,6 +76,16 @@ function limits.call(body, ...)
   end
   notice(result)
   return nil, nil
+end
+
+-- To compile a long chain of conditions takes quadratic time, so Lua gets the source in pieces.
+function limits.load(source, name)
+  local taken = 0
+  local function next_piece()
+    taken = taken + SOURCE_BYTES_AT_ONCE
+    return checked(source:sub(taken - SOURCE_BYTES_AT_ONCE + 1, taken))
+  end
+  return survived(load(next_piece, name))
 end
 
 -- The handler is called afterwards: no hook would run in it if the error came from the hook.

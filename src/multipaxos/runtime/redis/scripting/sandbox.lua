@@ -184,7 +184,7 @@ local function load_text(source, name)
     -- Lua does not verify bytecode.
     return nil, "bytecode cannot be loaded"
   end
-  local loaded, fault = survived(loadstring(source, name))
+  local loaded, fault = limits.load(source, name)
   fault = fault or source:find("...", 1, true) and host_fault_of(string.dump(loaded))
   loaded = not fault and loaded or nil
   return loaded and setfenv(loaded, environment), fault
