@@ -258,6 +258,25 @@ def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) ->
     assert shares[3:] == pytest.approx(shares[:3], abs=2)
 
 
+@pytest.mark.parametrize("script", [ADD, f"{ADD} -- slow"])
+def test_a_script_gets_through_although_its_server_loses_every_link(
+    script: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without a master, its rounds begin late because it runs the script first. Here none does."""
+    monkeypatch.setattr(servers, "SLOW_SECONDS", 0.02)
+    cluster = Cluster(has_master=False)
+    rival, client = cluster.connect("B"), cluster.connect("A")
+    client.eval("return 1")
+    monkeypatch.setattr(cluster.servers["A"].replica, "start_round", lambda: None)
+    rival.repeat("INCR", "k" if script == ADD else "other")
+    client.send(["EVAL", script, 1, "k"])
+
+    cluster.run_until(lambda: bool(client.replies[1:]), seconds_max=0.5)
+
+    counts = sorted(client.replies[1:] + stop_all(cluster, [rival]) * (script == ADD))
+    assert counts == list(range(1, int(rival.ask("GET", "k")) + 1))
+
+
 @pytest.mark.uncounted
 @pytest.mark.parametrize("hop_seconds", [0.0002, 0.02])
 def test_a_script_runs_once_and_its_writes_once_at_each_server(

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from multipaxos.chain.evaluation import has_scripts
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
@@ -15,14 +16,15 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.quota import tally_of
 from multipaxos.machines.pipelines import read_of
 from multipaxos.machines.workspace import Workspace, conditions_of
+from multipaxos.strategies.forwarding import Forwarding
 
 Method = Callable[..., Any]
 
 
-def run_of(seed: int) -> RandomRun:
+def run_of(seed: int, *, master: bool = True) -> RandomRun:
     """Return a run with scripts, as a campaign would play it."""
     plan = FOCUSES["scripts"].plan
-    return RandomRun(RunPlan(seed=seed, focus="scripts", master=True, founded=True, **plan))
+    return RandomRun(RunPlan(seed=seed, focus="scripts", master=master, founded=True, **plan))
 
 
 def stop_halfway(right: Method, machine: Any, kind: str, commands: Any, perform: Method) -> Any:
@@ -51,6 +53,24 @@ def test_scripts_meet_pauses_and_failovers() -> None:
     assert any(result.happened.get(FaultKind.PAUSE) for result in results)
     chains = (run.cluster.invariants.applied.model.prefixes for run in runs)
     assert any(len({one.master.uid for one in chain if one.master}) > 1 for chain in chains)
+
+
+def test_scripts_that_several_servers_run_are_applied_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a master, a server shares those that keep losing their link."""
+    shared, receive = [], Forwarding.receive_forward
+
+    def note(replica: Forwarding, envelope: Any, message: Any) -> None:
+        shared.append(has_scripts(message.updates))
+        receive(replica, envelope, message)
+
+    monkeypatch.setattr(Forwarding, "receive_forward", note)
+    runs = [run_of(seed, master=False) for seed in (3, 4)]
+
+    for run in runs:
+        run.play()
+
+    assert all(run.undecided is None for run in runs)
+    assert any(shared)
 
 
 @pytest.mark.parametrize("name, first_seed", [*zip(MISTAKES, (0, 7), strict=True)])

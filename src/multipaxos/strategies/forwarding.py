@@ -9,10 +9,11 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import Link, NewMaster, RequestID, Snapshot, Update
+from multipaxos.chain.links import Link, NewMaster, RequestID, Snapshot, Update, updates_in
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.pipelines import SCRIPT
 
 FORWARDS_AT_ONCE_MAX = 64
 """The most updates in one message."""
@@ -20,6 +21,8 @@ FORWARD_CHARACTERS_MAX = 48 * 1024
 """Roughly the most characters after a message's first update, so it usually fits a datagram."""
 REPEATED_CHARACTERS_MAX = 2**20
 """The most characters that are sent again at once, unless the oldest update alone has more."""
+LOSSES_TO_SHARE = 3
+"""Without a leader, scripts go to all peers once so many links with them were lost in a row."""
 
 
 class Forwarding(BaseReplicatedValue):
@@ -30,12 +33,16 @@ class Forwarding(BaseReplicatedValue):
     *retransmit_seconds*; its request id keeps it from being applied twice (AppliedOnce). A server
     that does not lead passes updates on once, but not back to where they came from.
 
+    Without a leader, a server that must first run a script is too late for every link that another
+    wants. So it shares the script with its peers, and whoever wins proposes it.
+
     State:
 
     - *_to_be_forwarded*: the updates to send at the end of this event.
     - *_oldest_waiting*: the head of the queue when the retransmission timer was set.
     - *_relays*: the server that each relayed update came from.
     - *_is_master_new*: true while this server enters the instance after a change of master.
+    - *_losses*: how many links with scripts it has lost since it won one, or shared them.
     """
 
     strategy = Strategy("forwarding")
@@ -48,6 +55,7 @@ class Forwarding(BaseReplicatedValue):
         self._oldest_waiting: RequestID | None = None
         self._relays: dict[RequestID, PeerID] = {}
         self._is_master_new = False
+        self._losses = 0
 
     @override
     def is_steady(self) -> bool:
@@ -99,7 +107,19 @@ class Forwarding(BaseReplicatedValue):
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # A new master has none of the waiting updates, so it gets them all, not just the oldest.
         self._is_master_new = isinstance(learned, NewMaster) and learned.uid != self.master
+        wish = self.paxos.wish
         super().advance_instance(instance, snapshot, learned=learned)
+        if wish is not None and self.leader() is None:
+            self._share_lost_scripts(wish)
+
+    def _share_lost_scripts(self, wish: Link) -> None:
+        queued = (self.queue.get(update.request_id) for update in updates_in(wish))
+        lost = [one for one in queued if one and one.command[0] == SCRIPT]
+        own = [one for one in lost if one.request_id not in self._relays]
+        self._losses = self._losses + 1 if own else 0
+        if self._losses == LOSSES_TO_SHARE:
+            self._losses = 0
+            self._send_updates(self.peers, own)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
@@ -164,13 +184,15 @@ class Forwarding(BaseReplicatedValue):
             text, request_id = "request {request_id} goes to {master}", update.request_id
             self.note(EventKind.FORWARDED, text, request_id=request_id, master=leader)
         if updates:
-            receivers = self.ways_to(leader)
-            for together in self._messages_of(updates):
-                for uid in receivers:
-                    self.send(uid, Forward(updates=together))
+            self._send_updates(self.ways_to(leader), updates)
         if self.queue and self._oldest_waiting is None:
             self._oldest_waiting = next(iter(self.queue))
             self.set_timer(Timer.FORWARD, self.settings.retransmit_seconds)
+
+    def _send_updates(self, receivers: Sequence[PeerID], updates: Sequence[Update]) -> None:
+        for together in self._messages_of(updates):
+            for uid in receivers:
+                self.send(uid, Forward(updates=together))
 
     def _messages_of(self, updates: Iterable[Update]) -> Iterator[tuple[Update, ...]]:
         together: list[Update] = []

@@ -152,7 +152,7 @@ RULES = (
         invariant=PROGRESS,
         paper="Paxos Made Simple, 3",
         function="multipaxos.strategies.forwarding:Forwarding._send_to_leader",
-        mark="Forward(updates=together)",
+        mark="self._send_updates(",
     ),
 )
 
