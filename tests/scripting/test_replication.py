@@ -8,6 +8,7 @@ import pytest
 from tests.scripting import servers
 from tests.scripting.servers import UIDS, Client, Cluster
 
+from multipaxos.chain.evaluation import has_scripts
 from multipaxos.chain.links import RequestID
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.keyspace import Keyspace
@@ -275,6 +276,27 @@ def test_a_script_gets_through_although_its_server_loses_every_link(
 
     counts = sorted(client.replies[1:] + stop_all(cluster, [rival]) * (script == ADD))
     assert counts == list(range(1, int(rival.ask("GET", "k")) + 1))
+
+
+def test_a_script_is_shared_although_plain_writes_are_proposed_between_its_runs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """They are whenever scripts pause, as here for every second link."""
+    cluster = Cluster(has_master=False)
+    rival, client, plain = map(cluster.connect, "BAA")
+    client.eval("return 1")
+    replica = cluster.servers["A"].replica
+    monkeypatch.setattr(replica, "start_round", lambda: None)
+    monkeypatch.setattr(
+        replica.evaluator, "is_held", lambda one: has_scripts([one]) == replica.instance % 2
+    )
+    rival.repeat("INCR", "other")
+    client.send(["EVAL", ADD, 1, "k"])
+    plain.send(["INCR", "n"])
+
+    cluster.run(0.1)
+
+    assert client.replies[1:] == [1]
 
 
 @pytest.mark.uncounted

@@ -22,7 +22,7 @@ FORWARD_CHARACTERS_MAX = 48 * 1024
 REPEATED_CHARACTERS_MAX = 2**20
 """The most characters that are sent again at once, unless the oldest update alone has more."""
 LOSSES_TO_SHARE = 3
-"""Without a leader, scripts go to all peers once so many links with them were lost in a row."""
+"""Without a leader, a script goes to all peers each time that it has lost so many links."""
 
 
 class Forwarding(BaseReplicatedValue):
@@ -42,7 +42,7 @@ class Forwarding(BaseReplicatedValue):
     - *_oldest_waiting*: the head of the queue when the retransmission timer was set.
     - *_relays*: the server that each relayed update came from.
     - *_is_master_new*: true while this server enters the instance after a change of master.
-    - *_losses*: how many links with scripts it has lost since it won one, or shared them.
+    - *_losses*: how many links each script of this server's clients has lost.
     """
 
     strategy = Strategy("forwarding")
@@ -55,7 +55,7 @@ class Forwarding(BaseReplicatedValue):
         self._oldest_waiting: RequestID | None = None
         self._relays: dict[RequestID, PeerID] = {}
         self._is_master_new = False
-        self._losses = 0
+        self._losses: dict[RequestID, int] = {}
 
     @override
     def is_steady(self) -> bool:
@@ -113,13 +113,17 @@ class Forwarding(BaseReplicatedValue):
             self._share_lost_scripts(wish)
 
     def _share_lost_scripts(self, wish: Link) -> None:
-        queued = (self.queue.get(update.request_id) for update in updates_in(wish))
-        lost = [one for one in queued if one and one.command[0] == SCRIPT]
-        own = [one for one in lost if one.request_id not in self._relays]
-        self._losses = self._losses + 1 if own else 0
-        if self._losses == LOSSES_TO_SHARE:
-            self._losses = 0
-            self._send_updates(self.peers, own)
+        losses = self._losses = {one: n for one, n in self._losses.items() if one in self.queue}
+        due = []
+        for proposed in updates_in(wish):
+            request_id = proposed.request_id
+            update = self.queue.get(request_id)
+            if update and update.command[0] == SCRIPT and request_id not in self._relays:
+                losses[request_id] = losses.get(request_id, 0) + 1
+                if losses[request_id] % LOSSES_TO_SHARE == 0:
+                    due.append(update)
+        if due:
+            self._send_updates(self.peers, due)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
