@@ -100,6 +100,7 @@ class Workspace(Keyspace):
 
     def discard(self) -> None:
         """Free the changed entries branch by branch, so that other threads can run meanwhile."""
+        # The draft of a Map refers to the root of its trie, and that to its branches.
         branches = get_referents(*get_referents(self._changed))
         self._entries, self._changed = self._before, None
         while branches:

@@ -43,6 +43,7 @@ def parsed_json(text: bytes) -> object:
         raise ExcessError(message)
     if len(text) <= JSON_ITEMS_MAX:
         return json.loads(_characters(text), parse_int=float, strict=False)
+    # The quick count includes what stands in strings, and usually spares the exact one.
     if all(_count(way(text), b",[{") > JSON_ITEMS_MAX for way in (_pieces, _outside_strings)):
         message = "Found too many items"
         raise ExcessError(message)
@@ -91,7 +92,7 @@ def _outside_strings(text: bytes) -> Iterator[bytes]:
 
 
 def _characters(text: bytes) -> str:
-    """Return *text* with their bytes in place of the escapes that stand for several."""
+    """Return *text* with UTF-8 bytes in place of each escape beyond ASCII."""
     if len(text) <= PIECE_CHARACTERS and rb"\u" not in text:
         return text.decode(ENCODING)
     return "".join(map(_unescaped, _with_whole_escapes(text)))

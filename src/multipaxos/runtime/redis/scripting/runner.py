@@ -161,7 +161,7 @@ class ScriptRunner:
         return next(iter(self._slow.values())).held if self._slow else frozenset()
 
     def _look_after_slow(self) -> None:
-        """Start the first slow script, or see whether it is ready; then propose what may go."""
+        """Advance the first slow script and the pause; then propose what may go."""
         replica, driver = self._server.replica, self._server.driver
         is_proposer = replica.leader() in (None, replica.uid)
         for request_id in [one for one in self._slow if not (is_proposer and one in replica.queue)]:

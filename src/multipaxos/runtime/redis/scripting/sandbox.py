@@ -74,7 +74,7 @@ class Host(Protocol):
         """Note that the script must stop."""
 
     def must_stop(self) -> bool:
-        """Tell whether it must. A script asks after each call, and every few microseconds."""
+        """Tell whether it must. A script asks after each call, and at least once a second."""
 
 
 class Sandbox:
