@@ -320,3 +320,31 @@ def test_before_the_upgrade_is_finished_the_asked_server_catches_up_and_checks(
 
     assert mine.ask_all(*CLAIM)[-1] == verdict
     assert cluster.servers["A"].replica.machine.version == version
+
+
+@pytest.mark.parametrize("route", ["master", "follower", "proxy"])
+@pytest.mark.parametrize("keys", [("",), ("a", "")])
+@pytest.mark.parametrize("write", [("GET", ""), ("SET", "", "new"), ("PEXPIRE", "", "1")])
+def test_the_empty_key_can_be_watched_in_any_database(
+    cluster: Cluster, route: str, keys: tuple[str, ...], write: tuple[str, ...]
+) -> None:
+    """Its stored name is just the tag of its database, with which a command may end too."""
+    front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    uid = cluster.master if route == "master" else cluster.followers[0]
+    worker = front.connect() if route == "proxy" else cluster.connect(uid)
+    begun = worker.ask_all(("SELECT", "1"), ("SET", "", "old"), ("WATCH", *keys), ("SELECT", "0"))
+
+    cluster.connect(cluster.master).ask_all(("SELECT", "1"), write)
+
+    assert (begun, claimed_by(worker)) == (["OK"] * 4, ["OK"] if write[0] == "GET" else None)
+
+
+@pytest.mark.parametrize("keys", [("",), ("a", "")])
+def test_the_empty_key_can_be_watched_before_the_upgrade_is_finished(keys: tuple[str, ...]) -> None:
+    """The transaction then compares fingerprints."""
+    cluster = servers.Cluster(holds_version=True)
+    cluster.set_rules(machine_version=7)
+    worker = cluster.connect()
+
+    assert worker.ask_all(("SELECT", "1"), ("WATCH", *keys), *CLAIM)[1::3] == ["OK", ["OK"]]
+    assert worker.ask_all(("WATCH", *keys), ("SET", "", "new"), *CLAIM)[-1] is None

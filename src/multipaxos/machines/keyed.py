@@ -13,7 +13,6 @@ from multipaxos.machines.declaring.declarations import Commands
 from multipaxos.machines.declaring.syntax import (
     KEY_AND_VALUE,
     KEY_CHARACTERS_MAX,
-    LIMIT,
     NO_TIME_OF_DAY,
     NOW,
     integer,
@@ -53,7 +52,7 @@ from multipaxos.machines.state_machine import (
     State,
     StateMachine,
 )
-from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.machines.texts.sizes import LIMIT, VALUE_BYTES_DEFAULT
 from multipaxos.machines.versions import earlier
 from multipaxos.machines.versions.conversions import converted
 

@@ -22,7 +22,7 @@ from multipaxos.machines.state_machine import (
     Result,
     StateMachine,
 )
-from multipaxos.machines.texts.sizes import bytes_of_content
+from multipaxos.machines.texts.sizes import LIMIT, VALUE_BYTES_DEFAULT, bytes_of_content
 
 T = TypeVar("T")
 
@@ -250,7 +250,8 @@ def commands_of(command: Command) -> tuple[Command, ...]:
 def read_of(condition: Command) -> Command:
     """Return the read whose result decides whether *condition* holds; nothing for AT."""
     if condition[0] == UNWRITTEN:
-        return PRESENT, *condition[2:]
+        # As the last word, the stored name of an empty key would pass for the tag of a database.
+        return PRESENT, *condition[2:], f"{LIMIT}{VALUE_BYTES_DEFAULT}"
     return ("GET", *condition[1:2]) if condition[0] == WATCHED else condition[2:]
 
 

@@ -15,13 +15,14 @@ from inspect import isgeneratorfunction
 from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
-from multipaxos.machines.declaring.syntax import KINDS, LIMIT, Kind, Syntax, without_limit
+from multipaxos.machines.declaring.syntax import KINDS, Kind, Syntax, without_limit
 from multipaxos.machines.keyspace.codings import Coding
 from multipaxos.machines.keyspace.databases import TAG, untagged
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import Change, Command, CommandForm, FailedError, Result
+from multipaxos.machines.texts.sizes import LIMIT
 
 _ADDED = LIMIT, TAG
 

@@ -20,8 +20,9 @@ from typing_extensions import override
 from multipaxos.machines.keyspace.databases import DATABASES, split_name
 from multipaxos.machines.keyspace.entries import INTEGER_MAX, MILLISECOND, SECOND, TIME_MAX, Span
 from multipaxos.machines.state_machine import Command, CommandForm, FailedError, Failure
-from multipaxos.machines.texts import PACKED, as_escaped, as_value
+from multipaxos.machines.texts import as_escaped, as_value
 from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
+from multipaxos.machines.texts.sizes import LIMIT
 
 KEY_CHARACTERS_MAX = 4096
 KEY_AND_VALUE = 3
@@ -43,13 +44,6 @@ NUMKEYS = "numkeys key [key ...]"
 """Counts as one argument, whose kind converts the number."""
 MISSING_KEYS = "missing keys"
 """The kind of this name may raise an error of its own if fewer keys follow that number."""
-
-LIMIT = f"{PACKED}<"
-"""
-Begins a last word with the limit on values, which a server adds if its own is not the default.
-
-No bytes are packed like this, so it cannot be mistaken for an argument.
-"""
 
 NO_INTEGER = Failure("ERR value is not an integer or out of range")
 NO_TIME_OF_DAY = "ERR the time of day is missing, which only a server that is asked can add"

@@ -2,10 +2,16 @@
 
 from multipaxos.machines.pieces import pieces_of
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts import is_packed, length_of
+from multipaxos.machines.texts import PACKED, is_packed, length_of
 
 VALUE_BYTES_DEFAULT = 2 * 2**20
 """The limit on a value, as JSON, unless a server is configured with another. Links rely on it."""
+LIMIT = f"{PACKED}<"
+"""
+Begins a last word with the limit on values, which a server adds if its own is not the default.
+
+No bytes are packed like this, so it cannot be mistaken for an argument.
+"""
 COMMAND_BYTES_MAX = 72 * 2**20
 """The limit on a command's arguments in total, which leaves room for the rest of its message."""
 REPLY_CHARACTERS_MAX = 128 * 2**20

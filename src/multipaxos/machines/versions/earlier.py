@@ -35,7 +35,6 @@ from multipaxos.machines.commands.numbers import FLOAT_CHARACTERS_MAX
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.declaring.syntax import (
     KEY_CHARACTERS_MAX,
-    LIMIT,
     NO_TIME_OF_DAY,
     NOW,
     SYNTAX,
@@ -68,7 +67,7 @@ from multipaxos.machines.keyspace.revocation import survivors
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.machines.state_machine import Command, FailedError, Result
 from multipaxos.machines.texts.patterns import PATTERN_CHARACTERS_MAX
-from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
+from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX, LIMIT
 
 
 class Version(NamedTuple):

@@ -33,7 +33,7 @@ from multipaxos.runtime.redis.commands.script_tasks import Apply, Call, Task
 from multipaxos.system.clock import wall_milliseconds
 
 OF_WATCH = frozenset({PRESENT, "FINGERPRINT"})
-"""The reads that a proxy sends for WATCH. Their keys are stored names, of any database."""
+"""The reads that a proxy sends for WATCH. One of release 0.6.0 gives stored names as their keys."""
 _LINK = re.compile("[0-9]{1,18}")
 
 
@@ -87,23 +87,27 @@ def _checked_alone(command: Command, rules: Rules, rights: Rights) -> Command:
     _require_form(command and command[0] in rules.machine.forms)
     command, database = untagged(command)
     if command[0] in OF_WATCH and not database:
-        names = map(split_name, command[1:])
-        command = command[0], *(stored_name(at, text_of(bytes_of(key))) for at, key in names)
-    else:
-        words = [*map(bytes_of, without_limit(command)[0])]
-        if plain := plain_command(words, rules, rights, database):
-            return plain
-        command = machine_command(words[0], words[1:], rules, database)
-        command = rights.narrowed(command, rules.machine)
+        return command[0], *_checked_names(command[1:], rights)
+    words = [*map(bytes_of, without_limit(command)[0])]
+    if plain := plain_command(words, rules, rights, database):
+        return plain
+    command = machine_command(words[0], words[1:], rules, database)
+    command = rights.narrowed(command, rules.machine)
     require(rights.refusal(command, rules.machine))
     return command
+
+
+def _checked_names(given: Command, rights: Rights) -> list[str]:
+    names = [stored_name(at, text_of(bytes_of(key))) for at, key in map(split_name, given)]
+    require(rights.refusal_of_names(names, reads=True))
+    return names
 
 
 def _checked_condition(condition: Command, rules: Rules, rights: Rights) -> Command:
     _require_form(condition[2:] and condition[0] in (EXPECT, UNWRITTEN))
     if condition[0] == UNWRITTEN:
         _require_form(_LINK.fullmatch(condition[1]))
-        return *condition[:2], *_checked_alone(read_of(condition), rules, rights)[1:]
+        return *condition[:2], *_checked_names(condition[2:], rights)
     _require_form(rules.machine.is_read(read_of(condition)))
     return *condition[:2], *_checked_alone(read_of(condition), rules, rights)
 

@@ -294,7 +294,7 @@ class Relay:
         port, caller, call = self._port, request.caller, request.call
         call.command, requests = command, port.node.requests
         if command[0] in OF_WATCH:
-            requests.write_history.follow(command[1:])
+            requests.write_history.follow(port.rules.machine.keys(command))
         elif command[0] in MAY_ACT and not ACTS.isdisjoint(names_in(command)):
             port.recorder.acts_in(caller, commands_of(command))
         if port.on_served is not None or port.recorder.is_auditing:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.machines import pipelines
+from multipaxos.machines.keyspace.databases import split_name, tagged
 from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
@@ -23,7 +24,8 @@ def watch_keys(proposals: Proposals, action: WatchKeys) -> None:
     """Read the keys that are not watched yet, and note the link and what EXEC requires of them."""
     caller, replica = proposals.intake.caller, proposals.port.service.replica
     names = [name for name in dict.fromkeys(action.keys) if name not in caller.watched]
-    read = _name_of_read(replica.machine), *names
+    keys = [split_name(name)[1] for name in names]
+    read = tagged((_name_of_read(replica.machine), *keys), caller.database)
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         if not isinstance(outcome, Chosen):
