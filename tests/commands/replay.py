@@ -22,11 +22,11 @@ from multipaxos.machines.keyspace.quota import size_of
 from multipaxos.machines.state_machine import Failure, changes_of
 
 
-def plain(result: Any) -> Any:
-    """Return *result* as JSON. Only the first word of an error is promised."""
+def plain(result: Any, version: int) -> Any:
+    """Return *result* as JSON. Before version 7, only the first word of an error is promised."""
     if isinstance(result, Failure):
-        return {"error": result.text.split()[0]}
-    return list(map(plain, result)) if isinstance(result, tuple) else result
+        return {"error": result.text if version >= 7 else result.text.split()[0]}
+    return [plain(one, version) for one in result] if isinstance(result, tuple) else result
 
 
 def replay(lines: Iterable[str]) -> Iterator[str]:
@@ -50,7 +50,8 @@ def replay(lines: Iterable[str]) -> Iterator[str]:
         machine = newest.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
         changes = changes_of(applied_by(effect), snapshot.value, machine)
         state = crc32(json.dumps(thaw(after.value), sort_keys=True).encode())
-        seen = [after.digest, size_of(after.value), state, plain(outcome.result), changes]  # type: ignore[union-attr]
+        result = plain(outcome.result, machine.version)  # type: ignore[union-attr]
+        seen = [after.digest, size_of(after.value), state, result, changes]
         yield f"{crc32(json.dumps(seen).encode()):08x}"
         snapshot = after
 

@@ -12,7 +12,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cache
 from itertools import chain
 from pathlib import Path
@@ -24,6 +23,7 @@ from typing import Any
 import pytest
 from tests.commands.costly import as_command
 from tests.commands.drawing import DAY, HELD, ON_STREAMS, Drawing, Words, fillings_for, key_of
+from tests.commands.replies import Reader, Typed
 from tests.commands.test_every_way import SERVED, WAYS, has_wrong_number
 from tests.commands.ways import Store, encoded, plain, script_of
 
@@ -52,63 +52,6 @@ NEWER = (b"ZRANK", b"ZREVRANK")
 """Their option came with Redis 7.2."""
 NOT_FOR_USERS = {"PFDEBUG", "PFSELFTEST"}
 ROUNDS = int(os.environ.get("LIKE_REDIS_ROUNDS", "1"))
-
-
-@dataclass
-class Typed:
-    """A reply that is not a bulk string, an integer, an array or an error, with its *sign*."""
-
-    sign: bytes
-    content: Any
-
-    def __bool__(self) -> bool:
-        """Tell whether it has any content."""
-        return bool(self.content)
-
-
-class Reader:
-    """Reads replies as hiredis does, but keeps all types of the protocol apart."""
-
-    def __init__(self) -> None:
-        """Begin with no bytes."""
-        self._buffer = b""
-
-    def feed(self, received: bytes) -> None:
-        """Take more bytes."""
-        self._buffer += received
-
-    def gets(self) -> Any:
-        """Return the next reply; False if it is incomplete."""
-        try:
-            reply, end = self._reply_at(0)
-        except IndexError:
-            return False
-        self._buffer = self._buffer[end:]
-        return reply
-
-    def _line_end(self, begin: int) -> int:
-        end = self._buffer.find(b"\r\n", begin)
-        if end < 0:
-            raise IndexError
-        return end
-
-    def _reply_at(self, begin: int) -> tuple[Any, int]:
-        end = self._line_end(begin)
-        sign, line, end = self._buffer[begin : begin + 1], self._buffer[begin + 1 : end], end + 2
-        if sign in b"$*" and line == b"-1":
-            return None if sign == b"$" else Typed(sign, None), end
-        if sign in b"$=":
-            text, end = self._buffer[end : end + int(line)], self._line_end(end + int(line)) + 2
-            return text if sign == b"$" else Typed(sign, text), end
-        if sign in b"*~%>":
-            items = []
-            for _ in range(int(line) * (2 if sign == b"%" else 1)):
-                item, end = self._reply_at(end)
-                items.append(item)
-            return items if sign == b"*" else Typed(sign, items), end
-        if sign in b":-":
-            return int(line) if sign == b":" else Exception(line.decode(errors="replace")), end
-        return Typed(sign, float(line) if sign == b"," else line), end
 
 
 class Redis:

@@ -62,10 +62,12 @@ class Cluster:
     It also loses those on the *blocked* routes, each a sender and a receiver.
     """
 
-    def __init__(self, directory: Path, *, has_master: bool, seed: int, is_traced: bool) -> None:
-        """Start the servers, and wait until they have a chain."""
+    def __init__(
+        self, directory: Path, *, has_master: bool, seed: int, is_traced: bool, **settings: Any
+    ) -> None:
+        """Start the servers with these *settings* of a Config, and wait until they have a chain."""
         self.reactor = HeapReactor()
-        self._is_traced = is_traced
+        self._config, self._is_traced = replace(built_in_config(), **settings), is_traced
         self.cut_off: set[str] = set()
         self.deaf: set[str] = set()
         self.blocked: set[tuple[str, str]] = set()
@@ -141,7 +143,7 @@ class Cluster:
 
     def _start(self, uid: str, directory: Path, has_master: bool, seed: int) -> Server:
         options = ServerOptions(
-            config=built_in_config(),
+            config=self._config,
             uid=uid,
             directory=directory,
             is_master=has_master,

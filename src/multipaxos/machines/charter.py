@@ -270,7 +270,7 @@ def _with(members: tuple[Member, ...], added: Member) -> tuple[Member, ...]:
         raise ValueError(f"a server has a name of 1 to {UID_LENGTH_MAX} letters and digits")
     for address in (added.peer, added.client):
         if not _is_address(address):
-            raise ValueError(f"{address!r} is no address")
+            raise ValueError(f"{address!a} is no address")
     there = next((member for member in members if member.uid == added.uid), None)
     if there is not None:
         what = "a member" if there.birth else "expected"

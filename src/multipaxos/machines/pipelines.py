@@ -74,6 +74,9 @@ MALFORMED = "ERR what stands in the pipeline cannot be told apart"
 LONG_WORDS, LONG_CHARACTERS = 64 * 1024, 3 * 2**20
 """A request with more words or characters is worth measuring."""
 
+_COUNTS = {str(count): count for count in range(1000)}
+_COUNT_DIGITS_MAX = 18
+
 
 class LongRequest(tuple[str, ...]):  # noqa: SLOT001 - a tuple can have no further slots
     """
@@ -210,7 +213,7 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
     if type(pipeline) is LongRequest:
         return pipeline.parts
     end = len(pipeline)
-    step = 1 + int(pipeline[1]) if 1 < end <= LONG_WORDS else 0
+    step = 1 + _COUNTS.get(pipeline[1], 0) if 1 < end <= LONG_WORDS else 0
     if 1 < step < end // step and pipeline[1::step].count(pipeline[1]) * step == end - 1:
         # Many commands of one length are cut five times as fast by columns.
         columns = [pipeline[column::step] for column in range(2, step + 1)]
@@ -223,11 +226,16 @@ def _one_by_one(pipeline: Command) -> tuple[Command, ...]:
     place, end = 1, len(pipeline)
     while place < end:
         begin = place + 1
-        place = begin + int(pipeline[place])
+        place = begin + (_COUNTS.get(pipeline[place]) or _count_in(pipeline[place]))
         if not begin < place <= end:
             raise ValueError(MALFORMED)
         commands.append(pipeline[begin:place])
     return tuple(commands)
+
+
+def _count_in(word: str) -> int:
+    """Parse a number of words. Which other texts int() takes depends on the server's Python."""
+    return int(word) if word.isascii() and len(word) <= _COUNT_DIGITS_MAX else 0
 
 
 def parts_of(command: Command) -> tuple[tuple[Command, ...], tuple[Command, ...]]:

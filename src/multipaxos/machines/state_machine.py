@@ -7,7 +7,7 @@ Approach, 1990)
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import Any, ClassVar, TypeAlias
@@ -34,6 +34,9 @@ Change: TypeAlias = tuple[str | None, State]
 
 End: TypeAlias = tuple[int | str, str]
 """An expiry time, and the key that has it: see :meth:`StateMachine.ends`."""
+
+_Quoted: TypeAlias = Callable[[object], str]
+"""Writes a part of a state as Python does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -380,43 +383,54 @@ def digest_after(
     have different digests from then on. A state without keys is digested whole.
     """
     if not machine.is_keyed or not (type(state) is Map or isinstance(state, Mapping)):
-        return crc32(_text(state).encode(errors="surrogatepass"), digest)
+        return crc32(_text(state, _quoting(machine)).encode(errors="surrogatepass"), digest)
     keys = tuple(sorted(state)) if named is None else named
     items: Any = map(state.get, keys, repeat(NOTHING))
-    if machine.is_built_in and machine.version >= FOURTH_VERSION:
-        if len(keys) > PIECE_WORDS:
-            return _digest_in_pieces(digest, state, keys)
+    if machine.is_built_in and machine.version >= EIGHTH_VERSION and len(keys) <= PIECE_WORDS:
         text = "\0".join((*keys, *map(_digested, items)))
+    elif machine.is_built_in and machine.version >= FOURTH_VERSION:
+        return _digest_in_pieces(digest, state, keys, _quoting(machine))
     elif all(map(isinstance, items := tuple(items), repeat(str))):
         text = "\0".join((*keys, *items))
     else:
-        text = "\2".join((*keys, *map(_text, items)))
+        text = "\2".join((*keys, *map(_text, items, repeat(repr))))
     return crc32(text.encode(errors="surrogatepass"), digest)
 
 
-def _digest_in_pieces(digest: int, state: Mapping[str, State], keys: Sequence[str]) -> int:
-    """Digest many *keys* and their entries, as if they were joined."""
-    entries = ([_digested(state.get(key, NOTHING)) for key in some] for some in pieces_of(keys))
+def _quoting(machine: StateMachine) -> _Quoted:
+    """Which characters repr() escapes depends on the Unicode tables of the server's Python."""
+    return ascii if machine.is_built_in and machine.version >= EIGHTH_VERSION else repr
+
+
+def _digest_in_pieces(
+    digest: int, state: Mapping[str, State], keys: Sequence[str], quoted: _Quoted
+) -> int:
+    """Digest any number of *keys* and their entries, as if they were joined."""
+    entries = (
+        [_digested(state.get(key, NOTHING), quoted) for key in some] for some in pieces_of(keys)
+    )
     for place, some in enumerate(chain(pieces_of(keys), entries)):
         text = "\0" * bool(place) + "\0".join(some)
         digest = crc32(text.encode(errors="surrogatepass"), digest)
     return digest
 
 
-def _digested(entry: State) -> str:
+def _digested(entry: State, quoted: _Quoted = ascii) -> str:
     """Return a text for *entry*: a short command may name many long values, so most is left out."""
     if type(entry) is str and len(entry) <= DIGESTED_MAX:
         return entry
-    text, expiry = (str(entry[0]), entry[1:]) if type(entry) is tuple else (str(entry), "")
+    value, expiry = (entry[0], quoted(entry[1:])) if type(entry) is tuple else (entry, "")
+    text = value if type(value) is str else quoted(value)
     return f"{text[: DIGESTED_MAX // 2]}{text[-DIGESTED_MAX // 2 :]}{len(text)}{expiry}"
 
 
-def _text(state: State) -> str:
+def _text(state: State, quoted: _Quoted) -> str:
     """Return *state* as text that is the same in every process, whatever the order of a Map."""
     match state:
         case tuple():
-            return f"({','.join(map(_text, state))})"
+            return f"({','.join(map(_text, state, repeat(quoted)))})"
         case Map():
-            return f"{{{','.join(f'{key!r}:{_text(state[key])}' for key in sorted(state))}}}"
+            pairs = (f"{quoted(key)}:{_text(state[key], quoted)}" for key in sorted(state))
+            return f"{{{','.join(pairs)}}}"
         case _:
-            return repr(state)
+            return quoted(state)

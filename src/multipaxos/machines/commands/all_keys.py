@@ -90,7 +90,8 @@ def _scan(
     calls = min(SCAN_STEPS_MAX, max(1, keys.count() // (count or SCAN_COUNT)))
     part = range(cursor, min(CURSORS, cursor + CURSORS // calls))
     groups = keys.matching("*" if pattern is None else pattern, part)
-    groups = groups if kind is None else _of_kind(keys, kind.lower(), groups)
+    if kind is not None:
+        groups = _of_kind(keys, kind.lower() if kind.isascii() else kind, groups)
     return str(part.stop % CURSORS), (yield from _sorted(keys, groups))
 
 

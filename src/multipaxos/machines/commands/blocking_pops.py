@@ -11,7 +11,7 @@ from math import ceil
 from typing import Any
 
 from multipaxos.machines.commands import lists, sorted_sets
-from multipaxos.machines.commands.numbers import decimal
+from multipaxos.machines.commands.numbers import arithmetic, decimal
 from multipaxos.machines.commands.selections import SOME
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.declaring.reply_shapes import ARRAY, DOUBLE, PLAIN, SCORED, array
@@ -22,14 +22,16 @@ from multipaxos.machines.state_machine import FailedError, Result
 COMMANDS = Table()
 
 SIDES = {"BLPOP": "LEFT", "BRPOP": "RIGHT", "BZPOPMIN": "MIN", "BZPOPMAX": "MAX"}
+_SECONDS_MAX = Decimal(f"{INTEGER_MAX}e-3")
+_TIMEOUT_DIGITS = 28
 
 
 def _seconds(word: str) -> float:
     """Parse a timeout, and round it up to milliseconds."""
     seconds = decimal(word, "ERR timeout is not a float or out of range")
-    if seconds > Decimal(INTEGER_MAX) / 1000:
+    if seconds > _SECONDS_MAX:
         raise FailedError("ERR timeout is out of range")
-    milliseconds = ceil(1000 * seconds)
+    milliseconds = ceil(arithmetic(_TIMEOUT_DIGITS).multiply(1000, seconds))
     if milliseconds < 0:
         raise FailedError("ERR timeout is negative")
     return milliseconds / 1000

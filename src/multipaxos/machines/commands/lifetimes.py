@@ -5,7 +5,7 @@ from typing import Any
 
 from multipaxos.machines.commands.strings import WHEN
 from multipaxos.machines.declaring.declarations import Table
-from multipaxos.machines.declaring.syntax import KINDS, Time, short, whole
+from multipaxos.machines.declaring.syntax import KINDS, Time, capitals, short, whole
 from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.keyspace.entries import (
     MILLISECOND,
@@ -35,9 +35,9 @@ reads, writes = COMMANDS.reads, COMMANDS.writes
 
 def _check_conditions(command: Command) -> None:
     for word in command[3:]:
-        if word.upper() not in ("NX", "XX", "GT", "LT"):
+        if capitals(word) not in ("NX", "XX", "GT", "LT"):
             raise FailedError(f"ERR Unsupported option {word}")
-    wanted = {*map(str.upper, command[3:])}
+    wanted = {*map(capitals, command[3:])}
     if "NX" in wanted and len(wanted) > 1:
         raise FailedError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if wanted == {"GT", "LT"}:
@@ -60,7 +60,7 @@ def _check_conditions(command: Command) -> None:
 def _expire(
     keys: Keyspace, key: str, span: Span, *conditions: str, by_moment: bool = True
 ) -> Result:
-    wanted, old = {*map(str.upper, conditions)}, keys.expiry(key)
+    wanted, old = {*map(capitals, conditions)}, keys.expiry(key)
     # A key without an end of its own counts as living longer than any other.
     left = keys.left(old) if wanted & {"GT", "LT"} else None
     if by_moment and left is not None and span.moment is not None and len(old) > 1:

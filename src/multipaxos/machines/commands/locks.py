@@ -31,7 +31,12 @@ CLAIM_BYTES_MAX = 2048
 """The most that a claim may add to a full state."""
 
 _LINE = "key linekey ticketkey"
-_NAME = re.compile(r"\S+")
+_SPACES = (
+    "\t\n\v\f\r\x1c\x1d\x1e\x1f \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007"
+    "\u2008\u2009\u200a\u2028\u2029\u202f\u205f\u3000"
+)
+"""What separates the names in a line: the white space of Unicode 14, whatever Python knows."""
+_NAME = re.compile(f"[^{_SPACES}]+")
 
 COMMANDS = Table()
 
@@ -56,7 +61,7 @@ def rings(
     if (old and as_text(old)) != text or (new and as_text(new)) in (None, text, *free):
         return ()
     listed, left = (as_text(text_at(0, entries.get(line)) or "") for entries in (before, after))
-    heir = listed.removesuffix(left).rstrip().rpartition(" ")[2]
+    heir = listed.removesuffix(left).rstrip(_SPACES).rpartition(" ")[2]
     bell = coding.joined(key, bell_key("", heir))
     return ((bell, heir), (bell, None)) if heir else ()
 
@@ -93,7 +98,8 @@ def _release(keys: Keyspace, key: str, line: str, own_ticket: str, text: str) ->
 @COMMANDS.writes(f"LOCK {_LINE} value milliseconds", is_light=True, waits=would_wait)
 def _lock(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Span) -> Result:
     """Do as ACQUIRE for a lock that is free if it has a record. The line does not expire."""
-    is_free = lock_records.is_free(_text(keys, key))
+    record = _text(keys, key)
+    is_free = (record.isascii() or keys.coding.asks_unicode) and lock_records.is_free(record)
     return _enter(keys, key, line, ticket, text, keys.ending(lease), is_free=is_free)
 
 

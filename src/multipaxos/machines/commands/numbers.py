@@ -1,7 +1,7 @@
 """How Redis reads, adds and writes the numbers in strings, fields and scores."""
 
 import re
-from decimal import ROUND_HALF_EVEN, Context, Decimal
+from decimal import MAX_EMAX, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal, InvalidOperation
 from math import isinf
 
 from multipaxos.machines.keyspace.entries import INTEGER_MAX
@@ -16,6 +16,7 @@ NO_FLOAT = "ERR value is not a valid float"
 
 _FLOAT = re.compile(r"[+-]?(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]{1,5})?")
 _INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE | re.ASCII)
+_LAST_PLACE = Decimal(f"1e-{FLOAT_DIGITS}")
 _ZEROS = 7
 """Redis writes a score with an exponent rather than with so many zeros or decimal places ..."""
 _NEAR_ONE = 4
@@ -49,11 +50,16 @@ def work_to_add(text: str | None, increment: Decimal) -> int:
     return DIGIT_WORK * max(min(len(text or ""), FLOAT_CHARACTERS_MAX), increment.adjusted())
 
 
+def arithmetic(digits: int) -> Context:
+    """Return a context with this many *digits*. A program with a server may change Python's own."""
+    return Context(digits, ROUND_HALF_EVEN, MIN_EMIN, MAX_EMAX, clamp=0, traps=[InvalidOperation])
+
+
 def sum_of_decimals(number: Decimal, increment: Decimal) -> str:
     """Return the sum as text. Decimal arithmetic gives the same on all machines."""
-    context = Context(prec=FLOAT_CHARACTERS_MAX, rounding=ROUND_HALF_EVEN)
+    context = arithmetic(FLOAT_CHARACTERS_MAX)
     total = context.add(number, increment)
-    text = f"{total.quantize(Decimal(1).scaleb(-FLOAT_DIGITS), context=context):f}"
+    text = f"{total.quantize(_LAST_PLACE, context=context):f}"
     text = text.rstrip("0").rstrip(".")
     return "0" if text == "-0" else text
 

@@ -6,10 +6,10 @@ from functools import partial
 from multipaxos.machines.commands import numbers
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.declaring.reply_shapes import STATUS
-from multipaxos.machines.declaring.syntax import at_least, integer, whole
+from multipaxos.machines.declaring.syntax import SYNTAX, at_least, capitals, integer, whole
 from multipaxos.machines.keyspace.entries import INTEGER_MAX, Span
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.state_machine import Command, FailedError, Result
+from multipaxos.machines.state_machine import FailedError, Result
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
@@ -210,13 +210,15 @@ def _length(keys: Keyspace, key: str) -> Result:
     return keys.length(key)
 
 
-def _check_subcommand(command: Command) -> None:
-    if command[1].upper() != "USAGE":
-        raise FailedError(f"ERR unknown subcommand '{command[1]}'.")
+def _usage(word: str) -> None:
+    if capitals(word) != "USAGE":
+        raise FailedError(f"ERR unknown subcommand '{word}'.")
 
 
-@reads("MEMORY USAGE key [SAMPLES count]", check=_check_subcommand)
-def _memory(keys: Keyspace, _: str, key: str, *_samples: str) -> Result:
+@reads(
+    "MEMORY USAGE key [SAMPLES count]", kinds={"USAGE": _usage, "count": at_least(0, SYNTAX, whole)}
+)
+def _memory(keys: Keyspace, _: object, key: str, *_samples: object) -> Result:
     if not keys.exists(key):
         return None
     head = keys.head(key)

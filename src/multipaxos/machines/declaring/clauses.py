@@ -53,7 +53,7 @@ class Clauses(Grammar):
             raise self._wrong_number()
         options: Any = self.variants[0][-1]
         left = iter(command[2:])
-        for word in map(str.upper, left):
+        for word in map(self.capitals, left):
             names = options.get(word, ())[1:]
             arguments = [*zip(names, islice(left, len(names)), strict=False)]
             if word not in options or len(arguments) < len(names):

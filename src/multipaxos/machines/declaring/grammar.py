@@ -8,12 +8,13 @@ repetitions in a row have the same length. The command's function gets what was 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import takewhile
 from typing import Any, NamedTuple, TypeAlias
 
 from typing_extensions import override
 
-from multipaxos.machines.declaring.syntax import KINDS, NOW, SYNTAX, VALUES, Kind, Syntax, one_of
+from multipaxos.machines.declaring.syntax import KINDS, NOW, SYNTAX, VALUES, Kind, Syntax
 from multipaxos.machines.internal_errors import contain_in_link
 from multipaxos.machines.state_machine import Command, CommandForm, FailedError
 
@@ -118,13 +119,14 @@ class Grammar(Syntax):
         if len(command) <= self._least:
             raise self._wrong_number()
         given: Given = {}
-        parts = self._subcommand(command) if self._subcommands else self.variants[0]
-        if self._match(parts, command, 1, given) < len(command):
+        if self._match(self._variant_of(command), command, 1, given) < len(command):
             raise FailedError(SYNTAX)
         return given
 
-    def _subcommand(self, command: Command) -> list[Part]:
-        parts = self._subcommands.get(command[1].upper())
+    def _variant_of(self, command: Command) -> list[Part]:
+        if not self._subcommands:
+            return self.variants[0]
+        parts = self._subcommands.get(self.capitals(command[1]))
         if parts is None:
             raise FailedError(f"ERR unknown subcommand '{command[1][:128]}'. Try {self.name} HELP.")
         further = len(command) - 1 - _least_of(parts)
@@ -141,10 +143,10 @@ class Grammar(Syntax):
                     raise FailedError(SYNTAX)
                 given[part] = words[at]
                 if not part.islower():
-                    given[one_of(part.split("|"), words[at])] = True
+                    given[self._one_of(part.split("|"), words[at])] = True
                 at += 1
             elif isinstance(part, Options):
-                while at < len(words) and (option := part.get(_word(words[at]))):
+                while at < len(words) and (option := part.get(self._word(words[at]))):
                     at = self._match(option, words, at, given)
                 if "" in part and at < len(words):
                     at = self._match(part[""], words, at, given)
@@ -158,15 +160,34 @@ class Grammar(Syntax):
     def _repeated(self, words: Command, following: Part | None = None) -> Command:
         """Return the first *words*, which a repetition takes before the *following* part."""
         if isinstance(following, Options):
-            return tuple(takewhile(lambda word: _word(word) not in following, words))
+            return tuple(takewhile(lambda word: self._word(word) not in following, words))
         if following and (not words or len(words) % 2):
             raise FailedError(self._kind(UNBALANCED)(self.name))
         return words[: len(words) // 2] if following else words
 
+    def _word(self, text: str) -> str:
+        """Return the literal word that *text* may be. None is empty or long."""
+        return self.capitals(text[:32]) or " "
 
-def _word(text: str) -> str:
-    """Return the literal word that *text* may be. None is empty or long."""
-    return text[:32].upper() or " "
+
+class Unordered(Grammar):
+    """
+    Parses a command whose options may also precede its first literal word.
+
+    >>> Unordered("CUT key AT start [ALL]").parse(("CUT", "k", "all", "at", "1"))
+    [{'key': 'k', 'ALL': True, 'AT': True, 'start': 1}]
+    """
+
+    @override
+    def _variant_of(self, command: Command) -> list[Part]:
+        return self._parts
+
+    @cached_property
+    def _parts(self) -> list[Part]:
+        (parts,) = self.variants
+        first = next(at for at, one in enumerate(parts) if isinstance(one, str) and one.isupper())
+        *_, options = (one for one in parts if isinstance(one, Options))
+        return [*parts[:first], options, *parts[first:]]
 
 
 def _alternatives(tokens: Iterator[str]) -> list[list[Part]]:

@@ -44,6 +44,8 @@ NUMKEYS = "numkeys key [key ...]"
 """Counts as one argument, whose kind converts the number."""
 MISSING_KEYS = "missing keys"
 """The kind of this name may raise an error of its own if fewer keys follow that number."""
+CAPITALS = "in capitals"
+"""The kind of this name turns a word into the option that it may be."""
 
 NO_INTEGER = Failure("ERR value is not an integer or out of range")
 NO_TIME_OF_DAY = "ERR the time of day is missing, which only a server that is asked can add"
@@ -54,6 +56,16 @@ _COUNTED = "counted"
 """Stands in for :data:`NUMKEYS` while a usage line is split."""
 _ELEMENTS = ("element", "pivot", "member", "field")
 _INTEGER = re.compile(r"0|-?[1-9][0-9]{,18}")
+
+
+def capitals(word: str) -> str:
+    """
+    Return *word* in capitals if it is ASCII. Unicode would make options of other words too.
+
+    >>> capitals("get"), capitals("\N{LATIN SMALL LIGATURE FI}rst") == "FIRST"
+    ('GET', False)
+    """
+    return word.upper() if word.isascii() else word
 
 
 def integer(text: str) -> int | None:
@@ -151,6 +163,7 @@ KINDS: Mapping[str, Kind] = {
     **dict.fromkeys(("increment", "start", "end", "stop", "draw"), whole),
     NUMKEYS: at_least(1, "ERR numkeys should be greater than 0"),
     **dict.fromkeys(_ELEMENTS, as_value),
+    CAPITALS: capitals,
 }
 """The kinds that many commands share, by the argument's name."""
 VALUES = ("value", "expected", "new", "message", *_ELEMENTS)
@@ -200,6 +213,7 @@ class Syntax:
     ) -> None:
         """With a *check*, which raises FailedError, the optional words are passed as they are."""
         self.usage, self.kinds, self.check = usage, kinds, check
+        self.capitals: Callable[[str], str] = self._kind(CAPITALS)
         usage = usage.replace(NUMKEYS, _COUNTED)
         self.name, *needed = _BRACKETS.sub("", usage).split()
         self.needed = [NUMKEYS if name == _COUNTED else name for name in needed]
@@ -277,7 +291,7 @@ class Syntax:
         rest = command[1 + len(self.needed) :]
         if self.supplied:
             return command if rest else (*command, str(draw))
-        lacks_draw = len(command) > len(self.needed) and DRAW not in map(str.upper, rest)
+        lacks_draw = len(command) > len(self.needed) and DRAW not in map(self.capitals, rest)
         return (*command, DRAW, str(draw)) if lacks_draw else command
 
     def given(self, command: Command) -> list[str]:
@@ -299,7 +313,7 @@ class Syntax:
             return command[1:]
         words = len(command)
         kinds = self._kinds_by_words[words] if words < WORDS_FEW else self._kinds_for(words)
-        if kinds and not (self._unused and command[1 + self.lead].upper() in self.options):
+        if kinds and not (self._unused and self.capitals(command[1 + self.lead]) in self.options):
             # A shortcut: there are no options.
             arguments: list[Any] = [*map(call, kinds, command[1:])]
             if self._unused:
@@ -365,7 +379,7 @@ class Syntax:
         ]
 
     def _options_before_repetition(self, words: Command) -> Iterable[_Word]:
-        options = tuple(takewhile(self.options.__contains__, map(str.upper, words)))
+        options = tuple(takewhile(self.options.__contains__, map(self.capitals, words)))
         rest = words[len(options) :]
         if not rest or len(rest) % len(self.repeated):
             raise FailedError(SYNTAX)
@@ -375,9 +389,9 @@ class Syntax:
         """Return a word for each pair of brackets. One that ends in dots takes *numkeys*."""
         chosen: list[_Word] = [(str, None)] * len(self._brackets)
         left = iter(words)
-        if self.optional and words[0].upper() != DRAW:
+        if self.optional and self.capitals(words[0]) != DRAW:
             chosen[0] = self._further[0], next(left)
-        for word in map(str.upper, left):
+        for word in map(self.capitals, left):
             place, text = self.options.get(word, (None, ""))
             names = text.split()[:1] * numkeys if text.endswith("...") else text.split()
             arguments = tuple(islice(left, len(names)))
@@ -391,8 +405,14 @@ class Syntax:
 
     def _kind(self, name: str) -> Any:
         if "|" in name:
-            return partial(one_of, name.split("|"))
+            return partial(self._one_of, name.split("|"))
         return self.kinds.get("key" if name.endswith("key") else name, str)
+
+    def _one_of(self, choices: Sequence[str], word: str) -> str:
+        """Return *word* in capitals, or raise FailedError unless it is among the *choices*."""
+        if (chosen := self.capitals(word)) not in choices:
+            raise FailedError(SYNTAX)
+        return chosen
 
     def _wrong_number(self) -> FailedError:
         return FailedError(f"ERR wrong number of arguments for '{self.name.lower()}' command")
@@ -400,10 +420,3 @@ class Syntax:
 
 def _each(kinds: Sequence[Callable[[str], Any]], words: Command) -> tuple[Any, ...]:
     return tuple([kind(word) for kind, word in zip(cycle(kinds), words)])
-
-
-def one_of(choices: Sequence[str], word: str) -> str:
-    """Return *word* in capitals, or raise FailedError unless it is among the *choices*."""
-    if word.upper() not in choices:
-        raise FailedError(SYNTAX)
-    return word.upper()

@@ -30,6 +30,8 @@ class Coding(NamedTuple):
     heads: tuple[str, ...] = (HEAD,)
     """What the head of a collection begins with; nothing, in a version that has no collections."""
     has_databases: bool = True
+    asks_unicode: bool = False
+    """Whether the Unicode tables of the server's Python say what a letter or a digit is."""
 
     @property
     def is_bytewise(self) -> bool:
@@ -43,7 +45,10 @@ class Coding(NamedTuple):
 
 TODAY = Coding()
 
-FREE_COPIES = TODAY._replace(long_bytes=inf, has_databases=False)
+BY_UNICODE = TODAY._replace(asks_unicode=True)
+"""In version 7, servers with different Pythons could disagree on a character."""
+
+FREE_COPIES = BY_UNICODE._replace(long_bytes=inf, has_databases=False)
 """Version 6 had one database, and it took no work to give a long text to another key."""
 
 STRINGS_ONLY = FREE_COPIES._replace(heads=())

@@ -38,7 +38,7 @@ _RESULT_KEY = re.compile(r"celery-task(set)?-meta-|^huey\.(r|results)\.")
 _CELERY_REPLY = re.compile(r'"headers": {}, "properties": {"correlation_id": "[^"]*", "delivery_')
 """A result of ``rpc://``. A task has headers, or asks for a reply."""
 _DRAMATIQ_RESULT_KEY = re.compile("[0-9a-f]{32}$|dramatiq-results:")
-_TASKIQ_RESULT = re.compile(r"\bis_err\b")
+_TASKIQ_RESULT = r"\bis_err\b"
 """The first field, in a pickle or in JSON."""
 _HUEY_QUEUE = "huey.redis."
 _HUEY_WITH_TIME = re.compile(r"Message\x94\x93\x94\((\x8c[^\x94]+\x94){2}\x8c\x08datetime")
@@ -63,6 +63,7 @@ def stage_of(
     created: Iterable[str],
     *,
     has_active_job: bool,
+    asks_unicode: bool,
 ) -> Stage:
     """Return the lowest stage among *commands*, which name *keys* and have *created* some."""
     stages = {*_stages_of_messages(commands)}
@@ -70,7 +71,7 @@ def stage_of(
     endings = {key.rpartition(":")[-1] for key in keys if ":" in key}
     if any(map(_JOB_KEY.search, created)) or ("id" in endings and "repeat" not in endings):
         stages.add(Stage.NEW)
-    if any(map(_RESULT_KEY.search, keys)) or _is_result(commands):
+    if any(map(_RESULT_KEY.search, keys)) or _is_result(commands, asks_unicode=asks_unicode):
         stages.add(Stage.RESULT)
     if has_active_job or all(command[0] in _TAKING for command in commands):
         stages.add(Stage.UNDER_WAY)
@@ -80,14 +81,15 @@ def stage_of(
     return min(stages, default=Stage.NEW)
 
 
-def _is_result(commands: Sequence[Command]) -> bool:
+def _is_result(commands: Sequence[Command], *, asks_unicode: bool) -> bool:
     match commands:
         case [("DEL", key, *_), ("LPUSH", *_), ("PEXPIRE", *_)]:
             return bool(_DRAMATIQ_RESULT_KEY.match(key))
         case [("LPUSH", _, message, *_)]:
             return bool(_CELERY_REPLY.search(message))
         case [("SET", _, value, *_)]:
-            return bool(_TASKIQ_RESULT.search(as_escaped(value[: len(PACKED) + 32])))
+            beginning, letters = value[: len(PACKED) + 32], re.UNICODE if asks_unicode else re.ASCII
+            return bool(re.search(_TASKIQ_RESULT, as_escaped(beginning), letters))
     return False
 
 

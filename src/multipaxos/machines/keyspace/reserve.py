@@ -48,7 +48,13 @@ def reserve_for(
         has_active_job |= is_of_active_job(key, find)
         if text_at(after.time, find(key)) is None and after.stored(key) is not None:
             created.append(key)
-    stage = stage_of(commands, named, created, has_active_job=has_active_job)
+    stage = stage_of(
+        commands,
+        named,
+        created,
+        has_active_job=has_active_job,
+        asks_unicode=after.coding.asks_unicode,
+    )
     for_jobs = limit.jobs_reserve * stage // Stage.UNDER_WAY
     return max(for_jobs, _part_of(limit.bytes // RESERVE_PARTS, before, after, keys))
 

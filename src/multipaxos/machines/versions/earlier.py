@@ -33,12 +33,16 @@ from multipaxos.machines.commands import (
 )
 from multipaxos.machines.commands.numbers import FLOAT_CHARACTERS_MAX
 from multipaxos.machines.declaring.declarations import Table
+from multipaxos.machines.declaring.grammar import Grammar
 from multipaxos.machines.declaring.syntax import (
+    CAPITALS,
     KEY_CHARACTERS_MAX,
     NO_TIME_OF_DAY,
     NOW,
     SYNTAX,
+    Syntax,
     Time,
+    capitals,
     database_number,
     integer,
     short,
@@ -46,6 +50,7 @@ from multipaxos.machines.declaring.syntax import (
 )
 from multipaxos.machines.keyspace.codings import (
     BY_CHARACTER,
+    BY_UNICODE,
     ESCAPED,
     FREE_COPIES,
     STRINGS_ONLY,
@@ -167,7 +172,24 @@ def _evaluate(keys: Keyspace, digest: str, _: str, key: str, token: str, *number
 
 # ---------------------------------------------------------------------------------------- version 7
 
-SEVENTH = _before(_IN_SEVENTH, TODAY)
+SEVENTH = _before(_IN_SEVENTH, BY_UNICODE)
+SEVENTH |= {name: replace(SEVENTH[name], parser=Grammar) for name in ("XREADGROUP", "XTRIM")}
+
+
+def _check_memory(command: Command) -> None:
+    """Ignore the options."""
+    if command[1].upper() != "USAGE":
+        raise FailedError(f"ERR unknown subcommand '{command[1]}'.")
+
+
+SEVENTH["MEMORY"] = replace(SEVENTH["MEMORY"], kinds={}, check=_check_memory)
+
+# Unicode's capitals made options of some words that are not ASCII, as with a dotless i.
+SEVENTH |= {
+    name: replace(one, kinds={**one.kinds, CAPITALS: str.upper})
+    for name, one in SEVENTH.items()
+    if one.syntax.options or "|" in one.usage or one.parser is not Syntax
+}
 
 # ---------------------------------------------------------------------------------------- version 6
 
@@ -197,7 +219,7 @@ THIRD = _before(_IN_THIRD, ESCAPED)
 THIRD["UNLOCK"] = replace(THIRD["UNLOCK"], is_exempt=False)
 for _name in ("SET", "GETEX", "EXPIREAT"):
     _kind = THIRD[_name].syntax.kinds["unix-seconds"]._replace(may_overflow=True)  # type: ignore[union-attr]
-    THIRD[_name] = replace(THIRD[_name], kinds={"unix-seconds": _kind})
+    THIRD[_name] = replace(THIRD[_name], kinds={**THIRD[_name].kinds, "unix-seconds": _kind})
 for _name in ("EXPIREAT", "PEXPIREAT"):
     THIRD[_name] = replace(THIRD[_name], function=partial(THIRD[_name].function, by_moment=False))
 
@@ -306,7 +328,7 @@ def with_durations(command: Command) -> Command:
     milliseconds, words = span.microseconds // MILLISECOND, command[:-2]
     if command[0] in ("EXPIREAT", "PEXPIREAT"):
         return ("PEXPIRE", words[1], str(max(-1, milliseconds)), *words[3:])
-    place = max(at for at, word in enumerate(words) if word.upper() in ("EXAT", "PXAT"))
+    place = max(at for at, word in enumerate(words) if capitals(word) in ("EXAT", "PXAT"))
     return (*words[:place], "PX", str(max(1, milliseconds)), *words[place + 2 :])
 
 

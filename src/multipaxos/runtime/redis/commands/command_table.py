@@ -34,6 +34,12 @@ def shown(argument: bytes) -> str:
     return readable(argument[:SHOWN_CHARACTERS_MAX])
 
 
+def name_of(argument: bytes) -> str:
+    """Return *argument* in capitals. No word that is not ASCII becomes the name of our command."""
+    name = shown(argument).upper()
+    return shown(argument) if name.isascii() and not argument.isascii() else name
+
+
 def values(arguments: Sequence[bytes], value_bytes_max: int) -> tuple[str, ...]:
     """Decode *arguments*; refuse any that takes more than *value_bytes_max* bytes as JSON."""
     return within_limits(tuple(map(text_of, arguments)), value_bytes_max)
@@ -144,7 +150,7 @@ class Table(dict[str, dict[str, Entry]]):
         rows, subcommand = self[request.name], ""
         if request.arguments and rows.keys() != {""}:
             first, *arguments = request.arguments
-            subcommand = shown(first).upper()
+            subcommand = name_of(first)
             if not subcommand or subcommand not in rows:
                 reason = reason_for(f"{request.name}|{subcommand}")
                 raise RefusedError(f"ERR unknown subcommand '{shown(first)}'. {reason}".rstrip())

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
 from multipaxos.machines.commands.waits import wait_of
-from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
+from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX, capitals
 from multipaxos.machines.execution import command_from, in_database
 from multipaxos.machines.keyed import COMMANDS, WALKING
 from multipaxos.machines.keyspace.databases import TAGS, split_name
@@ -37,7 +37,7 @@ from multipaxos.runtime.redis.commands.actions import (
     RefusedError,
     Rules,
 )
-from multipaxos.runtime.redis.commands.command_table import Request, Table, shown
+from multipaxos.runtime.redis.commands.command_table import Request, Table, name_of, shown
 from multipaxos.runtime.redis.commands.permission import permitted
 from multipaxos.runtime.redis.commands.request_reader import (
     LIMITS_OF_STRANGERS,
@@ -175,13 +175,14 @@ def interpret(request: Sequence[bytes], *, caller: ConnectionState, rules: Rules
     if command is not None and caller.at_exec is None:
         propose = Propose(None, command, rules.encoding_of(command, caller.encoding))
         return propose if caller.queued is None else queue(propose, caller)
-    known = shown(request[0]).upper()
+    known = name_of(request[0])
     is_queued = caller.queued is not None and known not in AT_ONCE
     as_of = caller.at_exec if is_queued and caller.at_exec else caller
     try:
         action = permitted(_interpret(known, request, as_of, rules), rights, rules.machine)
     except RefusedError as refused:
         action = resp.error(str(refused))
+        is_queued |= caller.queued is not None and str(refused).startswith("ERR wrong number")
     return queue(action, caller) if is_queued else action
 
 
@@ -258,7 +259,7 @@ def _forms(rules: Rules) -> Mapping[str, CommandForm]:
 @TABLE.serves("COMMAND", "COMMAND INFO [command ...]", needs=LOGIN)
 def _command_info(request: Request) -> Action:
     forms, encoding = _forms(request.rules), request.caller.encoding
-    names = [shown(name).upper() for name in request.arguments] or list(forms)
+    names = [name_of(name) for name in request.arguments] or list(forms)
     rows = [_row(name, forms[name], encoding) if name in forms else encoding.null for name in names]
     return resp.array(rows)
 
@@ -266,7 +267,7 @@ def _command_info(request: Request) -> Action:
 @TABLE.serves("COMMAND DOCS [command ...]", needs=LOGIN)
 def _command_docs(request: Request) -> Action:
     forms, encoding = _forms(request.rules), request.caller.encoding
-    names = [shown(name).upper() for name in request.arguments] or list(forms)
+    names = [name_of(name) for name in request.arguments] or list(forms)
     docs = {
         name.lower(): documentation(forms[name], encoding, is_of_state=name not in TABLE)
         for name in names
@@ -281,7 +282,7 @@ def _command_list(request: Request) -> Action:
     match [shown(word) for word in request.arguments]:
         case []:
             found = names
-        case [by, "pattern" | "PATTERN", pattern] if by.upper() == "FILTERBY":
+        case [*words, pattern] if [*map(capitals, words)] == ["FILTERBY", "PATTERN"]:
             found = [*filter(matcher(spelled(pattern)), names)]
         case _:
             raise RefusedError("ERR syntax error")
@@ -291,7 +292,7 @@ def _command_list(request: Request) -> Action:
 @TABLE.serves("COMMAND GETKEYS command argument [argument ...]", needs=LOGIN)
 def _command_getkeys(request: Request) -> Action:
     name, *arguments = request.arguments
-    machine, known = request.rules.machine, shown(name).upper()
+    machine, known = request.rules.machine, name_of(name)
     if known not in _forms(request.rules):
         raise RefusedError("ERR Invalid command specified")
     if known in TABLE or machine.forms[known].first_key is None:

@@ -1,5 +1,6 @@
 """Commands that Redis lacks: requests with ids, stale reads and server status."""
 
+import re
 import secrets
 from collections.abc import Sequence
 from functools import partial
@@ -11,6 +12,7 @@ from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import ConfigError, parse_address
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.declaring.syntax import capitals
 from multipaxos.machines.execution import TOO_COSTLY, Pipelined, command_from, in_database, inner
 from multipaxos.machines.keyed import COMMANDS as DECLARED
 from multipaxos.machines.keyed import DRAWN
@@ -46,6 +48,7 @@ from multipaxos.runtime.redis.commands.command_table import (
     Table,
     ask,
     integer,
+    name_of,
     require,
     shown,
     unknown_command,
@@ -53,6 +56,8 @@ from multipaxos.runtime.redis.commands.command_table import (
     within_limits,
 )
 from multipaxos.system.clock import wall_milliseconds
+
+_DIGITS = re.compile("[0-9]+")
 
 COMMANDS = Table()
 COMMANDS.serves("MULTIPAXOS HELLO [cluster uid]", "MULTIPAXOS STATUS", needs=LOGIN)(ask)
@@ -66,8 +71,8 @@ def machine_command(
     name: bytes, arguments: Sequence[bytes], rules: Rules, database: int = 0
 ) -> Command:
     """Return a validated state machine command for *database*, or raise RefusedError."""
-    known = shown(name).upper()
-    if known == MULTIPAXOS and shown(b"".join(arguments[:1])).upper() == TOGETHER:
+    known = name_of(name)
+    if known == MULTIPAXOS and name_of(b"".join(arguments[:1])) == TOGETHER:
         return in_database(rules.machine, shared_pipeline(arguments[1:], rules), database)
     if known == MULTIPAXOS:
         return _change_command(arguments, rules)
@@ -101,7 +106,7 @@ def _change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
     This checks only what the chain cannot: the addresses, and the versions of the machine.
     """
     words, machine = values(arguments, rules.value_bytes_max), rules.machine
-    command = (MULTIPAXOS, *(word.upper() for word in words[:2]), *words[2:])
+    command = (MULTIPAXOS, *map(capitals, words[:2]), *words[2:])
     match command:
         case (_, "MEMBERS", "ADD", _, _, peer, client, *_) | (
             (_, "MEMBERS", "REPLACE", _, _, _, peer, client, *_)
@@ -111,7 +116,7 @@ def _change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
                 parse_address(client, "the client address")
             except ConfigError as error:
                 raise RefusedError(f"ERR {error}") from error
-        case (_, "RULES", "SET", _, "machine_version", version) if version.isdecimal():
+        case (_, "RULES", "SET", _, "machine_version", version) if _DIGITS.fullmatch(version):
             if int(version[:10]) > machine.version:
                 raise RefusedError(
                     f"ERR this server's {machine.kind} has no version {version[:10]}, only up to "
@@ -180,7 +185,7 @@ def _watch(request: Request) -> Action:
         is_packed=request.caller.is_packed,
     )
     match texts:
-        case (word, prefix) if word.upper() == "PREFIX":
+        case (word, prefix) if capitals(word) == "PREFIX":
             return watch(key=None, prefix=prefix)
         case (_, _):
             raise RefusedError("ERR syntax error")

@@ -6,9 +6,12 @@ from collections.abc import Collection
 
 from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines.declaring.syntax import database_number, integer
+from multipaxos.machines.execution import WORK_MAX
 from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.machines.pipelines import knows_databases
 from multipaxos.machines.state_machine import FailedError
+from multipaxos.machines.texts import spelled
+from multipaxos.machines.texts.patterns import matcher, work_to_compile
 from multipaxos.runtime.node.logins import NO_PROOF
 from multipaxos.runtime.node.rights import ADMIN, LOGIN, Rights
 from multipaxos.runtime.redis.commands import resp
@@ -163,7 +166,7 @@ def _reset(request: Request) -> Action:
 def _client_name(argument: bytes, what: str) -> str:
     if len(argument) > NAME_BYTES_MAX:
         raise RefusedError(f"ERR {what} cannot have more than {NAME_BYTES_MAX} characters.")
-    if not _NAME.fullmatch(name := argument.decode(errors="backslashreplace")):
+    if not _NAME.fullmatch(name := argument.decode("latin-1")):
         raise RefusedError(f"ERR {what} cannot contain spaces, newlines or special characters.")
     return name
 
@@ -232,16 +235,22 @@ def _client_setinfo(request: Request) -> Action:
 
 @COMMANDS.serves("CONFIG GET parameter [parameter ...]", needs=LOGIN)
 def _config_get(request: Request) -> Action:
-    asked = {shown(name).lower() for name in request.arguments}
-    if asked & {"maxmemory", "*"}:  # Only the server knows the quota.
+    patterns = [*map(shown, request.arguments)]
+    if sum(map(work_to_compile, map(spelled, patterns))) > WORK_MAX:
+        raise RefusedError("REFUSED these patterns would take too long to compile: send fewer")
+    if _is_among("maxmemory", patterns):  # Only the server knows the quota.
         return ask(request)
-    return config_reply(asked, request.rules, request.caller)
+    return config_reply(patterns, request.rules, request.caller)
+
+
+def _is_among(name: str, patterns: Collection[str]) -> bool:
+    return any(matcher(spelled(pattern).lower())(name) for pattern in patterns)
 
 
 def config_reply(
     asked: Collection[str], rules: Rules, caller: ConnectionState, **more: str
 ) -> resp.Reply:
-    """Return the parameters that are *asked* for, among those of the *rules* and *more*."""
+    """Return those parameters of the *rules* and *more* that match the *asked* patterns."""
     parameters = more | {
         "appendonly": "yes",  # Acknowledged writes are on disk.
         "databases": str(len(_databases(rules))),
@@ -252,11 +261,7 @@ def config_reply(
         "proto-max-bulk-len": str(limits_for(rules.value_bytes_max).argument_bytes_max),
         "save": "",
     }
-    told = {
-        name: resp.bulk(value)
-        for name, value in parameters.items()
-        if name in asked or "*" in asked
-    }
+    told = {name: resp.bulk(value) for name, value in parameters.items() if _is_among(name, asked)}
     return caller.encoding.mapping(told)
 
 

@@ -117,7 +117,7 @@ def _size_of(action: Action) -> int:
         case bytes():
             return COMMAND_OVERHEAD_BYTES + len(action)
         case _:
-            return COMMAND_OVERHEAD_BYTES + len(repr(action))
+            return COMMAND_OVERHEAD_BYTES + len(ascii(action))
 
 
 def in_order(queued: Queued | None) -> tuple[Action, ...]:
@@ -139,12 +139,14 @@ def _multi(request: Request) -> Action:
     return Become(caller=request.caller._replace(queued=()), reply=resp.OK)
 
 
-@COMMANDS.serves("EXEC", needs=LOGIN)
+@COMMANDS.serves("EXEC", needs=LOGIN, is_open=True)
 def _exec(request: Request) -> Action:
     caller = request.caller
-    if caller.queued is None:
+    if request.arguments:
+        why = "a wrong number of arguments for 'exec' command."
+    elif caller.queued is None:
         raise RefusedError("ERR EXEC without MULTI")
-    if caller.is_spoilt:
+    elif caller.is_spoilt:
         why = "previous errors."
     elif caller.at_exec and _mixes_protocols_with_scripts(caller):
         why = "a script beside a HELLO that switches the protocol."

@@ -9,7 +9,7 @@ from immutables import Map
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.declaring.syntax import SYNTAX
+from multipaxos.machines.declaring.syntax import SYNTAX, capitals
 from multipaxos.machines.keyspace.databases import databases_in, key_counts
 from multipaxos.machines.keyspace.flat import entry_count, flat
 from multipaxos.machines.state_machine import State
@@ -61,7 +61,7 @@ class BackupSender:
 
     def serve(self, words: tuple[str, ...]) -> None:
         """Reply with a link that a new backup covers, or with the next part."""
-        option = words[0].upper() if words else None
+        option = capitals(words[0]) if words else None
         if option == "NEXT":
             self._output.send(self._next_part())
             return

@@ -106,7 +106,7 @@ def answer(  # noqa: C901, PLR0911, PLR0912 - a case for each question
             return caller.encoding.verbatim(info_text(info_of(port), words))
         case "CONFIG|GET":
             quota_bytes = MIB * quota_mib_of(port.node.replica.snapshot.charter)
-            return config_reply(words, port.rules, caller, maxmemory=str(quota_bytes))
+            return config_reply(asked.words, port.rules, caller, maxmemory=str(quota_bytes))
         case "HELLO":
             return welcome(caller, port.service.role())
         case "ROLE":

@@ -21,7 +21,7 @@ from multipaxos.runtime.loop.long_work import SWITCH_SECONDS
 from multipaxos.runtime.node.rights import ALL_RIGHTS
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
-from multipaxos.runtime.redis.commands.command_table import shown
+from multipaxos.runtime.redis.commands.command_table import name_of
 from multipaxos.runtime.redis.commands.interpreter import TABLE, plain_command
 from multipaxos.runtime.redis.commands.left_out import reason_for
 from multipaxos.runtime.redis.commands.own_commands import machine_command
@@ -169,7 +169,7 @@ class Executor:
             self._parse(words) if ESCAPE_BYTES_MAX * size < self._rules.value_bytes_max else None
         )
         if command is None:
-            name = shown(words[0]).upper()
+            name = name_of(words[0])
             form = self._rules.machine.forms.get(name)
             if name in TABLE or form is None:
                 is_status = name == "PING" and len(words) == 1

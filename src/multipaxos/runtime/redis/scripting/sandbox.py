@@ -268,8 +268,8 @@ class Sandbox:
             return None, str(error).encode()
         except RecursionError:
             return None, b"Found too many nested data structures"
-        except ValueError as error:
-            return None, b"Invalid JSON: %b" % str(error).encode(errors="backslashreplace")
+        except ValueError:  # A script may store the error, and Python's differs between versions.
+            return None, b"Invalid JSON"
 
     def _from_json(self, parsed: object, depth_max: int) -> Any:
         if isinstance(parsed, str):

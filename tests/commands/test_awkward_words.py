@@ -1,0 +1,131 @@
+"""What the fuzzer has found. Each reply here is that of Redis 7.2."""
+
+from random import Random
+from typing import Any
+
+import pytest
+from immutables import Map
+from tests.commands.drawing import Drawing
+from tests.commands.ways import ONE_BY_ONE, Store, script_of
+
+from multipaxos.machines.declaring.syntax import SYNTAX
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.state_machine import SEVENTH_VERSION, Command, Failure
+from multipaxos.machines.texts import text_of
+
+LOOKALIKES = str.maketrans("IS", "\u0131\u017f")
+"""Unicode's capitals of these two letters are ASCII."""
+SEVENTH = Dictionary().of_version(SEVENTH_VERSION)
+
+
+def replies_to(lines: str) -> list[Any]:
+    """Return the replies of a new server to the commands between the semicolons."""
+    return Store().send([tuple(line.encode().split()) for line in lines.split(";")])
+
+
+def with_lookalikes(name: str) -> set[Command]:
+    """Return valid commands of this *name*, each with one option spelled with a lookalike."""
+    drawing, literal = Drawing(Random(name), COMMANDS), COMMANDS[name].usage.partition(" ")[2]
+    drawn = (SEVENTH.dated(tuple(map(text_of, drawing.command(name))), 1) for _ in range(30))
+    return {
+        (*command[:place], word.translate(LOOKALIKES), *command[place + 1 :])
+        for command in drawn
+        if SEVENTH.refusal(command) is None
+        for place, word in enumerate(command)
+        if place and word.isupper() and word in literal and word.translate(LOOKALIKES) != word
+    }
+
+
+def test_an_option_is_spelled_in_ascii() -> None:
+    """Version 7 took the lookalikes, and still does."""
+    commands = [command for name in SEVENTH.forms for command in with_lookalikes(name)]
+
+    assert len({command[0] for command in commands}) > 35
+    assert [command for command in commands if Dictionary().refusal(command) is None] == []
+    assert [command for command in commands if SEVENTH.refusal(command) is not None] == []
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SET a 1",
+        "PING",
+        "COMMAND LIST",
+        "COMMAND LIST FILTERBY PATTERN a",
+        "MULTIPAXOS STALE STRLEN a",
+        "MULTIPAXOS WATCH 0 0 PREFIX a",
+    ],
+)
+def test_a_name_is_spelled_in_ascii(line: str) -> None:
+    """The last word in capitals that has an I or an S gets a lookalike."""
+    words = line.split()
+    place = max(at for at, word in enumerate(words) if word.translate(LOOKALIKES) != word)
+    words[place] = words[place].translate(LOOKALIKES)
+    command = tuple(map(str.encode, words))
+
+    alone, (in_script,) = Store().send([command, script_of([command])])
+
+    assert alone.startswith(("ERR unknown", SYNTAX))
+    assert in_script.startswith("ERR")
+
+
+@pytest.mark.parametrize("way", ["alone", "with an id"])
+@pytest.mark.parametrize(
+    "line, reply",
+    [
+        ("XREADGROUP COUNT 1 GROUP g c STREAMS s >", [[b"s", [[b"1-0", [b"a", b"b"]]]]]),
+        ("XREADGROUP BLOCK 9 GROUP g c COUNT 1 STREAMS s >", [[b"s", [[b"1-0", [b"a", b"b"]]]]]),
+        ("XREADGROUP NOACK COUNT 1 GROUP g COUNT STREAMS s 0", [[b"s", []]]),
+        ("XTRIM s LIMIT 0 MAXLEN ~ 0", 2),
+    ],
+)
+def test_options_may_precede_a_required_clause(way: str, line: str, reply: Any) -> None:
+    """Version 7 refused that, and still does."""
+    store, setting = Store(), b"XADD s 1 a b;XADD s 2 c d;XGROUP CREATE s g 0"
+    store.send([tuple(one.split()) for one in setting.split(b";")])
+
+    assert ONE_BY_ONE[way](store, [tuple(line.encode().split())]) == [reply]
+    assert SEVENTH.apply(Map(), tuple(line.split()))[1] == Failure(SYNTAX)
+
+
+@pytest.mark.parametrize("options", ["SAMPLES", "SAMPLES -1", "OTHER 1"])
+def test_the_options_of_memory_are_checked(options: str) -> None:
+    """Version 7 ignored them, and still does."""
+    command = tuple(f"MEMORY USAGE a {options}".split())
+
+    assert Dictionary().apply(Map(a="1"), command)[1] == Failure(SYNTAX)
+    assert SEVENTH.apply(Map(a="1"), command)[1] == 2
+
+
+@pytest.mark.parametrize("line", ["WATCH", "MULTI x", "DISCARD x", "RESET x"])
+def test_a_wrong_number_of_arguments_discards_a_transaction(line: str) -> None:
+    """Even in a command that is never queued."""
+    *_, refused, executed, value = replies_to(f"MULTI;SET a 1;{line};EXEC;GET a")
+
+    assert (refused[:16], executed[:9], value) == ("ERR wrong number", "EXECABORT", None)
+
+
+def test_exec_with_an_argument_ends_its_transaction() -> None:
+    """The next command is not queued."""
+    *_, executed, value = replies_to("MULTI;SET a 1;EXEC now;GET a")
+
+    assert (executed[:9], value) == ("EXECABORT", None)
+
+
+def test_the_name_of_a_client_is_ascii() -> None:
+    """Bytes that are not UTF-8 are no exception."""
+    (reply,) = Store().send([(b"CLIENT", b"SETNAME", b"a\xff")])
+
+    assert reply.startswith("ERR Client names cannot contain")
+
+
+def test_config_get_takes_patterns() -> None:
+    """Unless they are too many to compile."""
+    by_pattern, by_name, too_many = replies_to(
+        "CONFIG GET MAXMEMORY* sa?e;CONFIG GET maxmemory maxmemory-policy save;CONFIG GET "
+        + f"{'?' * 100} " * 100
+    )
+
+    assert (by_pattern, len(by_name)) == (by_name, 6)
+    assert too_many.startswith("REFUSED")
