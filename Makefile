@@ -25,7 +25,7 @@ LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -152,6 +152,9 @@ newest: build/uv  ## run the tests with the newest version of everything, in bui
 
 oldest: build/uv  ## run the tests with the oldest versions that pyproject.toml allows, in build/oldest
 	@sh tools/try-versions.sh build/uv/bin/uv $(PYTHON) oldest $(ARGS)
+
+pythons: test-venv build/uv  ## replay the same links with the oldest and the newest Python, and compare them
+	@$(BIN)/python -m tools.fuzz.pythons --uv build/uv/bin/uv $(or $(ARGS),3.11 3.14)
 
 portable: build/uv  ## list the dependencies that have no wheel, for each Python and system
 	@$(PYTHON) tools/find-missing-wheels.py build/uv/bin/uv

@@ -119,8 +119,9 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
             check_command(command.removeprefix("/opt/patroni/bin/"))
         case ["/opt/patroni/bin/patroni" | "/opt/patroni/bin/patronictl", *_]:
             pass  # tests/live runs them.
-        case [".venv/bin/python", "-m", str(package), *_]:
-            assert ROOT.joinpath(*package.split("."), "__main__.py").exists(), command
+        case [".venv/bin/python", "-m", str(module), *_]:
+            path = ROOT.joinpath(*module.split("."))
+            assert (path / "__main__.py").exists() or path.with_suffix(".py").exists(), command
         case [".venv/bin/python", str(script), *_]:
             assert (ROOT / script).exists(), command
         case [".venv/bin/pytest", *arguments]:

@@ -1,0 +1,113 @@
+"""Replays the same links with several Pythons, and compares digests, states and results."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from pathlib import Path
+from random import Random
+
+import click
+from tools.fuzz.sessions import Mutator
+from tools.fuzz.words import LOOKALIKES, NEW_CHARACTERS, NOW_MILLISECONDS
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined, command_from, in_database
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyspace.lock_records import record_text
+from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.machines.pipelines import pack, pack_conditional
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.versions.earlier import NEWEST_VERSION
+
+ROOT = Path(__file__).parents[2]
+LINKS_PER_CHAIN = 150
+CHARACTERS = (*NEW_CHARACTERS, *LOOKALIKES.values(), "\xe9", "\x85", "\x1c", "\ufffe")
+ENVIRONMENTS = (
+    {"PYTHONHASHSEED": "1", "LC_ALL": "C.UTF-8"},
+    {"PYTHONHASHSEED": "2", "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONINTMAXSTRDIGITS": "640"},
+)
+"""The Pythons get these in turn."""
+_MACHINE = Pipelined(Dictionary())
+
+
+def _classifying(character: str) -> list[list[Command]]:
+    """Return the commands that ask what kind of *character* it is, or put it into a digest."""
+    return [
+        [("FLUSHALL",), ("SET", character), ("GET",)],
+        [("SET", "a", "1"), ("STAMP", "a", character)],
+        [("SET", character, "1", "EX", "9"), ("SET", "a", "1"), ("TIE", "a", character, "1")],
+        [("SET", "a", record_text(character)), ("LOCK", "a", "q", "q/x:1", "1", "9000")],
+        [("SET", "q", f"x:1{character}y:2 "), ("ACQUIRE", "a", "q", "q/x:1", "1", "9000")],
+        [
+            ("FLUSHALL",),
+            ("SETRANGE", "~", str(MIB - 150), "x"),
+            ("SET", "a", f"{character}is_err"),
+            ("DEL", "~"),
+        ],
+    ]
+
+
+def _requests(rng: Random) -> Iterator[Command]:
+    """Yield requests as a server would propose them, and invalid ones too."""
+    mutator = Mutator(rng)
+    while True:
+        if rng.random() < 0.1:
+            yield from rng.choice(_classifying(rng.choice(CHARACTERS)))
+        database, commands = rng.choice((0, 0, 0, 1)), []
+        for _, (name, *arguments) in mutator.new_steps():
+            if name.decode("latin-1") in COMMANDS:
+                command = command_from(_MACHINE, name.decode(), arguments)
+                command = _MACHINE.dated(command, NOW_MILLISECONDS)
+                commands.append(in_database(_MACHINE, command, database))
+        if commands:
+            units = [pack(commands, reads=False)], [pack_conditional([], commands)]
+            yield from rng.choice((commands, *units, units[0]))
+
+
+def links(seed: int, version: int) -> Iterator[str]:
+    """Yield the lines of chains in that *version*, for ``tests/commands/replay.py``."""
+    rng = Random(seed)
+    while True:
+        kind = rng.choice(("register", "dictionary"))
+        yield json.dumps({"machine": kind, "version": version, "quota_mib": 1})
+        for request in islice(_requests(rng), LINKS_PER_CHAIN):
+            yield json.dumps([rng.choice((0, 0, 300, 10**6)), *request])
+
+
+def _checksums(uv: str, python: str, path: Path, environment: dict[str, str]) -> list[str]:
+    needed = [f"--with={name}" for name in ("immutables", "pybase64", "typing_extensions")]
+    words = [uv, "run", "--quiet", "--system-certs", "--no-project", "--isolated", *needed]
+    return subprocess.check_output(  # noqa: S603 - the programs that were asked for
+        [*words, f"--python={python}", "python", str(ROOT / "tests/commands/replay.py"), str(path)],
+        env={**os.environ, **environment, "PYTHONPATH": f"{ROOT / 'src'}{os.pathsep}{ROOT}"},
+        text=True,
+    ).split()
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--uv", default="uv", help="The program that finds or fetches each Python.")
+@click.option("--lines", default=50_000, help="About how many links to replay.")
+@click.option("--seed", default=0, help="Draws the links.")
+@click.option("--version", default=NEWEST_VERSION, help="The version of the machines.")
+@click.argument("pythons", nargs=-1, required=True)
+def main(*, uv: str, lines: int, seed: int, version: int, pythons: Sequence[str]) -> None:
+    """Compare PYTHONS, each a version or a program. The exit code is 1 if any link differs."""
+    path = ROOT / "build/links.jsonl"
+    path.parent.mkdir(exist_ok=True)
+    path.write_text("".join(f"{line}\n" for line in islice(links(seed, version), lines)))
+    found = [
+        _checksums(uv, python, path, ENVIRONMENTS[place % len(ENVIRONMENTS)])
+        for place, python in enumerate(pythons)
+    ]
+    replayed = [line for line in path.read_text().splitlines() if line.startswith("[")]
+    for link, *checksums in zip(replayed, *found, strict=True):
+        if len({*checksums}) > 1:
+            sys.exit(f"{dict(zip(pythons, checksums, strict=True))} after {link[:1000]}")
+    print(f"{len(replayed)} links lead to the same with {', '.join(pythons)}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,173 @@
+"""A Redis 7.2 whose clock stands still, and which gets the same bytes as our servers."""
+
+import os
+import re
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from tests.commands.drawing import Words
+from tests.commands.replies import Reader
+from tests.commands.ways import encoded
+from tools.fuzz.servers import Heard
+from tools.fuzz.sessions import Sending
+from tools.fuzz.words import NOW_MILLISECONDS, PASSWORD, USER
+
+ALLOWED = "~* &* +@all -@admin -migrate +client|list +client|kill +config|get +role"
+"""A fuzzed client can reach no file and no other host."""
+OBSERVER = b"observer", b"unknown-to-the-fuzzer"
+STOPPED_CLOCK = f"""
+#include <sys/time.h>
+int gettimeofday(struct timeval *now, void *zone) {{
+    *now = (struct timeval){{{NOW_MILLISECONDS // 1000}, 0}};
+    return 0;
+}}
+"""
+"""Takes the place of the C library's function, so that expiries and new ids can be compared."""
+
+
+class _Connection:
+    def __init__(self, path: str) -> None:
+        self.socket, self.is_closed = socket.socket(socket.AF_UNIX), False
+        self._reader = Reader()
+        self.socket.connect(path)
+
+    def send(self, content: bytes) -> None:
+        with suppress(OSError):  # The next read finds it closed.
+            self.socket.sendall(content)
+
+    def replies(self, count: int = 0) -> list[Any]:
+        """Return what has arrived, and wait until that is at least *count* replies."""
+        replies: list[Any] = []
+        while not self.is_closed:
+            flags = 0 if len(replies) < count else socket.MSG_DONTWAIT
+            try:
+                received = self.socket.recv(2**20, flags)
+            except BlockingIOError:
+                break
+            except ConnectionError:
+                received = b""
+            self.is_closed = not received
+            self._reader.feed(received)
+            while (reply := self._reader.gets()) is not False:
+                replies.append(reply)
+        return replies
+
+
+class Redis:
+    """The two clients of a session, and an observer who sees what becomes of them."""
+
+    def __init__(self, path: str) -> None:
+        """Use the server at the socket *path*."""
+        self._path = path
+        self._clients: dict[bytes, _Connection] = {}
+        """The clients by their ids."""
+        self._observer: _Connection | None = None
+
+    def close(self) -> None:
+        """Close all connections."""
+        for connection in filter(None, (*self._clients.values(), self._observer)):
+            connection.socket.close()
+        self._clients, self._observer = {}, None
+
+    def begin(self) -> None:
+        """Empty the server, and connect new clients."""
+        self.close()
+        self._ask((b"CLIENT", b"KILL", b"SKIPME", b"yes"), (b"FLUSHALL",), (b"SCRIPT", b"FLUSH"))
+        clients = _Connection(self._path), _Connection(self._path)
+        while len(states := self._states()) < 1 + len(clients):
+            pass
+        self._clients = dict(zip([*states][1:], clients, strict=True))
+
+    def send(self, sending: Sending, ours: list[Heard]) -> list[Heard]:
+        """Return what each client hears. A wait that has ended for *ours* times out here too."""
+        [*self._clients.values()][sending.client].send(sending.content)
+        replies: dict[bytes, list[Any]] = {number: [] for number in self._clients}
+        states, before = self._states(), None
+        while states != before:
+            for (number, client), heard in zip(self._clients.items(), ours, strict=True):
+                replies[number] += client.replies()
+                is_behind = len(replies[number]) < len(heard.replies)
+                if _is_blocked(states, number) and is_behind and heard.has_waited:
+                    self._ask((b"CLIENT", b"UNBLOCK", number))
+                    states = {}
+            before, states = states, self._states()
+            if any(b"w" in one[b"events"] for one in states.values()):
+                before = None
+        return [
+            Heard(replies[number] + one.replies(), _is_blocked(states, number), one.is_closed)
+            for number, one in self._clients.items()
+        ]
+
+    def read(self, database: int, *command: bytes) -> Any:
+        """Return the reply to a read in *database*."""
+        return self._ask((b"SELECT", b"%d" % database), command)[1]
+
+    def kinds(self) -> dict[tuple[int, bytes], bytes]:
+        """Return the type of each key, by its database and its name."""
+        numbers = map(int, re.findall(rb"db(\d+):", self.read(0, b"INFO", b"keyspace")))
+        return {
+            (number, key): self.read(number, b"TYPE", key).content
+            for number in numbers
+            for key in self.read(number, b"KEYS", b"*")
+        }
+
+    def _ask(self, *commands: Words) -> list[Any]:
+        """Return the replies that the observer gets."""
+        while True:
+            if self._observer is None or self._observer.is_closed:  # A client may have killed it.
+                self._observer = _Connection(self._path)
+                self._observer.send(encoded([(b"AUTH", *OBSERVER)]))
+                self._observer.replies(1)
+            self._observer.send(encoded(commands))
+            if len(replies := self._observer.replies(len(commands))) == len(commands):
+                return replies
+            self._observer.socket.close()
+
+    def _states(self) -> dict[bytes, dict[bytes, bytes]]:
+        """Return the fields of each connection by its id, the oldest first."""
+        (lines,) = self._ask((b"CLIENT", b"LIST"))
+        rows = (dict(one.split(b"=", 1) for one in line.split()) for line in lines.splitlines())
+        wanted = b"flags", b"events", b"qbuf", b"argv-mem", b"cmd", b"multi"
+        return {row[b"id"]: {name: row[name] for name in wanted} for row in rows}
+
+
+def _is_blocked(states: dict[bytes, dict[bytes, bytes]], number: bytes) -> bool:
+    return number in states and b"b" in states[number][b"flags"]
+
+
+@contextmanager
+def running(program: str) -> Iterator[Redis]:
+    """Start the *program* on a socket of its own. Its clock needs Linux and a C compiler."""
+    with TemporaryDirectory() as directory:
+        path, clock, config = (Path(directory, name) for name in ("socket", "clock.so", "config"))
+        compiling = ["cc", "-shared", "-fPIC", "-x", "c", "-o", str(clock), "-"]
+        subprocess.run(compiling, input=STOPPED_CLOCK, text=True, check=True)  # noqa: S603
+        settings = [
+            f'unixsocket "{path}"',
+            "port 0",
+            'save ""',
+            "client-output-buffer-limit normal 64mb 0 0",
+            *(f"user {name} on >{PASSWORD} {ALLOWED}" for name in ("default", USER)),
+            f"user {OBSERVER[0].decode()} on >{OBSERVER[1].decode()} ~* &* +@all",
+        ]
+        config.write_text("\n".join(settings))
+        with subprocess.Popen(  # noqa: S603 - the program that was asked for
+            [program, config],
+            stdout=subprocess.DEVNULL,
+            env={**os.environ, "LD_PRELOAD": str(clock), "LC_ALL": "C"},
+        ) as process:
+            try:
+                with socket.socket(socket.AF_UNIX) as probe:
+                    while probe.connect_ex(str(path)):
+                        assert process.poll() is None, "Redis did not start"
+                        time.sleep(0.01)
+                with closing(Redis(str(path))) as redis:
+                    yield redis
+            finally:
+                process.kill()

@@ -1,0 +1,333 @@
+"""Plays sessions at three whole servers and a proxy, in virtual time."""
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from traceback import extract_tb, format_exception
+from typing import Any, NamedTuple
+
+import pytest
+from tests.commands.drawing import Words
+from tests.commands.replies import Reader
+from tests.proxy.wiring import Front
+from tests.users.server import Client, user
+from tests.waiting.cluster import Cluster
+from tools.fuzz.sessions import Sending, Session
+from tools.fuzz.words import NOW_MILLISECONDS, PASSWORD, USER
+from typing_extensions import override
+
+from multipaxos.chain.messages import Envelope
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.internal_errors import observers
+from multipaxos.machines.keyspace.databases import databases_in, tagged
+from multipaxos.machines.keyspace.lock_records import HELD
+from multipaxos.machines.keyspace.quota import tally_of
+from multipaxos.machines.keyspace.revocation import ANCHORS
+from multipaxos.machines.texts import text_of
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.runtime.codec import decode_envelope, encode_envelope
+from multipaxos.runtime.redis.commands.actions import NameKind, Rules
+from multipaxos.runtime.redis.commands.request_reader import (
+    RequestError,
+    RequestReader,
+    TooLargeError,
+)
+from multipaxos.runtime.redis.commands.resp import Encoding
+from multipaxos.runtime.redis.port.census import REPEAT_SECONDS
+from multipaxos.strategies.expiry import Expiring
+
+REST_SECONDS = 0.02
+"""The servers have come to rest if they send nothing for this long, and owe no reply."""
+HANG_SECONDS = 20
+PAUSE_SECONDS = 2.5
+UNANSWERED = "a request is never answered"
+PREFIXES, DATABASES = ("a", "q"), (0, 1)
+"""Where the restricted user may read and write."""
+PRIVATE = b"private", b"for the default user alone"
+"""A key that the restricted user may neither read nor change, and its value."""
+IN_MEMORY = Path("/dev/shm")  # noqa: S108 - the directory in it is private
+
+_RULES = Rules(machine=Dictionary(), value_bytes_max=VALUE_BYTES_DEFAULT)
+
+
+class FindingError(Exception):
+    """A session has shown a fault. Findings of one *kind* probably have the same cause."""
+
+    def __init__(self, kind: str, details: str = "") -> None:
+        """Describe it."""
+        super().__init__(f"{kind}\n{details}".rstrip())
+        self.kind = kind
+
+
+class Heard(NamedTuple):
+    """What a client has got since the last sending, and what has become of it."""
+
+    replies: list[Any]
+    is_blocked: bool
+    is_closed: bool
+    has_waited: bool = False
+    """Whether it was blocked at any time in between."""
+    requests: Sequence[Words] = ()
+    """What it has sent in between."""
+
+
+class _Listener:
+    """Follows what a *client* sends and gets."""
+
+    def __init__(self, client: Client) -> None:
+        self.connection, self.transport = client.connection, client.transport
+        self.has_waited = False
+        self._request_reader, self._reply_reader = RequestReader(), Reader()
+        self._requests: list[Words] = []
+        self._owed = 0
+        """At least this many replies have yet to come."""
+
+    @property
+    def is_blocked(self) -> bool:
+        return self.connection._dispatcher.waiter is not None  # noqa: SLF001
+
+    @property
+    def is_at_rest(self) -> bool:
+        return self.connection._is_free or self.is_blocked or not self.transport.is_open()  # noqa: SLF001
+
+    def send(self, content: bytes) -> None:
+        if self.transport.is_open():
+            self._request_reader.feed(content)
+            with suppress(RequestError, TooLargeError):
+                while request := self._request_reader.next_request():
+                    self._requests.append(tuple(request))
+            self.connection.dataReceived(content)
+
+    def heard(self) -> Heard:
+        reader, replies = self._reply_reader, []
+        reader.feed(self.transport.take())
+        while (reply := reader.gets()) is not False:
+            replies.append(reply)
+        if reader.unread:
+            raise FindingError("a reply is incomplete", repr(reader.unread[:200]))
+        is_closed = not self.transport.is_open()
+        heard = Heard(replies, self.is_blocked, is_closed, self.has_waited, self._requests)
+        # Some messages of a proxy get no answer.
+        asked = [one for one in self._requests if b"".join(one[:2]).upper() != b"MULTIPAXOSPROXY"]
+        self._owed = max(0, self._owed + len(asked) - len(replies))
+        if self._owed and not (self.is_blocked or is_closed):
+            raise FindingError(UNANSWERED)
+        self._requests, self.has_waited = [], self.is_blocked
+        return heard
+
+
+class _Cluster(Cluster):
+    @override
+    def send(self, envelope: Envelope) -> None:
+        """Pass each message through the codec."""
+        super().send(decode_envelope(encode_envelope(envelope)))
+
+    @override
+    def run_until(self, condition: Callable[[], object], seconds_max: float = 60) -> None:
+        """Let no time pass while a thread checks a password."""
+
+        def holds() -> object:
+            while any(one.logins._is_hashing for one in self.servers.values()):  # noqa: SLF001
+                self.reactor.from_threads.get()()
+            return condition()
+
+        super().run_until(holds, seconds_max)
+
+
+class Servers:
+    """A cluster with a proxy. It is emptied for each session, and replaced after a fault."""
+
+    def __init__(self) -> None:
+        """Start nothing yet."""
+        self._running: ExitStack | None = None
+        self._contained: list[Exception] = []
+        self._clients: list[_Listener] = []
+        self._is_restricted = False
+        """Whether the session's clients lack the right to the private key."""
+        self._holds_time = True
+        """The chain's time stands still except in a pause, as the clock of our Redis does."""
+
+    def close(self) -> None:
+        """Stop the servers."""
+        if self._running is not None:
+            with suppress(Exception):  # A finding may have left them in any state.
+                self._running.close()
+        self._running, self._clients = None, []
+
+    @contextmanager
+    def playing(self, session: Session) -> Iterator[None]:
+        """Connect the clients of *session*. Afterwards, check the servers. Raises FindingError."""
+        try:
+            self._begin(session)
+            yield
+            self._end()
+        except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - a halt is the latter
+            self.close()
+            raise _finding_of(next(iter(self._contained), error)) from None
+
+    def send(self, sending: Sending) -> list[Heard]:
+        """Send, let the servers come to rest, and return what each client has heard."""
+        if sending.way == "later":
+            self._pause(PAUSE_SECONDS)
+        self._clients[sending.client].send(sending.content)
+        for _ in range(round(HANG_SECONDS / REST_SECONDS)):
+            before = [len(one.transport.written) for one in self._clients]
+            self._run_while_watching()
+            is_silent = before == [len(one.transport.written) for one in self._clients]
+            if self.has_new_charter:
+                return []
+            if is_silent and all(one.is_at_rest for one in self._clients):
+                self._check_secrecy()
+                return [one.heard() for one in self._clients]
+        raise FindingError(UNANSWERED)
+
+    @property
+    def has_new_charter(self) -> bool:
+        """Whether the session has changed the members or rules, so that it cannot go on."""
+        return any(one.charter != self._charter for one in self._snapshots())
+
+    def read(self, database: int, *command: bytes) -> Any:
+        """Return the reply to a read in *database*, without the way through a server."""
+        replica = max(self._replicas(), key=attrgetter("instance"))
+        machine, reader = replica.machine.at(replica.snapshot.time), Reader()
+        words = tagged(machine.dated(tuple(map(text_of, command)), NOW_MILLISECONDS), database)
+        _, result = machine.apply(replica.snapshot.value, words)
+        reader.feed(_RULES.encoding_of(words, Encoding()).result(result))
+        return reader.gets()
+
+    def keys(self) -> list[tuple[int, bytes]]:
+        """Return each key behind its database, in order."""
+        numbers = databases_in(self._snapshots()[0].value)
+        return [(number, key) for number in numbers for key in self.read(number, b"KEYS", b"*")]
+
+    # -- before and after a session ----------------------------------------------------------------
+
+    def _start(self) -> None:
+        self._running = running = ExitStack()
+        self._contained = []
+        observers.append(self._contained.append)
+        running.callback(observers.remove, self._contained.append)
+        logging.disable()
+        running.callback(logging.disable, logging.NOTSET)
+        patch = running.enter_context(pytest.MonkeyPatch.context())
+        patch.setattr("time.time_ns", lambda: NOW_MILLISECONDS * 10**6)
+        passed = Expiring._passed  # noqa: SLF001
+        patch.setattr(Expiring, "_passed", lambda *its: 0 if self._holds_time else passed(*its))
+        directory = TemporaryDirectory(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
+        self._cluster = cluster = _Cluster(
+            Path(running.enter_context(directory)),
+            has_master=True,
+            seed=0,
+            is_traced=False,
+            client_password=PASSWORD,
+        )
+        for server in cluster.servers.values():
+            running.callback(server.stop)
+            server.logins.take({USER: user(PASSWORD, write=PREFIXES, databases=DATABASES)})
+        self._front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+        since = str(self._snapshots()[0].charter.since)
+        self._administer(("MULTIPAXOS", "RULES", "SET", since, "quota_mib", "1"))
+        cluster.run()
+        self._charter = self._snapshots()[0].charter
+
+    def _begin(self, session: Session) -> None:
+        if self._running is None:
+            self._start()
+        cluster, self._is_restricted = self._cluster, session.user != "default"
+        self._administer(("FLUSHALL",), *[("SET", *PRIVATE)] * self._is_restricted)
+        for port in (*(one.port for one in cluster.servers.values()), *self._accounts()):
+            port.scripts.cache.clear()
+        uid = cluster.master if session.route == "master" else cluster.followers[0]
+        connect = self._front.connect if session.route == "proxy" else partial(cluster.connect, uid)
+        self._clients = [_Listener(connect()), _Listener(connect())]
+
+    def _end(self) -> None:
+        for client in self._clients:
+            client.connection.connectionLost()
+        if self.has_new_charter and not self._contained:
+            self.close()
+            return
+        self._pause(REST_SECONDS)
+        self._cluster.run_until(lambda: len({one.instance for one in self._replicas()}) == 1)
+        if self._counts_subscribers():
+            self._cluster.run(REPEAT_SECONDS + REST_SECONDS)
+        if self._contained:
+            raise self._contained[0]
+        if self._counts_subscribers():
+            raise FindingError("a subscription has outlived its connection")
+        first, *others = snapshots = self._snapshots()
+        if any((one.digest, one.value) != (first.digest, first.value) for one in others):
+            raise FindingError("the servers' states differ")
+        if any(one.tally() != tally_of(first.value) for one in snapshots):
+            raise FindingError("a server has miscounted its state")
+        if self._is_restricted and self._has_trespassed():
+            raise FindingError("a user has changed a key without the right")
+        for database, key in self.keys():
+            beginning = self.read(database, b"GETRANGE", key, b"0", b"%d" % (len(HELD) - 1))
+            if beginning == HELD.encode():  # FLUSHALL would spare it.
+                self._administer(("SELECT", str(database)), ("DEL", key))
+
+    def _counts_subscribers(self) -> bool:
+        censuses = (one.port.channels.census for one in self._cluster.servers.values())
+        return any([*census.names(kind)] for census in censuses for kind in NameKind)
+
+    def _has_trespassed(self) -> bool:
+        own = tuple(map(str.encode, (*PREFIXES, f"{ANCHORS}{USER}/")))
+        others = [
+            (at, key) for at, key in self.keys() if not (at in DATABASES and key.startswith(own))
+        ]
+        key, value = PRIVATE
+        return others != [(0, key)] or self.read(0, b"GET", key) != value
+
+    # -- helpers -----------------------------------------------------------------------------------
+
+    def _replicas(self) -> list[Any]:
+        return [one.replica for one in self._cluster.servers.values()]
+
+    def _snapshots(self) -> list[Any]:
+        return [one.snapshot for one in self._replicas()]
+
+    def _accounts(self) -> Iterable[Any]:
+        return self._front.proxy.accounts.values()
+
+    def _administer(self, *commands: tuple[str | bytes, ...]) -> None:
+        self._cluster.run_until(lambda: self._cluster.master)  # It may have handed over.
+        client = self._cluster.connect(self._cluster.master)
+        client.ask_all(("AUTH", PASSWORD), *commands)
+        client.connection.connectionLost()
+
+    def _run_while_watching(self) -> None:
+        """Let a moment pass, and note which clients are blocked in it."""
+        end = self._cluster.reactor.callLater(REST_SECONDS, lambda: None)
+
+        def has_ended() -> bool:
+            for client in self._clients:
+                client.has_waited |= client.is_blocked
+            return not end.active()
+
+        self._cluster.run_until(has_ended)
+
+    def _pause(self, seconds: float) -> None:
+        self._holds_time = False
+        self._cluster.run(seconds)
+        self._holds_time = True
+
+    def _check_secrecy(self) -> None:
+        if any(one.connection.intake.caller.login.user == "default" for one in self._clients):
+            self._is_restricted = False  # It knows the password.
+        has_read = any(PRIVATE[1] in one.transport.written for one in self._clients)
+        if self._is_restricted and has_read:
+            raise FindingError("a user has read a key without the right")
+
+
+def _finding_of(error: BaseException) -> FindingError:
+    if isinstance(error, FindingError):
+        return error
+    cause = (isinstance(error, pytest.fail.Exception) and error.__context__) or error
+    last = extract_tb(cause.__traceback__)[-1]
+    kind = f"{type(cause).__name__} in {last.name} of {Path(last.filename).name}"
+    return FindingError(kind, "".join(format_exception(error)))
