@@ -40,7 +40,8 @@ def test_pods_are_secured_and_get_no_secret_of_the_operator() -> None:
     config, clients = mounted("pods"), mounted("clients")
 
     assert {path.name for path in Path("pods").iterdir()} == {
-        *("cluster.toml", "cluster.key", "users.toml", "ca.crt", "server.crt", "server.key")
+        *("cluster.toml", "cluster.key", "users.toml", "ca.crt", "server.crt", "server.key"),
+        "revisions",
     }
     assert all((config.tls, config.users_file, config.cluster_key_file, config.hold_version))
     assert (config.client_password, clients.client_user) == (None, "app")
@@ -79,11 +80,13 @@ def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
 
     pod = yaml.safe_load(files()["main/clients/sidecar.yaml"])["spec"]["template"]["spec"]
 
-    (proxy,), (volume,) = pod["initContainers"], pod["volumes"]
+    (proxy,), (state, volume) = pod["initContainers"], pod["volumes"]
     secret = yaml.safe_load(files()["main/clients/secret.yaml"])
     check_command(shlex.join(["multipaxos", *proxy["args"]]))
     assert f"--config={proxy['volumeMounts'][0]['mountPath']}/cluster.toml" in proxy["args"]
     assert volume["secret"]["secretName"] == secret["metadata"]["name"]
+    # Its root is read-only, so it needs a volume to write down which chain it uses.
+    assert {"name": state["name"], "mountPath": proxy["env"][0]["value"]} in proxy["volumeMounts"]
 
 
 def test_only_a_new_configuration_restarts_the_pods() -> None:
