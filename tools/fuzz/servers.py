@@ -257,6 +257,13 @@ class Servers:
             self._cluster.run(REPEAT_SECONDS + REST_SECONDS)
         if self._contained:
             raise self._contained[0]
+        self._check_state()
+        for database, key in self.keys():
+            beginning = self.read(database, b"GETRANGE", key, b"0", b"%d" % (len(HELD) - 1))
+            if beginning == HELD.encode():  # FLUSHALL would spare it.
+                self._administer(("SELECT", str(database)), ("DEL", key))
+
+    def _check_state(self) -> None:
         if self._counts_subscribers():
             raise FindingError("a subscription has outlived its connection")
         first, *others = snapshots = self._snapshots()
@@ -266,10 +273,6 @@ class Servers:
             raise FindingError("a server has miscounted its state")
         if self._is_restricted and self._has_trespassed():
             raise FindingError("a user has changed a key without the right")
-        for database, key in self.keys():
-            beginning = self.read(database, b"GETRANGE", key, b"0", b"%d" % (len(HELD) - 1))
-            if beginning == HELD.encode():  # FLUSHALL would spare it.
-                self._administer(("SELECT", str(database)), ("DEL", key))
 
     def _counts_subscribers(self) -> bool:
         censuses = (one.port.channels.census for one in self._cluster.servers.values())
