@@ -1,16 +1,20 @@
 """What the commands about members, rules and disasters say, and what they refuse."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
+from multipaxos.chain.succession import Successor
 from multipaxos.cli import main
 from multipaxos.cli.entry import FailedError
 from multipaxos.cli.members import lines_of
-from multipaxos.cli.recover import survivor_of
+from multipaxos.cli.recover import survivor_of, write_down
 from multipaxos.cli.status import lines_of as status_lines_of
+from multipaxos.cli.targets import Targets
 from multipaxos.client import Member, NotReachableError
+from multipaxos.configuration.config import load_config
 
 WHERE = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
 
@@ -111,6 +115,19 @@ def test_recovery_is_refused_with_the_reason(found: dict[str, Any], said: str) -
         survivor_of(found)
 
     assert said in str(refused.value)
+
+
+@pytest.mark.parametrize("via, is_told", [("10.0.0.1:7001", True), ("10.9.9.9:7001", False)])
+def test_a_set_up_learns_only_of_the_recovery_of_its_own_servers(
+    tmp_path: Path, via: str, is_told: bool
+) -> None:
+    """After the recovery of a drill, its proxies would otherwise refuse the real cluster."""
+    CliRunner().invoke(main, ["setup", str(tmp_path / "main"), "A=10.0.0.1"])
+    targets = Targets.of(load_config(tmp_path / "main/cluster.toml"), 1, via)
+
+    write_down(targets, Successor("9c61.2", "9c61", 10**15))
+
+    assert (tmp_path / "main/clients/cluster.chain").exists() == is_told
 
 
 def test_status_marks_an_unreachable_non_member() -> None:

@@ -77,3 +77,26 @@ def test_a_client_that_cannot_write_goes_on(home: Path) -> None:
     assert servers.record is not None
     assert servers.record.trouble.startswith("cannot write")
     assert "was given up" in str(servers.why_over(FIRST, succeeds="", link=9))
+
+
+def test_a_record_is_found_from_any_working_directory(tmp_path: Path) -> None:
+    """The path of the configuration may then lead through a parent."""
+    started(tmp_path / "cluster.toml").follow(SECOND, succeeds=FIRST, link=2000)
+
+    assert not started(tmp_path / "clients/../cluster.toml").follow(FIRST, succeeds="", link=9)
+
+
+def test_unlisted_addresses_obey_the_configuration_but_keep_their_own_record(
+    tmp_path: Path,
+) -> None:
+    """They may be those of an old server, or of a drill."""
+    config = tmp_path / "cluster.toml"
+    started(config).follow(SECOND, succeeds=FIRST, link=2000)
+
+    def elsewhere() -> Servers:
+        return Servers([B], record=ChainRecord(config, [B], is_listed=False))
+
+    assert not elsewhere().follow(FIRST, succeeds="", link=9)
+    assert elsewhere().follow(THIRD, succeeds=SECOND, link=3000)
+    assert not elsewhere().follow(SECOND, succeeds=FIRST, link=2001)
+    assert started(config).follow(SECOND, succeeds=FIRST, link=2001)

@@ -81,7 +81,7 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
             EXIT_NOT_DONE,
         )
     chain = _go_on_alone(targets, best, statuses[best]["chain"])
-    _write_down(targets, Successor(chain, statuses[best]["chain"], _link_at(targets, best)))
+    write_down(targets, Successor(chain, statuses[best]["chain"], _link_at(targets, best)))
     said = f"{best} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best), "SERVER")
     advice = (
@@ -186,12 +186,12 @@ def _link_at(targets: Targets, uid: str) -> int:
     return statuses[uid]["link"] if statuses else 0
 
 
-def _write_down(targets: Targets, successor: Successor) -> None:
+def write_down(targets: Targets, successor: Successor) -> None:
     """Keep later commands, and the clients of a set-up, from going back to an earlier chain."""
     from multipaxos.cli.setup_folder import SetUp, is_set_up
 
     targets.chain_record().note(successor)
-    if (path := targets.config.path) and is_set_up(path.parent):
+    if targets.is_listed and (path := targets.config.path) and is_set_up(path.parent):
         try:
             set_up = SetUp.open(path.parent)
             set_up.follow(successor)

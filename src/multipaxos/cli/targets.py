@@ -67,6 +67,8 @@ class Targets:
     timeout_seconds: float
     as_json: bool = False
     database: int = 0
+    is_listed: bool = True
+    """False if the user gave only addresses that the configuration lacks, as those of a drill."""
 
     @classmethod
     def of(
@@ -80,12 +82,14 @@ class Targets:
         """Return the servers in the comma-separated list *via*; by default, all of *config*."""
         given = Addresses(servers=tuple(config.servers)) if via is None else read_via(via)
         servers = {name: _find_server(config, name) for name in given.servers}
+        listed = {server.client.endpoint for server in config.servers.values()}
         return cls(
             config=config,
             servers=servers,
             timeout_seconds=timeout_seconds,
             as_json=as_json,
             database=given.database or 0,
+            is_listed=any(server.endpoint in listed for server in servers.values()),
         )
 
     def only(self, via: str) -> Self:
@@ -104,7 +108,8 @@ class Targets:
 
     def chain_record(self) -> ChainRecord:
         """Read what is known here of recoveries and restores."""
-        return ChainRecord(self.config.path, [one.endpoint for one in self.servers.values()])
+        endpoints = [server.endpoint for server in self.servers.values()]
+        return ChainRecord(self.config.path, endpoints, is_listed=self.is_listed)
 
     def name_of(self, address: str) -> str:
         """Return the uid of the server at *address*, or the address if the uid is unknown."""
@@ -139,7 +144,7 @@ class Targets:
             database=self.database,
             identities=self.identities,
             tls_files=(None, None, None),
-            config_path=self.config.path,
+            record=self.chain_record(),
         )
         return connect_pool(pool, self.timeout_seconds)
 

@@ -25,12 +25,23 @@ class ChainRecord:
     Other clients on the machine do not share it: they may use a restored copy of the same cluster.
     """
 
-    def __init__(self, config_path: Path | None, endpoints: Iterable[tuple[str, int]]) -> None:
-        """Read the files for the configuration *config_path*, or else for these *endpoints*."""
-        config_path = config_path and config_path.absolute()
-        name = sha256(os.fsencode(config_path or repr(sorted(endpoints)))).hexdigest()
-        self._given = config_path and beside(config_path)
-        self._own = _own_path(name[:NAME_DIGITS])
+    def __init__(
+        self,
+        config_path: Path | None,
+        endpoints: Iterable[tuple[str, int]],
+        *,
+        is_listed: bool = True,
+    ) -> None:
+        """
+        Read the files for the configuration *config_path*, or else for these *endpoints*.
+
+        Unless one of the endpoints *is_listed* in the configuration, they may belong to a drill.
+        The configuration's files are then read, but news goes into the file for the endpoints.
+        """
+        self._given = config_path and beside(config_path.absolute())
+        # Symbolic links stay in the name, because their targets may change with each deployment.
+        self._configured = config_path and _own_path(os.path.abspath(config_path))  # noqa: PTH100
+        self._own = (is_listed and self._configured) or _own_path(repr(sorted(endpoints)))
         self._known: dict[Path | None, Successor] = {}
         """The successor that each file names."""
         self.trouble = ""
@@ -39,7 +50,7 @@ class ChainRecord:
 
     def reload(self) -> None:
         """Read the files again."""
-        for path in filter(None, (self._given, self._own)):
+        for path in filter(None, (self._given, self._configured, self._own)):
             if (successor := read_successor(path)) is not None:
                 self._known[path] = successor
 
@@ -82,7 +93,8 @@ def read_successor(path: Path) -> Successor | None:
     return None
 
 
-def _own_path(name: str) -> Path | None:
+def _own_path(subject: str) -> Path | None:
+    name = sha256(os.fsencode(subject)).hexdigest()[:NAME_DIGITS]
     home = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))  # noqa: PTH111 - it never raises
     return home / "multipaxos-chains" / name if home.is_absolute() else None
 

@@ -35,12 +35,12 @@ def pool_for(  # noqa: PLR0913 - as many as connect has
     tls_files: tuple[File, File, File],
     identities: Mapping[Endpoint, Identity] | None = None,
     opens_itself: bool = False,
-    config_path: Path | None = None,
+    record: ChainRecord | None = None,
 ) -> Pool:
     """
     Return a pool without connections, or raise BadArgumentError. Arguments override *where*.
 
-    *config_path* is the configuration that the addresses in *where* were taken from, if any.
+    Without a *record* of recoveries and restores, it uses the one that belongs to *where*.
     """
     if user is not None and not (type(user) is str and is_user_name(user)):
         raise BadArgumentError(f"user must be the name of a user, not {user!r}")
@@ -58,16 +58,17 @@ def pool_for(  # noqa: PLR0913 - as many as connect has
         }
         endpoints, identities = tuple(expected), {**expected, **(identities or {})}
         own_password, uses_tls = config.client_password, True if config.tls else None
-        user, config_path = user or config.client_user, config.path
+        user = user or config.client_user
         if config.tls is not None:
             ca_file = ca_file or config.tls.ca_file
             if certificate_file is None and key_file is None:
                 certificate_file, key_file = config.tls.certificate_file, config.tls.key_file
     files = (ca_file, certificate_file, key_file)
     tls = _tls_context(files, is_wanted=uses_tls, opens_itself=opens_itself)
+    record = record or ChainRecord(None if config is None else config.path, endpoints)
     return Pool(
         name=check_name(name),
-        servers=Servers(endpoints, identities, ChainRecord(config_path, endpoints)),
+        servers=Servers(endpoints, identities, record),
         password=own_password if password is None else password,
         user=user,
         database=check_database(0 if database is None else database),

@@ -1,0 +1,38 @@
+"""The operator's commands while two chains serve: after a restore, or during a drill."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from tests.live.growing import GrowingCluster
+
+from multipaxos import cli
+
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[GrowingCluster]:
+    """Yield A, and B with a restored copy of A's state. They do not know of each other."""
+    growing = GrowingCluster(tmp_path, "AB", "--state", "dictionary", "--master")
+    try:
+        growing.start("A", lists="A")
+        assert growing.run("backup", str(tmp_path / "first"), lists="A")[0] == 0
+        options = [f"--config={growing.config_of('B')}", f"--state-dir={tmp_path / 'state'}"]
+        restored = CliRunner().invoke(cli.main, ["restore", str(tmp_path / "first"), "B", *options])
+        assert restored.exit_code == 0, restored.output
+        growing.start("B", lists="B")
+        yield growing
+    finally:
+        growing.end()
+
+
+def test_a_look_at_a_drill_does_not_give_up_the_real_cluster(cluster: GrowingCluster) -> None:
+    """The operator gives the drill's address, while the configuration is that of production."""
+    drill = str(cluster.servers["B"].client)
+    assert cluster.run("set", "key", "drill", "--via", drill, lists="A")[0] == 0
+
+    code, said = cluster.run("set", "key", "real", lists="A")
+
+    assert code == 0, said
