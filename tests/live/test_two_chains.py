@@ -36,3 +36,19 @@ def test_a_look_at_a_drill_does_not_give_up_the_real_cluster(cluster: GrowingClu
     code, said = cluster.run("set", "key", "real", lists="A")
 
     assert code == 0, said
+
+
+def test_an_abandoned_chain_is_backed_up_only_on_request(cluster: GrowingCluster) -> None:
+    """Otherwise a nightly job would replace the last good copy with it, and report success."""
+    file = cluster.directory / "nightly"
+    assert cluster.run("set", "key", "new", "--via", "B", lists="AB")[0] == 0
+
+    assert "with 1 entry" in cluster.run("backup", str(file), lists="AB")[1]
+    good = file.read_bytes()
+    cluster.processes["B"].kill()
+
+    for options in ([], ["--stale"]):
+        code, said = cluster.run("backup", str(file), "--force", *options, lists="AB")
+        assert (code, "the chain of A was given up" in said) == (1, True)
+    assert file.read_bytes() == good
+    assert "with 0 entries" in cluster.run("backup", str(file), "--force", "--via=A", lists="AB")[1]

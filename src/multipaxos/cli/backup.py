@@ -9,11 +9,11 @@ from typing import Any, BinaryIO
 
 import click
 
-from multipaxos.cli.alarms import AFTER_LOST_MAJORITY, turnout_of
+from multipaxos.cli.alarms import AFTER_LOST_MAJORITY, names, turnout_of
 from multipaxos.cli.failures import NoResultError, failure_of
 from multipaxos.cli.parameters import FILE
 from multipaxos.cli.printing import tell
-from multipaxos.cli.statuses import answered, ask_all, ask_everybody, survey
+from multipaxos.cli.statuses import Found, answered, ask_all, ask_everybody, survey
 from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
@@ -143,6 +143,7 @@ def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[Header, in
 def _best_survivor(targets: Targets) -> Mapping[str, Server]:
     """Return the server with the newest state; all *targets* if none has told of a state."""
     everybody, found = ask_everybody(targets)
+    found = _without_abandoned(targets, found)
     links = {uid: status["link"] for uid, status in answered(found).items() if status["chain"]}
     if not links:
         return targets.servers
@@ -152,7 +153,24 @@ def _best_survivor(targets: Targets) -> Mapping[str, Server]:
 
 def _masters_last(targets: Targets) -> Mapping[str, Server]:
     """Return the servers in the order to try them: the master, which is busiest, comes last."""
-    if len(targets.servers) == 1:
+    if len(targets.servers) == 1 and targets.is_chosen:
         return targets.servers
-    masters = {status["master"] for status in answered(ask_all(targets)).values()}
-    return dict(sorted(targets.servers.items(), key=lambda item: item[0] in masters))
+    found = _without_abandoned(targets, ask_all(targets))
+    masters = {status["master"] for status in answered(found).values()}
+    return {uid: targets.servers[uid] for uid in sorted(found, key=masters.__contains__)}
+
+
+def _without_abandoned(targets: Targets, found: Found) -> Found:
+    """Leave out the servers whose chain was given up, unless the user has chosen only such."""
+    abandoned = [uid for uid, status in answered(found).items() if "given_up_for" in status]
+    others = {uid: answer for uid, answer in found.items() if uid not in abandoned}
+    if not abandoned or any(status["chain"] for status in answered(others).values()):
+        return others
+    if targets.is_chosen:
+        return found
+    raise NoResultError(
+        "refused",
+        f"No backup was made: the chain of {names(abandoned)} was given up in a recovery or "
+        "restore, and no server of the new chain answers. To copy the old chain, name its servers "
+        "with --via.",
+    )

@@ -67,6 +67,8 @@ class Targets:
     timeout_seconds: float
     as_json: bool = False
     database: int = 0
+    is_chosen: bool = False
+    """True if the user has chosen the servers, instead of leaving that to the configuration."""
     is_listed: bool = True
     """False if the user gave only addresses that the configuration lacks, as those of a drill."""
 
@@ -89,6 +91,7 @@ class Targets:
             timeout_seconds=timeout_seconds,
             as_json=as_json,
             database=given.database or 0,
+            is_chosen=via is not None,
             is_listed=any(server.endpoint in listed for server in servers.values()),
         )
 
