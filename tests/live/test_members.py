@@ -136,6 +136,21 @@ def test_recovery_continues_from_one_survivor(
         assert [member.uid for member in store.members()] == ["A", "D"]
 
 
+def test_a_removed_server_is_not_taken_for_the_survivor(cluster: GrowingCluster) -> None:
+    """It was left running, and lacks every write since its removal."""
+    cluster.add("B", lists="AB")
+    assert cluster.run("members", "remove", "B", lists="AB")[0] == 0
+    assert wait_until(
+        lambda: "removed" in cluster.run("status", "B", lists="AB")[1], seconds=WAIT_SECONDS_MAX
+    )
+    cluster.processes["A"].kill()
+
+    code, said = cluster.run("recover", "--accept-loss", lists="AB")
+
+    assert (code, "B was removed from the cluster" in said) == (1, True)
+    assert cluster.run("recover", "--force", lists="AB")[0] == 3
+
+
 def test_servers_rejoin_despite_outdated_configuration_files(cluster: GrowingCluster) -> None:
     """B returns at another address; then A, whose file lists only itself, loses its disk."""
     state = cluster.directory / "state"

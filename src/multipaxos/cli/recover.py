@@ -46,7 +46,8 @@ PROBE_SECONDS = 2.0
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although missing members seem to run, or the survivor's chain was given up.",
+    help="Go on although missing members seem to run, the survivor was removed, or its chain was "
+    "given up.",
 )
 @client_options
 def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
@@ -67,6 +68,7 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     best = survivor_of(statuses)
     if not force:
         _refuse_if_given_up(best, statuses[best])
+        _refuse_if_removed(best, statuses[best])
         _refuse_if_enough_run(statuses[best], targets, answers)
     missing_from = statuses[best]["link"] + 1
     missing = (
@@ -141,6 +143,14 @@ def _refuse_if_given_up(uid: str, status: Mapping[str, Any]) -> None:
             f"Not done: the chain of {uid} was given up when the cluster was recovered or restored "
             f"as chain {status['given_up_for']}. Start the servers of that one, which would "
             "otherwise be given up in turn. If they are gone for good too, use --force."
+        )
+
+
+def _refuse_if_removed(uid: str, status: Mapping[str, Any]) -> None:
+    if status["phase"] == "removed":
+        raise FailedError(
+            f"Not done: {uid} was removed from the cluster, and lacks every write since then. "
+            "Start a member, or restore a backup. If nothing newer is left, use --force."
         )
 
 
