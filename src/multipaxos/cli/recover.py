@@ -46,7 +46,8 @@ PROBE_SECONDS = 2.0
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although missing members seem to run, or the survivor's chain was given up.",
+    help="Go on although missing members seem to run, the survivor was removed, or its chain was "
+    "given up.",
 )
 @client_options
 def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
@@ -67,6 +68,7 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     best = survivor_of(statuses)
     if not force:
         _refuse_if_given_up(best, statuses[best])
+        _refuse_if_removed(best, statuses[best])
         _refuse_if_enough_run(statuses[best], targets, answers)
     missing_from = statuses[best]["link"] + 1
     missing = (
@@ -81,7 +83,7 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
             EXIT_NOT_DONE,
         )
     chain = _go_on_alone(targets, best, statuses[best]["chain"])
-    _write_down(targets, Successor(chain, statuses[best]["chain"], _link_at(targets, best)))
+    write_down(targets, Successor(chain, statuses[best]["chain"], _link_at(targets, best)))
     said = f"{best} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best), "SERVER")
     advice = (
@@ -144,6 +146,14 @@ def _refuse_if_given_up(uid: str, status: Mapping[str, Any]) -> None:
         )
 
 
+def _refuse_if_removed(uid: str, status: Mapping[str, Any]) -> None:
+    if status["phase"] == "removed":
+        raise FailedError(
+            f"Not done: {uid} was removed from the cluster, and lacks every write since then. "
+            "Start a member, or restore a backup. If nothing newer is left, use --force."
+        )
+
+
 def _refuse_if_enough_run(survivor: Mapping[str, Any], targets: Targets, found: Found) -> None:
     """Refuse if members that cannot be asked may be a majority: frozen, or with other passwords."""
     voters, quorums = voters_of([survivor])
@@ -186,12 +196,12 @@ def _link_at(targets: Targets, uid: str) -> int:
     return statuses[uid]["link"] if statuses else 0
 
 
-def _write_down(targets: Targets, successor: Successor) -> None:
+def write_down(targets: Targets, successor: Successor) -> None:
     """Keep later commands, and the clients of a set-up, from going back to an earlier chain."""
     from multipaxos.cli.setup_folder import SetUp, is_set_up
 
     targets.chain_record().note(successor)
-    if (path := targets.config.path) and is_set_up(path.parent):
+    if targets.is_listed and (path := targets.config.path) and is_set_up(path.parent):
         try:
             set_up = SetUp.open(path.parent)
             set_up.follow(successor)
