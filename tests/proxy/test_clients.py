@@ -16,6 +16,7 @@ from multipaxos.runtime.node.guessing import DELAY_SECONDS, FREE_MISTAKES
 from multipaxos.runtime.redis.commands import relayed
 from multipaxos.runtime.redis.commands.actions import NameKind
 from multipaxos.runtime.redis.commands.interpreter import TABLE
+from multipaxos.runtime.redis.commands.request_reader import STRANGERS_ARGUMENT_BYTES_MAX
 from multipaxos.runtime.redis.commands.script_sources import digest_of
 from multipaxos.runtime.redis.commands.script_tasks import Apply, Call, Task, request_for
 from multipaxos.runtime.redis.port import channels, relay
@@ -112,6 +113,23 @@ def test_wrong_passwords_keep_nobody_out(
 
     assert client.read() == ["OK"]
     assert len(front.proxy.accounts) < 10
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_an_overlong_password_does_not_lock_its_user_out(site: Site, excess: int) -> None:
+    """A client that is logged in can send a longer one than a server would read from the proxy."""
+    password = "x" * (STRANGERS_ARGUMENT_BYTES_MAX + excess)
+    front = front_of(site)
+    client = front.connect("AUTH bob pw")
+    site.run(1)
+
+    client.send(("AUTH", "ann", password))
+    site.run(1)
+    owner = front.connect("AUTH ann pw")
+    site.run(1)
+
+    assert kinds(client.read()) == ["OK", "-WRONGPASS"]
+    assert owner.read() == ["OK"]
 
 
 @pytest.mark.parametrize("leaves", [False, True])

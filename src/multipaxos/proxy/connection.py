@@ -33,6 +33,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Subscribe,
 )
 from multipaxos.runtime.redis.commands.relayed import Changed
+from multipaxos.runtime.redis.commands.request_reader import STRANGERS_ARGUMENT_BYTES_MAX
 from multipaxos.runtime.redis.commands.transactions import in_order
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.dispatch import WRONG_PASSWORD, Dispatcher
@@ -226,6 +227,10 @@ class ProxyConnection(ClientConnection):
 
     def log_in(self, asked: LogIn) -> None:
         """Have a password checked, when it is its turn."""
+        if len(asked.password) > STRANGERS_ARGUMENT_BYTES_MAX:
+            # The servers would hang up without a verdict, and this user's turn would never end.
+            self._dispatcher.reply(WRONG_PASSWORD)
+            return
 
         def cancel() -> None:
             timeout.cancel()
