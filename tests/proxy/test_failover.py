@@ -7,6 +7,7 @@ from tests.proxy.wiring import TIMEOUT_SECONDS, Front
 from tests.waiting.cluster import Cluster, leave
 
 from multipaxos.runtime.node.contact import NO_MAJORITY
+from multipaxos.runtime.redis.commands.actions import RefusedError
 
 LONG = "x" * (2 * 2**20 - 2)
 COUNT = "return {redis.call('INCR', 'n'), string.rep('x', 100000)}"
@@ -264,6 +265,30 @@ def test_a_long_wait_outlasts_refusals_that_are_far_apart(cluster: Cluster, fron
     cluster.run()
 
     assert waiter.read() == [["q", "x"]]
+
+
+@pytest.mark.parametrize("seconds, reply", [(2, "1"), (2 * TIMEOUT_SECONDS, "-UNKNOWN")])
+def test_a_refusal_is_no_outcome_while_an_earlier_attempt_is_open(
+    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch, seconds: float, reply: str
+) -> None:
+    """The first server has done the write. A client that was told "not done" would repeat it."""
+
+    def refuse(*_: object, **__: object) -> None:
+        raise RefusedError("REFUSED this server is short of memory")
+
+    front.mute.add(front.used)
+    client = front.connect("INCR n")
+    cluster.run()
+    assert cluster.ask("GET n") == "1"
+
+    with monkeypatch.context() as patch:
+        patch.setattr("multipaxos.runtime.redis.port.relay.Relay._submit", refuse)
+        front.kill(front.used)
+        cluster.run(seconds)
+    cluster.run(1)
+
+    assert str(client.read()[0]).startswith(reply)
+    assert cluster.ask("GET n") == "1"
 
 
 def test_a_full_queue_is_refilled_as_soon_as_it_has_room(cluster: Cluster, front: Front) -> None:

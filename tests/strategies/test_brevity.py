@@ -321,3 +321,15 @@ def test_a_follower_that_missed_the_accept_still_learns_the_link() -> None:
     assert cluster.run_until(
         lambda: cluster.servers[behind].replica.snapshot.value == "y", limit_seconds=1.0
     )
+
+
+def test_a_masters_vote_counts_only_for_its_own_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A master uses the same number in every link, so an old vote would fit the next Accept."""
+    monkeypatch.setattr(BRIEF, "master", "B")
+    hand, masters = server(), ProposalID(1, "B")
+    hand.receive(Accepted(acceptor="B", proposal_id=masters, value=None))
+    hand.decide(X, proposal_id=ProposalID(2, "C"))
+
+    hand.receive(Accept(proposal_id=masters, value=Y))
+
+    assert (hand.value.instance, hand.value.paxos.state.accepted_value) == (2, Y)
