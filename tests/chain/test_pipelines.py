@@ -118,6 +118,15 @@ def test_a_nested_pipeline_is_refused() -> None:
     assert isinstance(result[0], Failure)
 
 
+def test_a_read_that_an_older_chain_lacks_fails_alone() -> None:
+    """A server joins the reads of many clients, also before its upgrade is finished."""
+    state, reads = Map({"a": "1"}), pipeline(("GET", "a"), ("XLEN", "s"), reads=True)
+
+    _, results = DICTIONARY.of_version(6).apply(state, reads)
+
+    assert results == ("1", Failure("ERR unknown command 'XLEN'"))
+
+
 def test_a_pipeline_of_reads_is_a_read() -> None:
     """What is no read among them is not done, and none of them is: somebody lied."""
     state = Map({"a": "1"})

@@ -476,6 +476,39 @@ def test_a_server_that_stops_ends_the_waits(cluster: Cluster) -> None:
     assert idle.transport.closed == served.transport.closed == "after writing"
 
 
+def test_a_server_that_stops_gives_no_nil_before_the_timeout(cluster: Cluster) -> None:
+    """A pop under way may find nothing. A caller who waits without a limit expects no nil."""
+    cluster.ask("RPUSH q x")
+    waiter = cluster.connect(cluster.followers[0], "BLPOP q 0")
+    cluster.run_until(lambda: is_popping(cluster, cluster.followers[0]))
+    cluster.blocked = {(cluster.followers[0], cluster.master)}
+    cluster.servers[cluster.master].replica.queue.clear()
+    assert cluster.ask("DEL q") == 1
+
+    cluster.servers[cluster.followers[0]].port.finish()
+    cluster.blocked.clear()
+    cluster.run_until(lambda: waiter.transport.closed)
+
+    assert waiter.read() == []
+
+
+def test_a_short_wait_at_a_key_of_another_type_fails(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its time may be up before its turn comes. But Redis would never have let it wait."""
+    monkeypatch.setattr(waiters, "POPS_TOGETHER", 1)
+    cluster.ask("SET q text")
+    clients = [
+        cluster.connect(uid, f"BLPOP q {milliseconds / 1000}")
+        for uid in "ABC"
+        for milliseconds in range(1, 8)
+    ]
+
+    cluster.run()
+
+    assert {str(one.read()[0])[:10] for one in clients} == {"-WRONGTYPE"}
+
+
 def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
     """Push, pop, leave and lose messages at random; then account for each element."""
     pushers: list[Client] = []

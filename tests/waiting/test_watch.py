@@ -53,6 +53,21 @@ def test_a_finished_job_is_not_claimed_again(cluster: Cluster, lag: str, databas
     assert other.ask("GET", "claim") is None
 
 
+def test_a_server_that_is_cut_off_refuses_the_transaction(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Before the upgrade is finished, it waits for its peers first, but not for ever."""
+    monkeypatch.setattr("multipaxos.machines.pipelines.knows_watches", lambda _: False)
+    uid = cluster.followers[0]
+    worker = worker_at(cluster, uid)
+    cluster.cut_off.add(uid)
+
+    assert claimed_by(worker).startswith("-CLUSTERDOWN not done")
+    cluster.cut_off.clear()
+    cluster.run(2)
+    assert worker.ask("GET", "claim") is None
+
+
 def test_an_undone_change_fails_only_earlier_watches(cluster: Cluster) -> None:
     """To watch the key a second time does not help, but to begin again does."""
     worker = worker_at(cluster, cluster.master)

@@ -194,6 +194,11 @@ def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
     return condition[0] != WRITTEN
 
 
+def _may_write(machine: StateMachine, command: Command) -> bool:
+    """Tell whether *machine* may know *command*. A read of a later version only fails by itself."""
+    return not machine.is_built_in or command[0] in machine.forms
+
+
 def _results(
     machine: StateMachine,
     kind: str,
@@ -201,7 +206,9 @@ def _results(
     perform: Callable[[Iterable[Command]], Sequence[Result]],
 ) -> Result:
     """Have a pipeline of this *kind* performed; once the results are too long, skip all reads."""
-    if kind == READS and not all(map(machine.is_read, commands)):
+    if kind == READS and any(
+        _may_write(machine, one) for one in filterfalse(machine.is_read, commands)
+    ):
         return (NO_READS,) * len(commands)
     if len(commands) <= PIPELINE_COMMANDS_MAX:
         return tuple(perform(commands))

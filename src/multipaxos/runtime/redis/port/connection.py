@@ -261,11 +261,7 @@ class ClientConnection(Protocol):
             self._input_has_ended = self._lingers = True
             if self._recall is not None and self._recall.active():
                 self._recall.reset(0)
-            waiter = self._dispatcher.waiter
-            if waiter is not None and waiter.pop is None:
-                self.close()
-            elif waiter is not None:
-                waiter.is_up = True
+            self._dispatcher.finish()
             self._serve()
 
     def close(self) -> None:
@@ -306,6 +302,10 @@ class ClientConnection(Protocol):
         self._is_closing = True
         # Defer it: the driver may be in the middle of an event.
         self.port.clock.callLater(0, self.close)
+
+    def found_cut_off(self, reason: str) -> None:
+        """Fail the request that would otherwise wait until the peers return."""
+        self._dispatcher.fail(reason)
 
     def evict(self) -> None:
         """Close, because all clients together hold too much memory, and this one the most."""

@@ -89,6 +89,9 @@ class Dispatcher:
         self.relay: Relay | None = None
         self.waiter: Waiter | None = None
         self.end_waiting: Callable[[], object] | None = None
+        self._on_checked: Callable[[Outcome], None] | None = None
+        """Set while EXEC waits to hear whether its watched keys were written."""
+        self._is_finishing = False
 
     def perform(self, action: Action) -> None:  # noqa: C901, PLR0912 - a case for each action
         """Serve *action*: reply at once, or begin the work that ends in a reply."""
@@ -142,7 +145,23 @@ class Dispatcher:
         """Cancel what the client waits for at this server."""
         if self.end_waiting is not None:
             self.end_waiting()
-        self.end_waiting = self.waiter = None
+        self.end_waiting = self.waiter = self._on_checked = None
+
+    def fail(self, reason: str) -> None:
+        """Fail the request that waits for the chain, because this server is cut off."""
+        if (on_checked := self._on_checked) is None:
+            self._proposals.fail(reason)
+        else:
+            self.stop_waiting()
+            on_checked(Refused(reason=reason))
+
+    def finish(self) -> None:
+        """Close if the client waits for an element, but deliver one that is being popped."""
+        self._is_finishing = True
+        if self.waiter is not None and self.waiter.pop is None:
+            self._close()
+        elif self.waiter is not None:
+            self.waiter.is_up = True
 
     def give_up(self) -> None:
         """Cancel what the client waits for. A request that is already proposed continues."""
@@ -190,11 +209,12 @@ class Dispatcher:
         """Find out whether a watched key was written, as :func:`check_watched` does."""
         cancel = check_watched(self._port.node, self._intake.caller.watched, on_outcome)
         if cancel is not None:
-            self.end_waiting = cancel
+            self.end_waiting, self._on_checked = cancel, on_outcome
 
     def _end_transaction(self) -> None:
         def checked(outcome: Outcome) -> None:
-            self.end_waiting, caller = None, self._intake.caller
+            self.end_waiting = self._on_checked = None
+            caller = self._intake.caller
             if isinstance(outcome, Chosen) and not outcome.result:
                 machine = self._port.service.replica.machine
                 self._intake.become(with_watch(caller, outcome.link, machine))
@@ -288,6 +308,9 @@ class Dispatcher:
 
         def ended(outcome: Outcome | None) -> None:
             self.end_waiting = self.waiter = None
+            if outcome is None and self._is_finishing:
+                self._close()  # Nil would say that the timeout has passed.
+                return
             reply = no_array(caller) if outcome is None else replies_to([propose], outcome)
             self._proposals.on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 

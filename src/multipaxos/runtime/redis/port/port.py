@@ -41,7 +41,7 @@ class ClientPort(PortContext, Factory):
         """Fail the requests that have no client-supplied id; later, send away all who wait."""
         is_lasting = self.node.contact.cut_off_seconds >= CUT_OFF_SECONDS_MAX
         for connection in tuple(self.connections):
-            connection.proposals.fail(reason)
+            connection.found_cut_off(reason)
         self.waiters.refuse_unread(reason)
         if self.io_worker is not None:
             self.io_worker.fail_all(reason)

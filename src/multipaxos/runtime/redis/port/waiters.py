@@ -273,12 +273,15 @@ class Waiters:
         self._is_reading = False
         for waiter in new:
             if waiter in self._all and waiter.pop is None and not waiter.is_current:
-                waiter.is_current = True
                 if isinstance(outcome, Chosen):
-                    self._look_soon(waiter, self._look_at_keys)
+                    self._look_soon(waiter, self._look_at_current_keys)
                 else:
                     self._end(waiter, outcome)
         self._read()
+
+    def _look_at_current_keys(self, waiter: Waiter) -> None:
+        waiter.is_current = True  # Only now, or its time could be up before this look.
+        self._look_at_keys(waiter)
 
     def _look_at_keys(self, waiter: Waiter) -> None:
         is_known = waiter.command[0] in self._server.replica.machine.forms
@@ -294,7 +297,9 @@ class Waiters:
     def _give_up(self, waiter: Waiter) -> None:
         if not waiter.is_current:
             self._new[waiter] = None
-        elif any(want.served(*self._at(key)) for key, want in waiter.wait.wants()):
+        elif waiter in self._called or any(
+            want.served(*self._at(key)) for key, want in waiter.wait.wants()
+        ):
             self._call(waiter)
         else:
             self._end(waiter, None)
