@@ -98,6 +98,14 @@ def test_the_options_of_memory_are_checked(options: str) -> None:
     assert SEVENTH.apply(Map(a="1"), command)[1] == 2
 
 
+def test_memory_has_only_one_subcommand_in_each_version() -> None:
+    """A log of version 7 may hold any other, and it must fail there as it did."""
+    for machine in (Dictionary(), SEVENTH):
+        _, result = machine.apply(Map(a="1"), ("MEMORY", "STATS", "a"))
+
+        assert result == Failure("ERR unknown subcommand 'STATS'.")
+
+
 @pytest.mark.parametrize("line", ["WATCH", "MULTI x", "DISCARD x", "RESET x"])
 def test_a_wrong_number_of_arguments_discards_a_transaction(line: str) -> None:
     """Even in a command that is never queued."""

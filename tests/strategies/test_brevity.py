@@ -328,7 +328,7 @@ def test_a_masters_vote_counts_only_for_its_own_link(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(BRIEF, "master", "B")
     hand, masters = server(), ProposalID(1, "B")
     hand.receive(Accepted(acceptor="B", proposal_id=masters, value=None))
-    hand.decide(X, proposal_id=ProposalID(2, "C"))
+    hand.catch_up(2, hand.value.snapshot)
 
     hand.receive(Accept(proposal_id=masters, value=Y))
 
