@@ -31,7 +31,6 @@ from typing import Any, NamedTuple
 import hiredis
 from redis import Redis, RedisError
 from tests.commands.costly import KEYS, SMALL, Scale, costliest_of, fillings, search
-from tests.commands.drawing import Words, key_of
 
 from multipaxos import connect
 from multipaxos.configuration.cluster_key import make_key, written
@@ -43,6 +42,7 @@ from multipaxos.instruments.cli.processes import (
     loopback_servers,
     write_config,
 )
+from multipaxos.instruments.simulation.workloads.redis.declared import Words, key_of
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.runtime.redis.commands.request_reader import ARGUMENTS_MAX, SCRIPT_BYTES
 

@@ -26,6 +26,7 @@ for module in pkgutil.walk_packages(multipaxos.__path__, "multipaxos.", onerror=
 ONLY_FOR_SERVERS = (
     *("__main__", ".runtime.", ".proxy.", ".embedding", ".bench", ".cli.server", ".cli.restore"),
     *(".cli.cluster", ".cli.demo", ".cli.lock", ".cli.watchdog", ".testing", ".patroni.multipaxos"),
+    *(".simulation.redis.", ".workloads.redis."),
 )
 """Parts of the names of modules that nobody has to import on Windows."""
 
@@ -35,6 +36,7 @@ EXIT_CODES = {
     "simulate --seed 1 --seconds 2 --trace run.jsonl": 0,
     "simulate --seed 1 --seconds 1 --storage log": 0,
     "simulate --runs 2 --jobs 2 --seconds 1": 0,
+    "simulate --runs 3 --jobs 1 --seed 1": 0,
     "diagram run.jsonl": 0,
     "conform run.jsonl": 0,
     "explore --bug forgetful-acceptor": 1,

@@ -13,9 +13,14 @@ from random import Random
 from typing import NamedTuple
 
 from tests.allocations import start_tracing
-from tests.commands.drawing import ON_STREAMS, Drawing, Words, key_of
 from typing_extensions import override
 
+from multipaxos.instruments.simulation.workloads.redis.declared import (
+    ON_STREAMS,
+    Drawing,
+    Words,
+    key_of,
+)
 from multipaxos.machines.declaring.syntax import Syntax
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import command_from, run

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import Drawing
 from tests.commands.ways import ONE_BY_ONE, Store, script_of
 
+from multipaxos.instruments.simulation.workloads.redis.declared import Drawing
 from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed import COMMANDS

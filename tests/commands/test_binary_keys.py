@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import BINARY, HELD, MARK
 from tests.commands.test_every_way import WAYS
 from tests.commands.ways import Store
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
 from multipaxos.chain.messages import RELEASE
+from multipaxos.instruments.simulation.workloads.redis.declared import BINARY, HELD, MARK
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX

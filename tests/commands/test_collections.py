@@ -8,9 +8,14 @@ from typing import Any, ClassVar
 import hiredis
 import pytest
 from immutables import Map
-from tests.commands.drawing import FILLINGS, Drawing, Words, fillings_for
 from tests.commands.ways import Store
 
+from multipaxos.instruments.simulation.workloads.redis.declared import (
+    FILLINGS,
+    Drawing,
+    Words,
+    fillings_for,
+)
 from multipaxos.machines.commands.numbers import text_of_double
 from multipaxos.machines.declaring.reply_shapes import MAP, SCORED_PAIRS, SET, Shape
 from multipaxos.machines.dictionary import Dictionary

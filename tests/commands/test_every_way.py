@@ -8,7 +8,11 @@ from typing import Any, NamedTuple
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import (
+from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
+from tests.scripting import servers
+
+from multipaxos.chain.ledger import apply_link
+from multipaxos.instruments.simulation.workloads.redis.declared import (
     FILLINGS,
     FREE,
     HELD,
@@ -18,10 +22,6 @@ from tests.commands.drawing import (
     Words,
     fillings_for,
 )
-from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
-from tests.scripting import servers
-
-from multipaxos.chain.ledger import apply_link
 from multipaxos.machines import execution
 from multipaxos.machines.commands import waits
 from multipaxos.machines.dictionary import Dictionary

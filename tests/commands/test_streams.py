@@ -9,10 +9,15 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import FILLINGS, HIGHEST_ID, ON_STREAMS, Drawing
 from tests.commands.test_pages import assert_no_page_is_lost
 from tests.commands.ways import Store
 
+from multipaxos.instruments.simulation.workloads.redis.declared import (
+    FILLINGS,
+    HIGHEST_ID,
+    ON_STREAMS,
+    Drawing,
+)
 from multipaxos.machines.collections import streams, tree
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, TOO_LARGE
 from multipaxos.machines.commands.streams import BLOCKING_COUNT

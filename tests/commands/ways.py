@@ -9,7 +9,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import hiredis
-from tests.commands.drawing import Words
 from tests.proxy.wiring import Front
 from tests.runtime.clients import Transport
 from tests.scripting.servers import Cluster
@@ -18,6 +17,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from multipaxos.chain.links import Chosen, Refused
 from multipaxos.chain.messages import RELEASE
 from multipaxos.embedding import ReplicatedValue
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.machines.json_values import result_from_plain
 from multipaxos.machines.keyspace.entries import by_key, text_at
 from multipaxos.machines.keyspace.flat import flat

@@ -12,7 +12,6 @@ from itertools import chain
 
 import click
 import yaml
-from tests.commands.drawing import ON_STREAMS
 from tests.docs.bounds import BOUNDS, PLACEHOLDER, value_of
 from tests.docs.commands import SUBCOMMANDS
 from tests.docs.documents import ROOT, read
@@ -37,6 +36,7 @@ from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.exploration.chain.case import explored_strategies
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
+from multipaxos.instruments.simulation.workloads.redis.declared import ON_STREAMS
 from multipaxos.machines.commands import (
     blocking_pops,
     hashes,

@@ -6,11 +6,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.commands.drawing import FILLINGS, Drawing, Words
 from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import Chosen, RequestID, Snapshot, Update, Updates
+from multipaxos.instruments.simulation.workloads.redis.declared import FILLINGS, Drawing, Words
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.collections.tree import Tree

@@ -7,12 +7,12 @@ from contextlib import closing
 from typing import Any
 
 import pytest
-from tests.commands.drawing import FILLINGS
 from tools.fuzz import real_redis
 from tools.fuzz.playing import finding_in
 from tools.fuzz.servers import Servers
 from tools.fuzz.sessions import Session, Step
 
+from multipaxos.instruments.simulation.workloads.redis.declared import FILLINGS
 from multipaxos.machines.keyed import COMMANDS
 
 pytestmark = [

@@ -22,11 +22,19 @@ from typing import Any
 
 import pytest
 from tests.commands.costly import as_command
-from tests.commands.drawing import DAY, HELD, ON_STREAMS, Drawing, Words, fillings_for, key_of
-from tests.commands.replies import Reader, Typed
 from tests.commands.test_every_way import SERVED, WAYS, has_wrong_number
 from tests.commands.ways import Store, encoded, plain, script_of
 
+from multipaxos.instruments.simulation.redis.replies import Reader, Typed
+from multipaxos.instruments.simulation.workloads.redis.declared import (
+    DAY,
+    HELD,
+    ON_STREAMS,
+    Drawing,
+    Words,
+    fillings_for,
+    key_of,
+)
 from multipaxos.machines.commands.waits import BLOCKING, wait_of
 from multipaxos.machines.declaring.reply_shapes import MAP, SET
 from multipaxos.machines.declaring.syntax import NO_TIME_OF_DAY

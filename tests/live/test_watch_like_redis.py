@@ -4,12 +4,12 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.commands.drawing import FILLINGS, Drawing, Words
 from tests.commands.test_every_way import SERVED
 from tests.commands.ways import Store
 from tests.live import test_like_redis
 from tests.live.test_like_redis import ROUNDS, Redis, for_both
 
+from multipaxos.instruments.simulation.workloads.redis.declared import FILLINGS, Drawing, Words
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import split_name
 from multipaxos.machines.texts import bytes_of, text_of

@@ -235,9 +235,9 @@ def test_every_sometimes_property_is_reached() -> None:
 
 def test_each_step_of_the_specification_is_taken_in_a_tenth_of_the_runs() -> None:
     """Of those that could take it. A run that I14 could not follow to its end is counted, too."""
-    plan = CampaignPlan(seed=2, runs=20, combinations=[Combination(master=True)])
+    plan = CampaignPlan(seed=2, runs=20, combinations=[Combination(master=True)], has_service=False)
     # These runs are long, and take only the common steps.
-    runs = [run for run in all_runs(plan) if run.plan.focus != "votes" and not run.plan.has_waiters]
+    runs = [run for run in all_runs(plan) if run.plan.focus != "votes"]
 
     total = sum((play(run, disks_of=disks_of).statistics for run in runs), Statistics())
 

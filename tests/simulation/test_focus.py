@@ -77,7 +77,7 @@ def test_a_mistake_does_harm(name: str, focus: str, invariant: str, first_seed: 
 @pytest.mark.parametrize("name", ["fast path learns a stale vote", "promise taken for a vote"])
 def test_an_ordinary_campaign_finds_a_stale_vote_that_is_learned(name: str) -> None:
     """Its first generation has the runs for that; without the mistake, the failing one passes."""
-    runs = all_runs(CampaignPlan(seed=1, runs=FIRST_GENERATION))
+    runs = all_runs(CampaignPlan(seed=1, runs=FIRST_GENERATION, has_service=False))
     plans = [run.plan for run in runs if run.plan.fault_plan().stale_votes]
 
     with MISTAKES[name].planted():
@@ -96,18 +96,18 @@ def test_servers_without_a_master_save_long_links_in_the_background() -> None:
         return is_long
 
     with instead(Driver, "_is_for_long_link", noted)():
-        assert RandomRun(plan_of("collections", 0, master=False)).violation() is None
+        assert RandomRun(plan_of("applying", 0, master=False)).violation() is None
 
     assert have_learned == {False, True}
 
 
 def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:
     """Elections and windows need a master. A fixed length or level means no focus."""
-    plan = CampaignPlan(seed=1, runs=200)
+    plan = CampaignPlan(seed=1, runs=200, has_service=False)
     focused = [run.plan for run in all_runs(plan) if run.plan.focus is not None]
 
     assert 60 < len(focused) < 100
-    assert {each.focus for each in focused} == set(FOCUSES)
+    assert {each.focus for each in focused} == {name for name in FOCUSES if FOCUSES[name].weight}
     assert {each.faults for each in focused} == {"rough"}
     assert all("master" in each.strategies for each in focused if each.focus == "elections")
     for fixed in (replace(plan, settled=frozenset({"seconds"})), replace(plan, levels=("calm",))):

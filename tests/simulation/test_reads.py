@@ -19,7 +19,7 @@ from multipaxos.instruments.simulation.random_run import RandomRun
 )
 def test_a_campaign_finds_a_stale_read_in_its_first_runs(mistake: str, rule: str) -> None:
     """The same run without the mistake passes."""
-    runs = all_runs(CampaignPlan(seed=2, runs=FIRST_GENERATION))
+    runs = all_runs(CampaignPlan(seed=2, runs=FIRST_GENERATION, has_service=False))
     plans = [run.plan for run in runs if run.plan.focus == "reads"]
 
     with MISTAKES[mistake].planted():

@@ -18,7 +18,7 @@ from multipaxos.instruments.simulation.campaigns.search import (
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.situations import Situation
 
-PLAN = CampaignPlan(seed=1, runs=300)
+PLAN = CampaignPlan(seed=1, runs=300, has_service=False)
 RARE = Situation.NEWER_SNAPSHOT
 ODD = RunPlan(seed=0, servers=5, faults="cruel", variety=7, sessions=2, state="dictionary")
 

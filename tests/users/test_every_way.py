@@ -11,11 +11,16 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import KEYS, ON_STREAMS, Drawing, Words
 from tests.users.server import Site, running, user
 from tests.users.ways import MACHINE, NOW, OWN, WAYS, WAYS_OF_READS, Way
 from typing_extensions import override
 
+from multipaxos.instruments.simulation.workloads.redis.declared import (
+    KEYS,
+    ON_STREAMS,
+    Drawing,
+    Words,
+)
 from multipaxos.machines.declaring.syntax import Syntax
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.databases import DATABASES

@@ -8,12 +8,12 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
-from tests.commands.drawing import Words
 from tests.commands.ways import script_of
 from tests.proxy.wiring import relayed_by
 from tests.runtime.clients import request
 from tests.users.server import Client
 
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.texts import text_of

@@ -7,14 +7,14 @@ from contextlib import contextmanager
 from itertools import zip_longest
 from typing import Any
 
-from tests.commands.drawing import Words
-from tests.commands.replies import MalformedError, Typed
 from tests.commands.ways import CALL_ALL
 from tools.fuzz.real_redis import Redis
 from tools.fuzz.servers import FindingError, Heard, Servers
 from tools.fuzz.sessions import CALL_ALL_IN_RESP3, Sending
 from tools.fuzz.stated import QUEUED, SILENCE, Case, cannot_be_compared, explanation_of
 
+from multipaxos.instruments.simulation.redis.replies import MalformedError, Typed
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.runtime.redis.commands.interpreter import TABLE
 

@@ -11,12 +11,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from tests.commands.drawing import Words
-from tests.commands.replies import Reader
 from tests.commands.ways import encoded
 from tools.fuzz.servers import Heard
 from tools.fuzz.sessions import Sending
 from tools.fuzz.words import NOW_MILLISECONDS, PASSWORD, USER
+
+from multipaxos.instruments.simulation.redis.replies import Reader
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
 
 ALLOWED = "~* &* +@all -@admin -migrate +client|list +client|kill +config|get +role"
 """A fuzzed client can reach no file and no other host."""

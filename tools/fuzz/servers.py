@@ -11,8 +11,6 @@ from traceback import extract_tb, format_exception
 from typing import Any, NamedTuple
 
 import pytest
-from tests.commands.drawing import Words
-from tests.commands.replies import Reader
 from tests.proxy.wiring import Front
 from tests.users.server import Client, user
 from tests.waiting.cluster import Cluster
@@ -21,6 +19,8 @@ from tools.fuzz.words import NOW_MILLISECONDS, PASSWORD, USER
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.simulation.redis.replies import Reader
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.internal_errors import observers
 from multipaxos.machines.keyspace.databases import databases_in, tagged

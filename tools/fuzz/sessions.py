@@ -13,11 +13,11 @@ from random import Random
 from typing import NamedTuple, Self
 
 from msgspec import msgpack
-from tests.commands.drawing import Words, fillings_for
 from tests.commands.test_every_way import SETTINGS
 from tests.commands.ways import CALL_ALL, encoded, script_of
 from tools.fuzz.words import PASSWORD, SCRIPTS, USER, Vocabulary, equalizing
 
+from multipaxos.instruments.simulation.workloads.redis.declared import Words, fillings_for
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands import relayed

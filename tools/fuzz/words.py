@@ -4,8 +4,16 @@ import re
 from hashlib import sha1
 from random import Random
 
-from tests.commands.drawing import FILLINGS, FREE, HELD, KEYS, Drawing, Words, fillings_for, key_of
-
+from multipaxos.instruments.simulation.workloads.redis.declared import (
+    FILLINGS,
+    FREE,
+    HELD,
+    KEYS,
+    Drawing,
+    Words,
+    fillings_for,
+    key_of,
+)
 from multipaxos.machines import pipelines
 from multipaxos.machines.commands.locks import COUNTER, WAITING
 from multipaxos.machines.declaring.syntax import DRAW, LIMIT, NOW

@@ -67,7 +67,7 @@ class Server(Node):
             self.driver.host = replace(self.driver.host, on_saved=on_saved)
         self.port = ClientPort(
             self,
-            scripts=Scripts(self),
+            scripts=self._make_scripts(),
             on_served=metrics.served if metrics else None,
             connections_max=make_room_for(CONNECTIONS_MAX),
         )
@@ -154,6 +154,10 @@ class Server(Node):
         self._keepalive.close()
 
     # -- internals ---------------------------------------------------------------------------------
+
+    def _make_scripts(self) -> Scripts:
+        """Return the scripts, which run in real threads. The simulator gives them others."""
+        return Scripts(self)
 
     @override
     def _greeted(self, envelope: Envelope) -> None:

@@ -151,6 +151,11 @@ def _plug(culprit: Any) -> dict[str, Any]:
     return {"quorums": culprit.of, "model": Model.ROLES}
 
 
+def with_redis_clients(focus: str) -> dict[str, Any]:
+    """Return the plan of a bug that shows in runs with this *focus*."""
+    return {"focus": focus, "state": "dictionary", "founded": True, "seconds": 2.0, "rate": 100.0}
+
+
 # Bugs of one kind are looked for in the same way.
 QUICK = ("brevity", "group-commit")
 """These add many states, but no new way to win or lose a lease."""

@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.bugs.bug import bug, with_redis_clients
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NOTHING_ENDS_EARLY
 from multipaxos.machines.state_machine import Command
 
@@ -54,14 +54,7 @@ class CountsSecondsTwice(BaseReplicatedValue):
     "read-behind-the-time",
     breaks=(LINEARIZABLE,),
     master=True,
-    plan={
-        "focus": "scripts",
-        "founded": True,
-        "state": "dictionary",
-        "seconds": 2.0,
-        "rate": 60.0,
-        "clients": 8,
-    },
+    plan=with_redis_clients("scripts"),
     not_explored="no time passes while states are explored; multipaxos simulate has clocks.",
 )
 class ReadsBehindTheTime(BaseReplicatedValue):

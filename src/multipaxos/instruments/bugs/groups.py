@@ -5,15 +5,16 @@ from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Update
+from multipaxos.instruments.bugs.bug import with_redis_clients
 from multipaxos.instruments.bugs.waiting import answer_from_own_state, of_waiting
-from multipaxos.instruments.invariants.names import LINEARIZABLE, ONE_TAKER
+from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE, ONE_TAKER
 from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.pipelines import READS
 
-of_groups = partial(of_waiting, plan={**of_waiting.keywords["plan"], "focus": "groups"})
+of_groups = partial(of_waiting, plan=with_redis_clients("groups"))
 
 
-@of_groups("group-read-as-read", breaks=(ONE_TAKER,))
+@of_groups("group-read-as-read", breaks=(ONE_TAKER, APPLIED_ONCE))
 class ReadsForItsGroup:
     """
     Gives a consumer the entries that it sees.

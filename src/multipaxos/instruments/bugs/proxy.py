@@ -3,6 +3,7 @@
 from functools import partial
 from typing import Any
 
+from multipaxos.instruments.bugs.bug import with_redis_clients
 from multipaxos.instruments.bugs.waiting import of_waiting
 from multipaxos.instruments.invariants.names import (
     APPLIED_ONCE,
@@ -15,7 +16,7 @@ from multipaxos.machines.state_machine import Command
 
 # ruff: noqa: SLF001 - a bug knows the code that it breaks
 
-of_proxy = partial(of_waiting, plan={**of_waiting.keywords["plan"], "focus": "proxy"})
+of_proxy = partial(of_waiting, plan=with_redis_clients("proxy"))
 
 
 @of_proxy("new-id-for-retry", breaks=(APPLIED_ONCE, LINEARIZABLE, ONE_TAKER))

@@ -7,8 +7,8 @@ from typing_extensions import override
 from multipaxos.chain.ledger import Effect
 from multipaxos.chain.links import Link, updates_in
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import bug
-from multipaxos.instruments.bugs.proxy import of_proxy
+from multipaxos.instruments.bugs.bug import bug, with_redis_clients
+from multipaxos.instruments.bugs.waiting import of_waiting
 from multipaxos.instruments.invariants.names import LINEARIZABLE
 
 
@@ -16,14 +16,7 @@ from multipaxos.instruments.invariants.names import LINEARIZABLE
     "script-not-run-again",
     breaks=(LINEARIZABLE,),
     master=True,
-    plan={
-        "focus": "scripts",
-        "founded": True,
-        "state": "dictionary",
-        "seconds": 2.0,
-        "rate": 60.0,
-        "clients": 8,
-    },
+    plan=with_redis_clients("scripts"),
     not_explored="the explorer's clients send no scripts. multipaxos simulate finds it.",
 )
 class KeepsEffectsOfScripts(BaseReplicatedValue):
@@ -49,7 +42,7 @@ class KeepsEffectsOfScripts(BaseReplicatedValue):
         return link
 
 
-@of_proxy("watch-unchecked", breaks=(LINEARIZABLE,))
+@of_waiting("watch-unchecked", breaks=(LINEARIZABLE,), plan=with_redis_clients("scripts"))
 class TrustsTheAskedServer(BaseReplicatedValue):
     """
     Proposes an EXEC without a second check.

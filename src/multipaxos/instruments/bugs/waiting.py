@@ -12,24 +12,24 @@ from typing import Any
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, RequestID
 from multipaxos.chain.messages import Envelope, IAmAt
-from multipaxos.instruments.bugs.bug import bug
+from multipaxos.instruments.bugs.bug import bug, with_redis_clients
 from multipaxos.instruments.invariants.names import NO_GAP, NO_SILENT_WAIT, ONE_TAKER
 from multipaxos.machines.state_machine import Command, apply_safely
 
 of_waiting = partial(
     bug,
     master=True,
-    plan={"focus": "waiting", "state": "dictionary", "founded": True, "seconds": 2.0, "rate": 30.0},
+    plan=with_redis_clients("waiting"),
     not_explored="the explorer's servers have no client port; multipaxos simulate runs a real one.",
 )
 
 
 def answer_from_own_state(prefix: str, node: Any) -> None:
-    """Have *node* answer the commands that begin with *prefix* before it submits them."""
+    """Have *node* answer its waiters' commands that begin with *prefix*, and then submit them."""
     submit = node.requests.submit
 
     def answer_first(asked: RequestID, command: Command, on_outcome: Any, **how: Any) -> None:
-        if not command[0].startswith(prefix):
+        if not (asked.client.startswith("pop") and command[0].startswith(prefix)):
             submit(asked, command, on_outcome, **how)
             return
         submit(asked, command, lambda _outcome: None, **how)
@@ -126,13 +126,15 @@ class TakesHearingForHealth:
     @staticmethod
     def plant(node: Any) -> None:
         """Take any message for an answer."""
+        hear = node.hear
 
-        def hear(envelope: Envelope) -> None:
+        def hear_an_answer(envelope: Envelope) -> None:
+            hear(envelope)
             charter = node.replica.snapshot.charter
             if member := charter and charter.member(envelope.sender):
                 answer = IAmAt(
                     asked_in=node.replica.birth,
-                    asked_at=node.server.clock.peek(),
+                    asked_at=node.clock.seconds(),
                     birth=member.birth,
                     newborn=False,
                     may_have_voted_on=0,
@@ -141,4 +143,4 @@ class TakesHearingForHealth:
                 )
                 node.contact.hear(replace(envelope, instance=0, message=answer))
 
-        node.hear = hear
+        node.hear = hear_an_answer

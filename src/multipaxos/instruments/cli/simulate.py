@@ -47,6 +47,7 @@ from multipaxos.instruments.simulation.plan import (
     PlanError,
     RunPlan,
     parse_numbers,
+    why_no_redis_clients,
 )
 
 SEED_MAX = 999_999_999
@@ -139,7 +140,7 @@ def numbers(text: str, _name: str) -> tuple[int, ...]:
 @click.option(
     "--focus",
     type=click.Choice(tuple(FOCUSES)),
-    help="Concentrate the limits, delays and faults on one part of the protocol.",
+    help="Concentrate the limits, delays and faults on one part of the protocol or the service.",
 )
 @click.option(
     "--keep-faults",
@@ -164,6 +165,11 @@ def numbers(text: str, _name: str) -> tuple[int, ...]:
 )
 @file_option("--trace", help="Write all events to FILE, one JSON object per line.")
 @number_option("--runs", within=(1, RUNS_MAX), help="Run a campaign of N runs.")
+@click.option(
+    "--protocol-only",
+    is_flag=True,
+    help="Leave out the campaign's runs with Redis clients, which take most of its time.",
+)
 @number_option(
     "--jobs",
     within=(1, JOBS_MAX),
@@ -197,6 +203,8 @@ def simulate(**options: Any) -> None:
     bug = None if options["bug"] is None else bug_named(options["bug"])
     if bug is not None and bug.not_simulated:
         raise BadInputError(f"The simulator cannot find the bug {bug.name}: {bug.not_simulated}")
+    if (options["runs"] or options["focus"] or bug) and (why_not := why_no_redis_clients()):
+        click.echo(f"No run has Redis clients, because {why_not}.", err=True)
     searches = bug is not None and options["seed"] is None and options["trace"] is None
     if options["runs"] is not None or searches:
         sys.exit(_simulate_campaign(bug, options))
@@ -249,7 +257,7 @@ def _refuse_contradictions(options: dict[str, Any]) -> None:
     selections = ["kept_faults", "kept_requests"]
     if options["runs"] is None:
         searches = options["bug"] is not None and options["seed"] is None
-        of_campaigns = ["dask", "keep"] if searches else ["dask", "keep", "jobs"]
+        of_campaigns = ["dask", "keep"] if searches else ["dask", "keep", "jobs", "protocol_only"]
         refuse_options(of_campaigns, "{option} is for a campaign: give --runs, too.")
     else:
         of_one_run = ["trace", *selections, "switched_off"]
@@ -312,4 +320,5 @@ def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> Campa
         rates=RATES if options["rate"] is None else (pattern.rate,),
         pattern=pattern,
         settled=frozenset(name for name in (*FREE, "servers") if is_given(name)),
+        has_service=not options["protocol_only"],
     )

@@ -144,10 +144,10 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
 
 
 def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
-    """Print the run of *plan*, which was shrunk from *original*, as a diagram."""
+    """Print the run of *plan*, which was shrunk from *original*: a diagram, or its Redis calls."""
     from multipaxos.instruments.diagram import text_diagram
 
-    run = real_run(replace(plan, traced=True))
+    run = real_run(replace(plan, traced=not plan.has_redis_clients))
     violation = run.violation()
     assert violation is not None, "equal plans give equal runs"
     page.say()
@@ -158,8 +158,11 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     if steps := plan.step_schedule():
         page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
     page.say()
-    diagram = text_diagram(run.cluster.trace.events, width=page.diagram_width)
-    for line in _shortened([*diagram.split("\n")]):
+    if run.redis is None:
+        lines = [*text_diagram(run.cluster.trace.events, width=page.diagram_width).split("\n")]
+    else:
+        lines = [*map(Text, run.redis.transcript())]
+    for line in _shortened(lines):
         page.console.print(line)
 
 

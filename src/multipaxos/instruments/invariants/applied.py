@@ -22,8 +22,11 @@ from multipaxos.instruments.invariants.shown import (
 )
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.votes import Votes
+from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.flat import flat
-from multipaxos.machines.state_machine import Command, State, StateMachine
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.state_machine import Command, Failure, Result, State, StateMachine
+from multipaxos.machines.versions.conversions import told_by
 from multipaxos.speed.parts import SnapshotPart
 
 TRANSFERS = frozenset({Decided, CatchUp, SnapshotPart})
@@ -200,7 +203,12 @@ class Applied:
         request_id, outcome = answer.request_id, answer.outcome
         if not isinstance(outcome, Chosen):
             return
-        if self.model.machine.is_read(command):
+        machine = self.model.machine
+        # A server may answer by itself that the chain's version lacks a command.
+        is_unknown = (
+            machine.is_built_in and command[0] in COMMANDS and command[0] not in machine.forms
+        )
+        if machine.is_read(command) or (is_unknown and isinstance(outcome.result, Failure)):
             self._check_read(uid, request_id, command, outcome)
             return
         self._check_write(uid, request_id, outcome, earlier)
@@ -241,14 +249,18 @@ class Applied:
                 outcome.link,
                 f"{uid} answers {request_id} with it, and the request was {there}",
             )
-        told = outcome.result
-        if not (same(told, done.result) or is_remembered_as(done.result, told)):
+        told, explained = outcome.result, self._explained(outcome.link, done.result)
+        if not any(same(told, one) or is_remembered_as(one, told) for one in explained):
             raise InvariantViolation(
                 APPLIED_ONCE,
                 outcome.link,
                 f"{uid} answers {request_id} with {shown_result(told)}; by the chosen links it "
                 f"comes to {shown_result(done.result)}",
             )
+
+    def _explained(self, link: int, result: Result) -> tuple[Result, ...]:
+        """Return *result*, and what a server makes of it while the upgrade is not finished."""
+        return result, told_by(self.model.machine_in(link), result)
 
     def _check_read(
         self, uid: PeerID, request_id: RequestID, read: Command, outcome: Chosen
@@ -257,10 +269,11 @@ class Applied:
         self.position(uid, outcome.link + 1)
         if outcome.link >= model.length:
             return  # The trace begins in the middle of the chain, so the state is unknown.
-        form = model.machine.forms.get(read[0])
-        if form is not None and form.tells_time:
+        forms = (model.machine.forms.get(command[0]) for command in commands_of(read))
+        if any(form is not None and form.tells_time for form in forms):
             return
-        right = list(model.results_in(outcome.link, read))
+        results = model.results_in(outcome.link, read)
+        right = [one for result in results for one in self._explained(outcome.link, result)]
         if not any(same(outcome.result, result) for result in right):
             raise InvariantViolation(
                 APPLIED_ONCE,

@@ -148,6 +148,10 @@ class ChainModel:
             return self.prefixes[-1].charter
         return None if link < self.first else self.prefixes[link - self.first].charter
 
+    def machine_in(self, link: int) -> StateMachine:
+        """Return the machine in the version that applies *link*."""
+        return self._newest_machine.of_version(version_of_machine(self.charter_before(link)))
+
     def results_in(self, link: int, read: Command) -> Iterator[Result]:
         """Yield what a *read* in *link*, or as of it, may have returned."""
         prefix = self.prefix(link + 1)

@@ -3,7 +3,8 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cache, cached_property
+from importlib import import_module
 from random import Random
 from typing import TypeVar
 
@@ -26,14 +27,11 @@ from multipaxos.instruments.simulation.nemesis.swarm import SwarmConfig, draw_sw
 from multipaxos.instruments.simulation.network import CALM
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, draw_steps
 from multipaxos.instruments.simulation.random_source import RandomSource
-from multipaxos.instruments.simulation.workloads.collections import CollectionCommands
 from multipaxos.instruments.simulation.workloads.commands import (
     Commands,
     NoCommandError,
     commands_of,
 )
-from multipaxos.instruments.simulation.workloads.groups import with_groups
-from multipaxos.instruments.simulation.workloads.proxy import with_counting
 from multipaxos.instruments.simulation.workloads.schedule import (
     Request,
     churning,
@@ -41,13 +39,11 @@ from multipaxos.instruments.simulation.workloads.schedule import (
     filling_requests,
     flushing,
 )
-from multipaxos.instruments.simulation.workloads.scripts import with_scripts
-from multipaxos.instruments.simulation.workloads.waiting import with_waiting
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
+from multipaxos.system.platforms import why_no_servers
 from multipaxos.trace import printable
 
 Numbered = TypeVar("Numbered", Fault, OperatorStep, Request)
@@ -60,13 +56,27 @@ RATE_MAX = 1e6
 SHOWN_LENGTH_MAX = 40
 NUMBER_MAX = 10_000_000
 """The highest number of a fault or request, so that a list of them fits in memory."""
-LOST_REPLIES = (0.03, 0.1, 0.3)
-
-_REDIS_WORKLOADS = {"waiting": with_waiting, "groups": with_groups, "proxy": with_counting}
+SPARSENESS = 4
+"""Redis clients meet only one in this many faults, or few of their commands would get through."""
+LOST_REPLIES = (0.0, 0.003, 0.01, 0.02)
+VERSIONS_BEHIND = (0, 0, 0, 0, 0, 0, 1, 2)
+"""By how many versions the chain of a run with Redis clients begins behind its servers."""
 
 
 class PlanError(MultipaxosError, ValueError):
     """The plan is invalid; the message says why."""
+
+
+@cache
+def why_no_redis_clients() -> str | None:
+    """Return why this machine cannot simulate real servers; None if it can."""
+    if why_not := why_no_servers():
+        return why_not
+    try:
+        import_module("lupa.lua51")
+    except ImportError as error:
+        return f"Lua cannot be loaded ({error})"
+    return None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -186,28 +196,20 @@ class RunPlan:
         return self.spares > 0 or self.operations
 
     @property
-    def runs_scripts(self) -> bool:
-        """Whether clients run scripts: that is the focus, and one chain can, from start to end."""
-        is_possible = knows_fingerprints(self.asked_machine) and not self.operations
-        return self.focus == "scripts" and is_possible
-
-    @property
-    def uses_collections(self) -> bool:
-        """Whether clients use lists and sorted sets: that is the focus, and the chain has them."""
-        return self.focus == "collections" and self.asked_machine.forms == Dictionary.forms
-
-    @property
-    def has_waiters(self) -> bool:
-        """Whether Redis clients wait and subscribe: that is the focus, and nothing prevents it."""
-        is_possible = self.asked_machine.forms == Dictionary.forms and not self.changes_members
+    def has_redis_clients(self) -> bool:
+        """Whether its focus has clients that speak Redis' protocol, and nothing prevents that."""
+        is_possible = self.state == Dictionary.kind and not (self.inherited or self.changes_members)
         # A Redis client stays with its server, whose requests must find their way to the master.
         has_way = not (self.master and {"forwarding", "detours"} & {*self.without})
-        return self.focus in _REDIS_WORKLOADS and is_possible and has_way
+        is_wanted = self.focus is not None and FOCUSES[self.focus].has_redis_clients
+        return is_wanted and is_possible and has_way and why_no_redis_clients() is None
 
     @property
-    def has_proxies(self) -> bool:
-        """Whether those clients connect to proxies."""
-        return self.focus == "proxy" and self.has_waiters
+    def first_version(self) -> int | None:
+        """The machine's version in a chain that waits for the end of an upgrade; else None."""
+        is_possible = self.has_redis_clients and self.founded and self.focus == "service"
+        behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
+        return self.machine.version - behind if is_possible and behind else None
 
     @property
     def demands_progress(self) -> bool:
@@ -225,7 +227,8 @@ class RunPlan:
         plan = self.chances or draw_fault_plan(self.seed, self.faults)
         if self.focus is not None and self.faults in HARD_LEVELS and self.chances is None:
             # The level's faults last for seconds. They would stop the part that is in focus.
-            plan = replace(plan, network=CALM, chances={})
+            chances = plan.chances if FOCUSES[self.focus].tempo > 1 else {}
+            plan = replace(plan, network=CALM, chances=chances)
         swarm = self.swarm
         plan = replace(plan, network=swarm.network_model(plan.network))
         if swarm.servers and self.faults in HARD_LEVELS:
@@ -235,7 +238,7 @@ class RunPlan:
             if swarm.replay_seconds and not self.operations:
                 plan = replace(plan, replay_seconds=swarm.replay_seconds, gone=Gone.DEAD)
             plan = replace(plan, gone=swarm.gone or plan.gone)
-            if self.has_proxies:
+            if self.has_redis_clients:
                 plan = replace(plan, lost_replies=LOST_REPLIES[self.seed % len(LOST_REPLIES)])
         return plan.without(*self.switched_off)
 
@@ -283,6 +286,8 @@ class RunPlan:
             replace(fault, at=fault.at / tempo, seconds=fault.seconds / tempo)
             for fault in draw_faults(self.seed, self.fault_plan(), self.seconds * tempo)
         )
+        if self.has_redis_clients:
+            drawn = drawn[::SPARSENESS]
         if self.faults in HARD_LEVELS:
             drawn += self.swarm.aimed
         return _kept(drawn, self.kept_faults)
@@ -294,8 +299,7 @@ class RunPlan:
 
     def commands(self, rng: Random) -> Commands:
         """Return a generator of the clients' commands."""
-        kind = CollectionCommands if self.uses_collections else commands_of
-        return kind(self.asked_machine, rng)
+        return commands_of(self.asked_machine, rng)
 
     def request_schedule(self) -> tuple[Request, ...]:
         """Return the requests that are kept."""
@@ -306,10 +310,12 @@ class RunPlan:
             reads=self.reads,
             seconds=self.seconds,
         )
-        if self.runs_scripts:
-            drawn = tuple(with_scripts(drawn, self.seed))
-        elif self.focus and self.has_waiters:
-            drawn = tuple(_REDIS_WORKLOADS[self.focus](drawn, self.seed))
+        if self.focus and self.has_redis_clients:
+            # Only these clients need the libraries of a real server.
+            from multipaxos.instruments.simulation.workloads.redis import visits  # noqa: PLC0415
+
+            drawn = tuple(visits.draw_visits(drawn, self.seed, visits.MIXES[self.focus]))
+            return _kept(drawn, self.kept_requests)
         swarm, machine, asked_machine = self.swarm, self.machine, self.asked_machine
         if swarm.churns:
             drawn = tuple(churning(each, machine, swarm.entries) for each in drawn)

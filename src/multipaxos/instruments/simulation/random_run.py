@@ -8,16 +8,16 @@ is checked (I11).
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs import compose_with, find_bug
+from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.step_coverage import NEEDS
@@ -45,10 +45,8 @@ from multipaxos.instruments.simulation.operations.schedule import StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
-from multipaxos.instruments.simulation.workloads.collections import PlainCollections
 from multipaxos.instruments.simulation.workloads.commands import Commands
 from multipaxos.instruments.simulation.workloads.schedule import Request, by_client
-from multipaxos.instruments.simulation.workloads.timed_history import check_timed
 from multipaxos.machines import find_machine
 from multipaxos.machines.internal_errors import not_contained
 from multipaxos.machines.state_machine import Command
@@ -160,6 +158,7 @@ class RandomRun:
             machine=find_machine(plan.state, self._note_machine_error),
             founded=plan.founded or plan.inherited,
             inherited=plan.inherited,
+            first_version=plan.first_version,
             founders=plan.founders,
             weather=self.fault_plan.network,
             rates=draw_rates(plan.seed, plan.uids, plan.clock_error),
@@ -177,10 +176,15 @@ class RandomRun:
             self.cluster,
             self.faults,
             clock_error=plan.clock_error,
-            draw_read=self._draw_read if swarm.servers else None,
+            draw_read=self._draw_read if swarm.servers and not plan.has_redis_clients else None,
         )
-        self.redis = self._redis_clients() if plan.has_waiters else None
-        make_client = self._kind_of_client()
+        self.redis = self._redis_clients() if plan.has_redis_clients else None
+        make_client = partial(
+            SimulatedClient,
+            echo_of=self._echo_of,
+            on_heard=self._spread_news,
+            stays_with=self._deserves_loyalty,
+        )
         self.clients = [
             make_client(self.cluster, f"client-{number}", requests)
             for number, requests in enumerate(by_client(self.requests, plan.clients), 1)
@@ -229,8 +233,9 @@ class RandomRun:
         """
         try:
             with collecting_seldom(), not_contained():
-                self._disturb()
-                self._end_faults()
+                with self._surroundings():
+                    self._disturb()
+                    self._end_faults()
                 self._check_results()
         except AssertionError as error:
             raise violation_of(error) from error
@@ -254,7 +259,7 @@ class RandomRun:
         calls = cluster.calls.values()
         good = [call for call in calls if isinstance(call.outcome, Chosen)]
         followed = [chain.steps for chain in cluster.chains.known.values() if chain.steps]
-        of_redis = Counter[str]() if self.redis is None else self.redis.ended
+        of_redis = Counter[str]() if self.redis is None else self.redis.ended()
 
         def count(kind: type[Outcome]) -> int:
             return sum(isinstance(call.outcome, kind) for call in calls)
@@ -282,30 +287,13 @@ class RandomRun:
         )
 
     def _redis_clients(self) -> "RedisRun":
-        # Only these clients, and those with scripts, need the libraries of a real server.
-        from multipaxos.instruments.simulation.redis.proxy_run import ProxyRun  # noqa: PLC0415
+        # Only these clients need the libraries of a real server.
         from multipaxos.instruments.simulation.redis.run import RedisRun  # noqa: PLC0415
 
-        plan, bug = self.plan, None if self.plan.bug is None else find_bug(self.plan.bug)
-        plant = None if bug is None else bug.plant
-        is_in_proxy = bug is not None and bug.plan.get("focus") == "proxy"
-        in_server, in_proxy = (None, plant) if is_in_proxy else (plant, None)
-        if plan.has_proxies:
-            return ProxyRun(plan, self.nemesis, in_server=in_server, in_proxy=in_proxy)
-        return RedisRun(self.cluster, self.requests, in_server, has_group=plan.focus == "groups")
+        return RedisRun(self.plan, self.nemesis)
 
-    def _kind_of_client(self) -> Callable[..., Any]:
-        if self.plan.runs_scripts:
-            # Only these clients need the libraries of a real server.
-            from multipaxos.instruments.simulation.workloads import script_clients  # noqa: PLC0415
-
-            return script_clients.client_maker(self.cluster, database=self.plan.seed % 2)
-        return partial(
-            SimulatedClient,
-            echo_of=self._echo_of,
-            on_heard=self._spread_news,
-            stays_with=self._deserves_loyalty,
-        )
+    def _surroundings(self) -> AbstractContextManager[None]:
+        return nullcontext() if self.redis is None else self.redis.surroundings.of_servers()
 
     def _note_machine_error(self, traceback: str) -> None:
         self.machine_error = self.machine_error or traceback
@@ -317,7 +305,7 @@ class RandomRun:
         for client in self.clients:
             client.start()
         if self.redis is not None:
-            self.redis.start()
+            self.redis.start(self.requests)
         self.nemesis.start()
         if self.operator is not None:
             self.operator.start()
@@ -407,7 +395,7 @@ class RandomRun:
                 self.nemesis.stop()
                 cluster.run_for(CHANGE_SECONDS_MAX)
         self.nemesis.stop(self.fault_plan.gone)
-        if self.replays is not None and self.requests:
+        if self.replays is not None and self.requests and self.redis is None:
             # With no call open, nobody would notice if replays kept the cluster from going on.
             self.listeners[0].ask_now(replace(self.requests[-1], command=self._draw_read()))
         for client in (*self.clients, *self.listeners):
@@ -518,12 +506,7 @@ class RandomRun:
         """I11: what the clients saw fits one order of single steps."""
         try:
             if self.redis is not None:
-                # Their other replies were compared with the chain as they came.
-                check_linearizable(self.redis.check.history, self.cluster.machine)
-            elif self.plan.runs_scripts:
-                check_timed(unit for client in self.clients for unit in client.units())
-            elif self.plan.uses_collections:
-                check_linearizable(history_of(self.cluster), PlainCollections())
+                self.redis.judge()
             else:
                 check_linearizable(history_of(self.cluster), self.cluster.machine)
         except UndecidedError as error:

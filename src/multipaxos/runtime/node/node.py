@@ -160,9 +160,8 @@ class Node:
             trace=observer if observer.sinks else None,
             stopwatch=clock.seconds,
         )
-        self.driver = self.requests.driver = Driver(
-            self.replica,
-            host=Host(
+        self.driver = self.requests.driver = self._make_driver(
+            Host(
                 on_answer=self.requests.answer,
                 stopwatch=clock.seconds,
                 on_saved=self.note_save,
@@ -175,20 +174,7 @@ class Node:
                 on_idle=self.requests.hand_over,
                 peers_busy_seconds=self.messenger.long_messages.seconds_left,
             ),
-            storage=storage,
-            messenger=self.faulty or self.messenger,
-            clock=clock,
-            observer=watching,
-            worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
-            alarm=OldCopyAlarm(
-                replica,
-                run=os.urandom(6).hex(),
-                saves=storage.saves,
-                # A peer that could not connect pauses before it tries again.
-                wait_seconds=self.config.settings.rejoin_seconds
-                + RETRY_SECONDS_MAX * (options.transport == "tcp"),
-                is_restored=options.is_restored,
-            ),
+            watching,
         )
         self.messenger.on_long = self.driver.expect_long_save
         self.messenger.takes_request, self.messenger.prepare = self._takes_request, self._prepare
@@ -204,6 +190,28 @@ class Node:
         self._look = Timeout()
         self._looks = 0
         self._started_at: float | None = None
+
+    def _make_driver(self, host: Host, watching: Observer | None) -> Driver:
+        """Return the driver on this server's ports. The simulator gives it others."""
+        options = self.options
+        return Driver(
+            self.replica,
+            host=host,
+            storage=self.storage,
+            messenger=self.faulty or self.messenger,
+            clock=self.clock,
+            observer=watching,
+            worker=SaveThread(self.reactor.callFromThread) if options.owns_process else None,
+            alarm=OldCopyAlarm(
+                self.replica,
+                run=os.urandom(6).hex(),
+                saves=self.storage.saves,
+                # A peer that could not connect pauses before it tries again.
+                wait_seconds=self.config.settings.rejoin_seconds
+                + RETRY_SECONDS_MAX * (options.transport == "tcp"),
+                is_restored=options.is_restored,
+            ),
+        )
 
     def start(self) -> None:
         """Start serving."""

@@ -28,6 +28,7 @@ from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.situations import Situation, Witness
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
 from multipaxos.machines import MACHINES
+from multipaxos.machines.dictionary import Dictionary
 
 DisksOf: TypeAlias = Callable[[RunPlan], Callable[[PeerID], SimulatedDisk]]
 
@@ -53,6 +54,11 @@ FOCUSED = 0.85
 """The share of runs without faults that get a focus instead, and with it faults."""
 DECIDED_BY_FOCUS = ("focus", "variety", "seconds")
 """A campaign adds no focus if the user has set one of these."""
+
+SERVICE = 0.45
+"""The share of runs in which Redis clients use the whole service."""
+DECIDED_BY_SERVICE = (*DECIDED_BY_FOCUS, "clients", "spares", "inherited", "extra", "bug")
+"""A campaign has no such runs if the user has set one of these. They take ten times as long."""
 
 STATES = ("register", "dictionary", "dictionary", "dictionary")
 """The state machines of varied runs. Ordinary runs already cover the register."""
@@ -140,6 +146,8 @@ class CampaignPlan:
     rates: Sequence[float] = RATES
     pattern: RunPlan = field(default_factory=lambda: RunPlan(seed=0))
     settled: frozenset[str] = frozenset()
+    has_service: bool = True
+    """Whether some runs may have Redis clients."""
 
     def run(self, number: int, search: Search | None = None) -> "CampaignRun":
         """Return run *number*, counting from zero; *search* may steer it."""
@@ -159,11 +167,13 @@ class CampaignPlan:
         )
         if self._draws_operations(plan, source):
             plan = self._operate(plan, source)
+        elif self._draws_service(plan, source):
+            plan = self._serve(plan)
         elif source.happens("focused", FOCUSED):
             plan = self._focus(plan, source)
         if plan.focus is not None or source.happens("varied", VARIED):
             plan = self._vary(plan, source)
-        if search is not None and not plan.operations:
+        if search is not None and not (plan.operations or plan.has_redis_clients):
             plan = search.lead(number, plan, source.stream("search"))
         combination = Combination(servers=plan.servers, master=plan.master, without=plan.without)
         name = "with an operator" if plan.operations else combination.name
@@ -187,6 +197,23 @@ class CampaignPlan:
         free: dict[str, Any] = {name: drawn[name] for name in drawn if self._is_free(name)}
         rate = min(plan.rate, 1.0) if self.rates == RATES else plan.rate
         return replace(plan, operations=True, rate=rate, **free)
+
+    def _draws_service(self, plan: RunPlan, source: RandomSource) -> bool:
+        is_free = self.rates == RATES and all(map(self._is_free, DECIDED_BY_SERVICE))
+        is_free &= self._is_free("state") or plan.state == Dictionary.kind
+        has_all = not plan.without or self._completed(plan) != plan
+        return self.has_service and is_free and has_all and source.happens("service", SERVICE)
+
+    def _serve(self, plan: RunPlan) -> RunPlan:
+        """Return *plan* with Redis clients. At the level without delays, it gets faults."""
+        is_idle = plan.faults == "none" and "rough" in self.levels
+        faults = "rough" if is_idle else plan.faults
+        return replace(self._completed(plan), faults=faults, focus="service", founded=True)
+
+    def _completed(self, plan: RunPlan) -> RunPlan:
+        """Return *plan* with all strategies, unless the user has left some out."""
+        is_allowed = Combination(servers=plan.servers, master=True) in self.combinations
+        return replace(plan, without=()) if is_allowed else plan
 
     def _vary(self, plan: RunPlan, source: RandomSource) -> RunPlan:
         """Return *plan* with random values in the fields that the user has not set."""
@@ -220,9 +247,8 @@ class CampaignPlan:
         names = [name for name, focus in FOCUSES.items() if present.issuperset(focus.strategies)]
         names = [name for name in names for _ in range(FOCUSES[name].weight)]
         focus = source.choice("focus", names)
-        complete = Combination(servers=plan.servers, master=True)
-        if FOCUSES[focus].is_complete and complete in self.combinations:
-            plan = replace(plan, without=())
+        if FOCUSES[focus].is_complete:
+            plan = self._completed(plan)
         return replace(plan, faults=hard[0], focus=focus, founded=True)
 
     def _is_free(self, name: str) -> bool:

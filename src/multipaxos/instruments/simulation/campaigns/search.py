@@ -56,7 +56,7 @@ class Search:
     ) -> None:
         """Record that run *number* reached *situations* and delivered *messages* messages."""
         traits = {name: getattr(plan, name) for names in TRAITS for name in names}
-        is_example = messages <= MESSAGES_MAX and not plan.operations
+        is_example = messages <= MESSAGES_MAX and not (plan.operations or plan.has_redis_clients)
         for situation in situations:
             self.counts[situation] += 1
             if is_example and len(self.examples[situation]) < EXAMPLES_MAX:

@@ -34,7 +34,7 @@ class Focus:
     for up to *delay_seconds*. *triggers* are the events at which faults may strike repeatedly, and
     *aimed* is the share of them that do, and *hits* the share that strike the server whose event it
     is; *faults* and *outages* hold the kinds and lengths to draw from. *plan* holds the arguments
-    with which a campaign runs it, which draws it by its *weight*. The servers are one of
+    with which a campaign runs it, which draws it by its *weight*, if any. The servers are one of
     *distances* seconds apart. If it *is_complete*, they have all strategies and usual quorums,
     so the fast path is open. If it *flushes*, many writes are FLUSHDB. A share *stale_votes* of
     the requests to accept leaves such votes behind. *ends* are the ways in which a minority may
@@ -57,6 +57,11 @@ class Focus:
     stale_votes: float = 0.0
     applying_seconds: float = 0.0
     ends: tuple[Gone | None, ...] = (None,)
+    counts: tuple[int, ...] = (3, 5, 8)
+    """A fault strikes each time that its trigger has occurred one of these many times."""
+    tempo: int = 1
+    """Above 1, the run also gets its level's faults, this much more often and more briefly."""
+    has_redis_clients: bool = False
     triggers: tuple[Trigger, ...]
     faults: tuple[FaultKind, ...]
     outages: tuple[float, ...]
@@ -78,21 +83,29 @@ _QUICK_ROUNDS = {
     "rejoin_seconds": 0.05,
 }
 _BRISK = {**_SHORT_LEASES, **_QUICK_ROUNDS}
-_WAITING = Focus(
+_SERVICE = Focus(
     settings={**_BRISK, "lease_seconds": 0.5, "catch_up_seconds": 0.05},
-    limits={"kept_links_max": 2, "link_bytes_max": 65536},
+    limits={"link_bytes_max": 65536, "part_characters": 4096},
     is_complete=True,
-    messages=(Accept, Forward),
-    delay_seconds=0.05,
-    aimed=0.7,
+    has_redis_clients=True,
+    weight=0,
+    messages=(Accepted, AcceptedEarly, Forward),
+    delay_seconds=0.02,
+    distances=(0.0001, 0.003),
+    aimed=0.3,
+    counts=(30, 100, 300),
+    tempo=3,
     triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.HANDS_OVER),
-    faults=(
-        *(FaultKind.ONE_WAY, FaultKind.ONE_WAY, FaultKind.PARTITION, FaultKind.PARTITION),
-        *(FaultKind.CRASH, FaultKind.PAUSE),
-    ),
-    outages=(0.02, 0.15, 0.5, 6.0),
-    ends=(Gone.NOBODY, Gone.MUTE, Gone.MUTE, Gone.DEAF, Gone.HALF_CUT, Gone.CUT_OFF),
-    plan={"state": "dictionary", "inherited": False, "seconds": 7.0, "rate": 15.0},
+    faults=(FaultKind.ONE_WAY, FaultKind.PARTITION, FaultKind.CRASH, FaultKind.PAUSE),
+    outages=(0.02, 0.15, 0.7),
+    ends=(*Gone, Gone.NOBODY, Gone.NOBODY),
+    plan={
+        "state": "dictionary",
+        "inherited": False,
+        "sessions": None,
+        "seconds": 3.0,
+        "rate": 100.0,
+    },
 )
 
 FOCUSES: Final[Mapping[str, Focus]] = {
@@ -180,43 +193,7 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         outages=(0.01, 0.3),
         plan={"state": "dictionary", "seconds": 4.0, "rate": 30.0, "clients": 5},
     ),
-    "scripts": Focus(
-        settings={**_BRISK, "lease_seconds": 0.25, "catch_up_seconds": 0.1},
-        messages=(Accept, Forward),
-        delay_seconds=0.1,
-        aimed=0.5,
-        triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.HANDS_OVER),
-        faults=(FaultKind.PAUSE, FaultKind.PAUSE, FaultKind.CRASH, FaultKind.PARTITION),
-        outages=(0.2, 0.5, 0.8),
-        plan={
-            "state": "dictionary",
-            "inherited": False,
-            "seconds": 2.0,
-            "rate": 60.0,
-            "clients": 8,
-        },
-    ),
-    "collections": Focus(
-        settings={"retransmit_seconds": 0.05, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
-        limits={"part_characters": 4096, "kept_links_max": 2, "link_bytes_max": 8192},
-        applying_seconds=0.1,
-        messages=(Accept, Forward, SnapshotPart),
-        delay_seconds=0.05,
-        aimed=0.7,
-        triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.FETCHES_PART),
-        faults=(FaultKind.CRASH, FaultKind.CRASH_IN_SAVE, FaultKind.LOST_DISK, FaultKind.PARTITION),
-        outages=(0.02, 0.1, 0.3),
-        plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 30.0},
-    ),
-    "waiting": _WAITING,
-    "proxy": replace(
-        _WAITING,
-        aimed=0.3,
-        faults=(*_WAITING.faults, FaultKind.CRASH_IN_SAVE, FaultKind.LOST_DISK),
-        ends=tuple(Gone),
-        plan={**_WAITING.plan, "seconds": 4.0, "rate": 25.0},
-    ),
-    "groups": _WAITING,
+    **dict.fromkeys(("service", "scripts", "collections", "waiting", "groups", "proxy"), _SERVICE),
     "rest": Focus(
         settings=_SHORT_LEASES,
         strategies=("heartbeats",),
@@ -254,8 +231,6 @@ DUPLICATIONS = (0.0, 0.5)
 DETOURS = (0.0, 0.3)
 JAMS = (0.0, 0.5, 0.5, 0.7)
 
-COUNTS = (3, 5, 8)
-"""Every so many occurrences of a moment, a fault strikes."""
 DELAYS = (0.0, 0.0, 0.005)
 """Seconds from a moment to its fault: none, or a round trip."""
 
@@ -288,7 +263,7 @@ def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConf
         are_loyal=True,
         distance=source.choice("distance", focus.distances),
         are_hasty=False,
-        tempo=1,
+        tempo=focus.tempo,
     )
 
 
@@ -312,7 +287,7 @@ def _draw_aimed(focus: Focus, source: RandomSource) -> Iterator[Fault]:
     triggers = [trigger for trigger in focus.triggers if source.happens(trigger.name, focus.aimed)]
     for number, trigger in enumerate(triggers):
         own = source.of(trigger.name)
-        count, hits = own.choice("count", COUNTS), own.happens("hits", focus.hits)
+        count, hits = own.choice("count", focus.counts), own.happens("hits", focus.hits)
         outage_seconds = own.choice("outage", focus.outages)
         fault = draw_fault(
             own.stream("fault"),

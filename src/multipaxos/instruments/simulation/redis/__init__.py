@@ -1,7 +1,7 @@
 """
-Redis clients in a simulated cluster: they wait for elements, and subscribe to messages.
+Redis clients in a simulated cluster, whose servers and proxies are those that we ship.
 
-``clients`` speak RESP over ``connections`` to any endpoint. ``port`` is the endpoint of a simulated
-server: a real server's client port. ``run`` puts them together. ``proxy`` is a real proxy between
-the two, and ``proxy_run`` the run with it.
+The ``visitors`` play what :mod:`..workloads.redis` has drawn. Their ``clients`` speak RESP over
+``connections`` to a ``node`` or a ``proxy``, and ``record`` what they see. ``run`` puts all that
+together, and gives the record to the ``judge``.
 """

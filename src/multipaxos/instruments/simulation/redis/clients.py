@@ -1,88 +1,115 @@
-"""Plain Redis clients. They know only RESP and an endpoint, and tell a checker what they see."""
+"""Plain Redis clients. They know only RESP and an endpoint, and never retry."""
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from random import Random
 from typing import Any
 
 import hiredis
 
-from multipaxos.instruments.invariants.proxy import BATCH
-from multipaxos.instruments.invariants.waiting import WaitingCheck
 from multipaxos.instruments.simulation.clock import VirtualTime
-from multipaxos.instruments.simulation.redis.connections import Endpoint, connect
-from multipaxos.machines.pipelines import NAMES, commands_of, unpack
-from multipaxos.machines.state_machine import Command
+from multipaxos.instruments.simulation.redis.connections import DISTANCES, Endpoint, Pipe
+from multipaxos.instruments.simulation.redis.record import Call, Connection, Record
+from multipaxos.instruments.simulation.redis.replies import Reader, Typed
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
 
-_INCOMPLETE = object()
+SLOW_READERS = 0.1
+IN_PIECES = 0.1
+"""The share of sendings that arrive in two pieces."""
+INLINE = 0.01
+"""The share of requests that are sent as a line of text."""
+
+_MESSAGES = ([b"message"], [b"pmessage"], [b"smessage"])
+_pack: Any = hiredis.pack_command
 
 
 class RedisClient:
-    """
-    One connection to *endpoint*, with one call at a time. It never retries.
-
-    State: whether it *is_connected*; the replies so far, how many are due, and what takes the last.
-    """
+    """Sends requests over a *connection*, and records there what comes back."""
 
     def __init__(
-        self, name: str, endpoint: Endpoint, time: VirtualTime, check: WaitingCheck, seconds: float
+        self,
+        connection: Connection,
+        endpoint: Endpoint,
+        record: Record,
+        time: VirtualTime,
+        rng: Random,
     ) -> None:
-        """Connect to *endpoint*, which is so many *seconds* away."""
-        self.name, self.endpoint = f"{name} at {endpoint.name}", endpoint
-        self._check = check
-        self._reader = hiredis.Reader(encoding="utf-8", notEnoughData=_INCOMPLETE)
-        self._replies: list[Any] = []
-        self._replies_due, self._is_batch = 0, False
-        self._on_end: Callable[[Any], None] | None = None
-        self._pipe = connect(time, self, endpoint, seconds)
+        """Connect to *endpoint*."""
+        self.connection, self._record, self._rng = connection, record, rng
+        self._reader = Reader()
+        self._open: deque[Call] = deque()
+        self._then: Callable[[], None] = lambda: None
+        seconds = rng.choice(DISTANCES)
+        other_end = endpoint.accept(Pipe(time, seconds, self, rng.random() < SLOW_READERS))
+        self._pipe = None if other_end is None else Pipe(time, seconds, other_end)
+        if other_end is None:
+            connection.dropped = record.now()
 
     @property
     def is_connected(self) -> bool:
         """Whether neither end has closed the connection, as far as it knows."""
         return self._pipe is not None and not self._pipe.is_closed
 
-    def call(self, request: Command, on_end: Callable[[Any], None]) -> None:
-        """
-        Send *request*: a command, a batch, or a pipeline, which becomes a transaction.
+    def send(self, requests: Sequence[Words], then: Callable[[], None]) -> None:
+        """Send *requests* together, and call *then* once all have their replies."""
+        if self._pipe is None or self._pipe.is_closed:
+            return
+        for some in _in_calls(requests):
+            call = Call(connection=self.connection, requests=some, called=self._record.now())
+            self.connection.calls.append(call)
+            self._open.append(call)
+        self._then, data = then, b"".join(map(self._encoded, requests))
+        cut = self._rng.randrange(len(data)) if self._rng.random() < IN_PIECES else 0
+        self._pipe.send(data[:cut])
+        self._pipe.send(data[cut:])
 
-        *on_end* gets the reply. That is an exception for an error, or if the connection ends first.
-        The reply to a batch is the list of all its replies.
-        """
-        self._replies, self._is_batch = [], request[0] == BATCH
-        commands = unpack(request) if self._is_batch else commands_of(request)
-        if request[0] in NAMES:
-            commands = ("MULTI",), *commands, ("EXEC",)
-        self._replies_due, self._on_end = len(commands), on_end
-        self._check.called(self.name, request)
-        if self._pipe is None:
-            self.close()
-        else:
-            pack: Any = hiredis.pack_command
-            self._pipe.send(b"".join(map(pack, commands)))
+    def _encoded(self, words: Words) -> bytes:
+        if self._rng.random() >= INLINE:
+            return bytes(_pack(words))
+        return b" ".join(map(_quoted, words)) + b"\r\n"
 
-    def close(self) -> None:
-        """Leave. Replies that are on their way still count as given to this client."""
-        if self._pipe is not None:
+    def leave(self) -> None:
+        """Close the connection. Replies that are on their way still count as given."""
+        if self._pipe is not None and not self._pipe.is_closed:
+            self.connection.left = self.connection.left or self._record.now()
             self._pipe.close()
-        self._check.disconnected(self.name)
-        self._end(ConnectionError())
 
     def receive(self, data: bytes) -> None:
         """Take replies and messages."""
         self._reader.feed(data)
-        while (reply := self._reader.gets()) is not _INCOMPLETE:
-            if isinstance(reply, list) and reply[:1] in (["message"], ["pmessage"]):
-                self._check.heard(self.name, *reply[-2:])
-                continue
-            self._replies.append(reply)
-            if len(self._replies) == self._replies_due:
-                reply = self._replies if self._is_batch else reply
-                self._check.replied(self.name, reply)
-                self._end(reply)
+        while (reply := self._reader.gets()) is not False:
+            items = reply.content if isinstance(reply, Typed) else reply
+            if isinstance(items, list) and items[:1] in _MESSAGES:
+                self.connection.messages.append((items[-2], items[-1]))
+            elif self._open:
+                self._take(reply)
 
     def receive_close(self) -> None:
         """Close this end too."""
-        self.close()
+        if self._pipe is not None and not self._pipe.is_closed:
+            self.connection.dropped = self._record.now()
+            self._pipe.close()
 
-    def _end(self, reply: object) -> None:
-        on_end, self._on_end = self._on_end, None
-        if on_end is not None:
-            on_end(reply)
+    def _take(self, reply: object) -> None:
+        call = self._open[0]
+        call.replies.append(reply)
+        if len(call.replies) == len(call.requests):
+            call.returned = self._record.now()
+            self._open.popleft()
+            if not self._open:
+                self._then()
+
+
+def _quoted(word: bytes) -> bytes:
+    """Return *word* as a person would type it into a terminal."""
+    return word if word.isalnum() else b'"%b"' % b"".join(b"\\x%02x" % byte for byte in word)
+
+
+def _in_calls(requests: Sequence[Words]) -> Iterator[tuple[Words, ...]]:
+    """Yield each request by itself, except that those of a transaction stay together."""
+    begin = 0
+    while begin < len(requests):
+        is_transaction = requests[begin] == (b"MULTI",) and (b"EXEC",) in requests[begin:]
+        end = 1 + (requests.index((b"EXEC",), begin) if is_transaction else begin)
+        yield tuple(requests[begin:end])
+        begin = end

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from multipaxos.instruments.simulation.clock import VirtualTime
 
-DISTANCES = (0.0001, 0.001, 0.003)
+DISTANCES = (0.0001, 0.0001, 0.0001, 0.001, 0.003)
 """The seconds between a client and its endpoint."""
 
 
@@ -22,16 +22,18 @@ class Receiver(Protocol):
 
 @dataclass(eq=False)
 class Pipe:
-    """One direction of a connection: it leads to *receiver*, which is so many *seconds* away."""
+    """One direction of a connection: it leads to *receiver*, which is *seconds* away."""
 
     time: VirtualTime
     seconds: float
     receiver: Receiver
+    is_slow: bool = False
+    """Whether the receiver reads so slowly that the sender's buffer fills."""
     is_closed: bool = False
 
     def send(self, data: bytes) -> None:
         """Send *data*, unless the pipe is closed."""
-        if not self.is_closed:
+        if data and not self.is_closed:
             self.time.call_later(self.seconds, partial(self.receiver.receive, data))
 
     def close(self) -> None:
@@ -50,9 +52,3 @@ class Endpoint(Protocol):
 
     def accept(self, to_client: Pipe) -> Receiver | None:
         """Return its end of a new connection; None if it does not listen."""
-
-
-def connect(time: VirtualTime, client: Receiver, endpoint: Endpoint, seconds: float) -> Pipe | None:
-    """Return a pipe from *client* to *endpoint*, which is *seconds* away; None if it refuses."""
-    other_end = endpoint.accept(Pipe(time, seconds, client))
-    return None if other_end is None else Pipe(time, seconds, other_end)

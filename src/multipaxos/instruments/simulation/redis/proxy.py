@@ -1,6 +1,6 @@
 """A real proxy in virtual time, and its routes to the servers."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -11,9 +11,13 @@ from multipaxos.instruments.invariants.names import NO_INTERRUPTION
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock, VirtualTime
 from multipaxos.instruments.simulation.redis.connections import DISTANCES, Pipe, Receiver
-from multipaxos.instruments.simulation.redis.port import AcceptedEnd, Reactor, ServersPort
+from multipaxos.instruments.simulation.redis.node import ServersPort
+from multipaxos.instruments.simulation.redis.reactor import TURNS_SECONDS, Reactor
+from multipaxos.instruments.simulation.redis.transport import Transport
+from multipaxos.proxy.account import Account
 from multipaxos.proxy.line import Surroundings
 from multipaxos.proxy.proxy import Proxy
+from multipaxos.runtime.redis.io_worker import IoWorker
 
 
 @dataclass(eq=False)
@@ -31,14 +35,10 @@ class _Behind:
 
 
 class Route:
-    """
-    The way from a proxy to a server's *port*.
-
-    State: the gates that hold up its *requests* and its *replies*; the proxy's newest receiver.
-    """
+    """The way from a proxy to a *port*. Gates can hold up its *requests* and its *replies*."""
 
     def __init__(self, time: VirtualTime, port: ServersPort, seconds: float) -> None:
-        """Begin open. The server is so many *seconds* away."""
+        """Begin open. A packet takes *seconds* to reach the server."""
         self.port, self._time, self._seconds = port, time, seconds
         self.requests, self.replies = Gate(), Gate()
         self._receiver: Receiver | None = None
@@ -60,11 +60,7 @@ class Route:
 
 
 class SimulatedProxy:
-    """
-    The endpoint of a *proxy*, which pauses while its *gate* is closed.
-
-    State: its *routes*, by server; and the connections that it may close because of a gap.
-    """
+    """The endpoint of a *proxy*, which pauses while its *gate* is closed."""
 
     def __init__(
         self,
@@ -73,51 +69,51 @@ class SimulatedProxy:
         ports: Iterable[ServersPort],
         rng: Random,
         timeout_seconds: float,
+        plant: Callable[[Account], None],
     ) -> None:
-        """Start a proxy that knows all *ports*."""
-        self.name, self.gate = name, Gate()
-        self.reactor: Any = Reactor(SimulatedClock(time, gate=self.gate), turn_seconds=0.0)
+        """Start a proxy that knows all *ports*. *plant* may put a bug into each account."""
+        self.name, self.gate, self._plant = name, Gate(), plant
+        self.reactor: Any = Reactor(SimulatedClock(time, gate=self.gate), rng.choice(TURNS_SECONDS))
         self.routes = {port.name: Route(time, port, rng.choice(DISTANCES)) for port in ports}
+        self._by_address = {route.port.address: route for route in self.routes.values()}
         around = Surroundings(
             name=name,
-            servers=Servers([(uid, 6379) for uid in self.routes]),
+            servers=Servers([*self._by_address]),
             clock=self.reactor,
-            dial=lambda at, receiver: self.routes[at[0]].dial(_Behind(self.gate, receiver)),
+            dial=lambda at, receiver: self._by_address[at].dial(_Behind(self.gate, receiver)),
             log=self,
             timeout_seconds=timeout_seconds,
         )
-        self.proxy = Proxy(around)
-        self.account = self.proxy.accounts[()]
-        self._may_close: set[object] = set()
-        feed: Any = self.account.channels
-        feed._begin_anew = partial(self._check_gap, feed._begin_anew)  # noqa: SLF001
+        self.proxy = Proxy(around, make_worker=self._equip)
 
     def accept(self, to_client: Pipe) -> Receiver:
         """Return the proxy's end of a new connection."""
-        return AcceptedEnd(self, to_client)
+        return Transport(self, to_client)
 
     def build(self) -> Any:
         """Return the protocol of a new connection."""
         return self.proxy.buildProtocol(None)
 
-    def closed(self, end: AcceptedEnd) -> None:
-        """I18: only its client, or a gap in its messages, ends a connection."""
-        if not end.has_client_left and end.connection not in self._may_close:
-            raise InvariantViolation(NO_INTERRUPTION, None, f"{self.name} disconnects a client")
+    def closed(self, transport: Transport) -> None:
+        """Do nothing: a simulated proxy never ends, so it need not know its connections."""
 
     def note(self, event: str, text: str, **fields: object) -> None:
         """Log nothing."""
 
     alert = note
 
-    def _check_gap(self, begin_anew: Any, why: str) -> None:
+    def _equip(self, account: Account) -> IoWorker:
+        feed: Any = account.channels
+        feed._begin_anew = partial(self._check_gap, account, feed._begin_anew)  # noqa: SLF001
+        self._plant(account)
+        return IoWorker(account, on_served=None)
+
+    def _check_gap(self, account: Account, begin_anew: Callable[[str], None], why: str) -> None:
         """I18: subscribers stay while a server that can be used has their messages."""
-        after = self.account.channels.after
-        for line in self.account.upstream.usable():
-            node = self.routes[line.server[0]].port.node
-            if node and (after is None or node.port.message_log.complete_after <= after):
+        after = account.channels.after
+        for line in account.upstream.usable():
+            node = self._by_address[line.server].port.node
+            if node and after is not None and node.port.message_log.complete_after <= after:
                 wrong = f"{self.name} drops its subscribers, but {node.uid} has their messages"
                 raise InvariantViolation(NO_INTERRUPTION, None, wrong)
-        connections = self.proxy.shared.connections
-        self._may_close |= {one for one in connections if one.intake.caller.subscriptions}
         begin_anew(why)

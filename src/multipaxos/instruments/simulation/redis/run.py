@@ -1,186 +1,310 @@
-"""The Redis clients of a random run: where they connect, and what must hold once the faults end."""
+"""The Redis clients of a random run, with real servers and proxies to serve them."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from math import inf
 from random import Random
-from typing import Any
+from typing import Any, cast
 
 from composable_paxos import PeerID
-from multipaxos.chain.effects import Answer
-from multipaxos.chain.links import RequestID, Unknown
-from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.invariants.groups import GroupCheck
-from multipaxos.instruments.invariants.names import NO_SILENT_WAIT, ONE_TAKER, PROGRESS
+from multipaxos.chain.messages import CatchUp, Envelope
+from multipaxos.instruments.bugs import find_bug
+from multipaxos.instruments.invariants.names import APPLIED_ONCE, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.invariants.waiting import WaitingCheck
-from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
-from multipaxos.instruments.simulation.redis.clients import RedisClient
-from multipaxos.instruments.simulation.redis.connections import DISTANCES, Endpoint
-from multipaxos.instruments.simulation.redis.port import ServersPort, SimulatedNode
-from multipaxos.instruments.simulation.workloads.groups import last_entries, sequel
+from multipaxos.instruments.simulation.clock import Action
+from multipaxos.instruments.simulation.cluster import SimulatedServer
+from multipaxos.instruments.simulation.nemesis.fault_plan import HARD_LEVELS
+from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.redis.connections import Endpoint
+from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
+from multipaxos.instruments.simulation.redis.judge.history import History
+from multipaxos.instruments.simulation.redis.judge.shown import shown_exchange
+from multipaxos.instruments.simulation.redis.judge.single_copy import SingleCopy
+from multipaxos.instruments.simulation.redis.judge.verdict import Verdict
+from multipaxos.instruments.simulation.redis.lost_replies import LostReplies
+from multipaxos.instruments.simulation.redis.node import ServersPort, SimulatedNode
+from multipaxos.instruments.simulation.redis.operator import Restarts, finishing_upgrade
+from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
+from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
+from multipaxos.instruments.simulation.redis.surroundings import DAYS, Surroundings
+from multipaxos.instruments.simulation.redis.visitors import Visitors
+from multipaxos.instruments.simulation.servers.processes import Process
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.thresholds import errors_of, has_usual_pages
+from multipaxos.instruments.simulation.workloads.redis.visits import (
+    LAST_WAITS,
+    LAST_WRITES,
+    Visit,
+    reading_all,
+)
 from multipaxos.instruments.simulation.workloads.schedule import Request
-from multipaxos.instruments.simulation.workloads.waiting import LAST_WAITS, feast
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.execution import inner
+from multipaxos.machines.keyspace.databases import databases_in
+from multipaxos.machines.keyspace.entries import by_key
+from multipaxos.machines.keyspace.quota import tally_of
+from multipaxos.runtime.redis.commands.actions import Rules
+from multipaxos.speed.parts import SnapshotPart
 
+PROXIES = ("proxy-1", "proxy-2")
+SHORT_TIMEOUTS = 0.4
+"""The share of runs whose proxies give up on a request within the time that a fault lasts."""
+SHORT_TIMEOUT_SECONDS = 0.2
+SERVED_SECONDS_MAX = 60.0
 SILENCE_SECONDS_MAX = 8.0
 """A server that is cut off sends its clients away after 5 s, once it has noticed."""
-RETRY_SECONDS, LOOK_SECONDS = 0.5, 0.05
-SERVED_SECONDS_MAX = 60.0
+SETTLE_SECONDS = 2.0
+"""If no server is cut off, it takes no longer to serve waiters, or to put an element back."""
+LOOK_SECONDS = 0.05
+NOTICE_SECONDS = 0.001
 
 
 class RedisRun:
-    """
-    Gives each server of *cluster* a port, and has Redis clients make *requests* at the *endpoints*.
+    """Gives each process of a cluster a real server, and has Redis clients visit them."""
 
-    *plant* puts a bug into each process's node. State: the clients that are idle, by endpoint; how
-    the calls have *ended*; and the requests whose outcome a server was told is unknown.
-    """
+    def __init__(self, plan: RunPlan, nemesis: Nemesis) -> None:
+        """Nothing happens before :meth:`start`, which needs the *surroundings* of the servers."""
+        self._plan, self._nemesis = plan, nemesis
+        self._cluster = cluster = nemesis.cluster
+        self._rng = Random(f"{plan.seed}/redis")
+        self.surroundings = Surroundings(plan, lambda: cluster.acting)
+        self.record = Record(lambda: cluster.time.now, lambda: self._applied.model.length)
+        self._applied = cluster.invariants.applied
+        self._visitors = Visitors(self.record, cluster.time, self._rng)
+        self._ports = {
+            uid: ServersPort(uid, (server.client.host, server.client.port))
+            for uid, server in self.surroundings.config.servers.items()
+        }
+        self._proxies: list[SimulatedProxy] = []
+        self._restarts = Restarts(plan, nemesis, self._ports)
+        self._forgotten = 0
+        limits = self.surroundings.limits
+        self._excuses = Excuses(
+            has_faults=plan.faults in HARD_LEVELS,
+            may_time_out=self._rng.random() < SHORT_TIMEOUTS,
+            may_drop=any(limit.drops for limit in limits),
+            of_limits=[
+                *(error for limit in limits for error in limit.errors),
+                *(
+                    error
+                    for one in plan.swarm.servers.values()
+                    for error in errors_of(one.settings)
+                ),
+                *errors_of(["sessions_max"] if plan.sessions else []),
+            ],
+            is_older=plan.first_version is not None,
+        )
+        cluster.build_service = self._build_node
+        cluster.watch(self, LostReplies(plan, nemesis, self._proxies))
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        requests: Iterable[Request],
-        plant: Callable[[Any], None] | None = None,
-        *,
-        has_group: bool = False,
-    ) -> None:
-        """Nothing happens before :meth:`start`. If it *has_group*, its clients use a stream."""
-        self._cluster, self._requests, self._plant = cluster, requests, plant
-        self._ports = {uid: ServersPort(uid) for uid in cluster.uids}
-        self.endpoints: list[Endpoint] = [*self._ports.values()]
-        self.check = (GroupCheck if has_group else WaitingCheck)(cluster.invariants.applied)
-        self._feast = last_entries if has_group else feast
-        self.ended = Counter[str]()
-        self._idle: dict[Endpoint, list[RedisClient]] = {}
-        self._rng = Random(f"{cluster.seed}/redis")
-        self._clients = 0
-        self._unknown: set[RequestID] = set()
-        cluster.watch(self)
+    # -- the servers -------------------------------------------------------------------------------
 
-    # -- what the servers do -----------------------------------------------------------------------
+    def _build_node(self, process: Process) -> Action:
+        server, around = process.server, self.surroundings
+        rng = Random(f"{self._plan.seed}/{server.uid}/{server.starts}/node")
+        process.replica.holds_version = self._plan.first_version is not None
+        port = self._ports[server.uid]
+        port.node = node = SimulatedNode(process, around.config, rng, self._send_notice)
+        port.is_listening = True
+        if around.users is not None:
+            node.logins.take(around.users)
+        self._plant(node, is_proxy=False)
+        return node.start
 
-    def process_began(self, server: SimulatedServer) -> None:
-        """Open the port of a new process."""
-        node = self._ports[server.uid].node = SimulatedNode(server, self._cluster.seed)
-        if self._plant is not None:
-            self._plant(node)
+    def _plant(self, part: Any, *, is_proxy: bool) -> None:
+        """Put the run's bug into a node, or into the account of a proxy."""
+        bug = self._plan.bug and find_bug(self._plan.bug)
+        if bug and bug.plant and is_proxy == (bug.plan.get("focus") == "proxy"):
+            bug.plant(part)
 
     def process_ended(self, server: SimulatedServer) -> None:
-        """Close its port."""
+        """Close the port of *server*."""
+        self._note_forgotten()
         self._ports[server.uid].close()
+        self._orphan([server.uid])
 
     def delivered(self, envelope: Envelope) -> None:
         """Show *envelope* to its receiver's node."""
+        self._excuses.has_snapshots |= isinstance(envelope.message, CatchUp | SnapshotPart)
         if node := self._ports[envelope.receiver].node:
             node.hear(envelope)
 
-    def answered(self, answer: Answer) -> None:
-        """Note a result that the chain has forgotten."""
-        if isinstance(answer.outcome, Unknown):
-            self._unknown.add(answer.request_id)
+    def _send_notice(self, envelope: Envelope) -> None:
+        node = self._ports[envelope.receiver].node
+        if node and (envelope.sender, envelope.receiver) not in self._cluster.network.wires.blocked:
+            self._cluster.servers[node.uid].clock.call_later(
+                NOTICE_SECONDS, partial(node.hear, envelope)
+            )
 
-    # -- what the clients do -----------------------------------------------------------------------
+    def _note_forgotten(self) -> None:
+        for port in self._ports.values():
+            if port.node is not None:
+                self._forgotten = max(self._forgotten, port.node.requests.write_history.forgotten)
 
-    def start(self) -> None:
-        """Plan the calls."""
-        for request in self._requests:
-            endpoint = self.endpoints[request.server_draw % len(self.endpoints)]
-            call: Any = partial(self._call, endpoint, request.command, request.patience_seconds)
-            self._cluster.time.call_at(request.at, call)
+    def _orphan(self, uids: Collection[PeerID]) -> None:
+        for connection in self.record.connections:
+            connection.is_orphaned |= connection.route.endpoint in uids
 
-    def _call(
-        self, endpoint: Endpoint, command: Command, patience_seconds: float = inf
-    ) -> list[object]:
-        """Send *command*, and leave after *patience_seconds*. The reply goes into the result."""
-        client, replies = self._client_of(endpoint), list[object]()
-        stays = command[0].endswith("SUBSCRIBE")
+    # -- the clients -------------------------------------------------------------------------------
 
-        def ended(reply: object) -> None:
-            replies.append(reply)
-            self.ended[_end_of(reply)] += 1
-            if not stays:
-                self._idle.setdefault(endpoint, []).append(client)
-            self._go_on(endpoint, command, reply, patience_seconds)
+    def start(self, requests: Sequence[Request]) -> None:
+        """Start the proxies, and plan the *requests*, which are visits."""
+        visits = cast("Sequence[Visit]", requests)
+        time, seconds = self._cluster.time, self._plan.seconds + SERVED_SECONDS_MAX
+        seconds = SHORT_TIMEOUT_SECONDS if self._excuses.may_time_out else seconds
+        plant = partial(self._plant, is_proxy=True)
+        for name in PROXIES if any(visit.is_proxied for visit in visits) else ():
+            ports = self._ports.values()
+            self._proxies.append(SimulatedProxy(name, time, ports, self._rng, seconds, plant))
+        for visit in visits:
+            time.call_at(visit.at, partial(self._begin, visit))
 
-        def leave() -> None:
-            if stays or not replies:
-                client.close()
+    def _begin(self, visit: Visit) -> None:
+        endpoints: Sequence[Endpoint] = (
+            self._proxies if visit.is_proxied else [*self._ports.values()]
+        )
+        endpoint = endpoints[visit.server_draw % len(endpoints)]
+        match visit.way:
+            case "upgrade" if self._excuses.is_older and (charter := self._cluster.charter):
+                self._visit(endpoint, "question", [finishing_upgrade(charter.since)])
+            case "switch master" if self._excuses.has_faults and self._plan.bug is None:
+                self._restarts.switch_master()
+            case "disturbance":
+                if self._excuses.has_faults and not visit.is_proxied:
+                    self._play(replace(visit, command=("question",)), endpoint)
+            case "restart" if self._excuses.has_faults:
+                self._restarts.restart([[*self._ports][visit.server_draw % len(self._ports)]])
+            case _ if visit.rounds:
+                self._play(visit, endpoint)
 
-        client.call(command, ended)
-        if patience_seconds < inf:
-            self._cluster.time.call_later(patience_seconds, leave)
-        return replies
+    def _play(self, visit: Visit, endpoint: Endpoint) -> Connection:
+        has_users = self.surroundings.users is not None
+        route = Route(
+            endpoint=endpoint.name,
+            is_proxied=endpoint.name in PROXIES,
+            database=visit.database,
+            resp=visit.resp,
+            user=visit.user if has_users else "",
+        )
+        return self._visitors.play(visit, endpoint, route, partial(self._spread_news, visit))
 
-    def _go_on(self, endpoint: Endpoint, command: Command, reply: object, patience: float) -> None:  # noqa: ARG002
-        """Make the call that follows from *reply*, if there is one."""
-        if following := sequel(command, reply, self._rng):
-            self._call(self._rng.choice(self.endpoints), following, patience)
+    def _spread_news(self, visit: Visit) -> None:
+        for port in self._ports.values() if visit.news else ():
+            self._visit(port, "alone", [visit.news], visit.database)
 
-    def _client_of(self, endpoint: Endpoint) -> RedisClient:
-        idle = self._idle.get(endpoint, [])
-        while idle:
-            if (client := idle.pop()).is_connected:
-                return client
-        self._clients += 1
-        name, seconds = f"client-{self._clients}", self._rng.choice(DISTANCES)
-        return RedisClient(name, endpoint, self._cluster.time, self.check, seconds)
+    def _visit(
+        self, endpoint: Endpoint, way: str, requests: Sequence[Words], database: int = 0
+    ) -> Connection:
+        visit = Visit(
+            number=0,
+            at=0.0,
+            command=(way,),
+            patience_seconds=inf,
+            rounds=(tuple(requests),),
+            database=database,
+        )
+        return self._play(visit, endpoint)
 
     # -- the end -----------------------------------------------------------------------------------
 
     def finish(self, gone: Collection[PeerID]) -> None:
         """
-        I15, I17: all clients get what is there for them, or are sent away; and nothing is lost.
+        I12: let the clients finish. The faults have ended, except for the servers that are *gone*.
 
-        The faults have ended, except for the servers that are *gone*. Each endpoint gets new
-        clients, before it can have noticed that. A push would wake a waiter that was overlooked, so
-        the check is made both before and after the last one.
+        Each endpoint gets new waiters and subscribers, before it can have noticed that. Then there
+        is something for them, and each server that is left is asked for all its keys.
         """
-        for endpoint in self.endpoints:
-            for command in LAST_WAITS:
-                self._call(endpoint, command)
-        self._await(NO_SILENT_WAIT, self.check.silent_wait)
-        self._serve_all(self._serving(gone))
-        self._await(NO_SILENT_WAIT, self.check.silent_wait)
-        may_lose = partial(self._may_lose, gone)
-        self._await(ONE_TAKER, partial(self.check.lost_element, may_lose))
+        self._visitors.stop()
+        endpoints: list[Endpoint] = [*self._ports.values(), *self._proxies]
+        for endpoint in endpoints:
+            for way, request in LAST_WAITS:
+                self._visit(endpoint, way, [request])
+        serving = [port for uid, port in self._ports.items() if uid not in gone]
+        for port in serving:
+            self._await_reply(partial(self._visit, port, "pipeline", LAST_WRITES))
+        state = by_key(self._applied.model.prefixes[-1].value)
+        for port in serving:
+            for database in databases_in(state):
+                self._visit(port, "pipeline", reading_all(state, database), database)
+        self._await(self._is_quiet)
+        self._cluster.run_for(SILENCE_SECONDS_MAX if gone else SETTLE_SECONDS)
+        self._await(self._is_quiet)
+        self._orphan(gone)
+        self._recount()
 
-    def _serving(self, gone: Collection[PeerID]) -> list[Endpoint]:
-        return [port for uid, port in self._ports.items() if uid not in gone]
-
-    def _serve_all(self, ports: list[Endpoint]) -> None:
-        """I12: push an element for each waiter, and publish on each channel."""
-        cluster, tries = self._cluster, 0
-        end = cluster.time.now + SERVED_SECONDS_MAX
-        while cluster.time.now < end:
-            tries += 1
-            command = self._feast(tries, self.check.waiters)
-            replies = self._call(ports[tries % len(ports)], command, RETRY_SECONDS * tries)
-            cluster.run_until(partial(bool, replies), limit_seconds=SERVED_SECONDS_MAX)
-            if isinstance(replies[0], list):
+    def _await_reply(self, ask: Callable[[], Connection]) -> None:
+        """Call *ask* again and again, until a connection gets replies that no fault explains."""
+        end = self._cluster.time.now + SERVED_SECONDS_MAX
+        while self._cluster.time.now < end:
+            connection = ask()
+            self._await(partial(self._is_quiet, [connection]))
+            last = connection.calls[-1] if connection.calls else None
+            if last and last.returned and not self._excuses.is_of_fault(last):
                 return
-            cluster.run_for(RETRY_SECONDS)
+            self._cluster.run_for(10 * LOOK_SECONDS)
         why = f"not in {SERVED_SECONDS_MAX:g} s of peace"
         raise InvariantViolation(PROGRESS, None, f"a Redis client's write was not done: {why}")
 
-    def _may_lose(self, gone: Collection[PeerID], pop: RequestID) -> bool:
-        """Tell whether the manual allows that the element of *pop* is lost."""
-        nodes = (port.node for uid, port in self._ports.items() if uid not in gone)
-        can_put_back = any(node and pop.client in node.requests.names.values() for node in nodes)
-        return pop in self._unknown or not can_put_back
-
-    def _await(self, name: str, find_wrong: Callable[[], str | None]) -> None:
-        """Run until *find_wrong* finds nothing; if that takes too long, it breaks the invariant."""
-        seconds = SILENCE_SECONDS_MAX
-        end = self._cluster.time.now + seconds
-        while wrong := find_wrong():
-            if self._cluster.time.now >= end:
-                raise InvariantViolation(name, None, f"{wrong}, after {seconds:g} s of peace")
+    def _await(self, condition: Callable[[], bool]) -> None:
+        """Run until *condition* holds, if it does in time. The judge will say what is missing."""
+        end = self._cluster.time.now + SERVED_SECONDS_MAX
+        self._cluster.run_for(LOOK_SECONDS)
+        while not condition() and self._cluster.time.now < end:
             self._cluster.run_for(LOOK_SECONDS)
 
+    def _is_quiet(self, connections: Sequence[Connection] = ()) -> bool:
+        """Tell whether the *connections*, or all, wait only in commands that block for long."""
+        copy = self._copy()
+        return all(
+            call.returned or copy.may_outlast_run(call)
+            for connection in connections or self.record.connections
+            if not (connection.left or connection.dropped)
+            for call in connection.calls[-1:]
+        )
 
-def _end_of(reply: object) -> str:
-    if not isinstance(reply, Exception):
-        return "answered"
-    return "refused" if str(reply).startswith(("REFUSED", "CLUSTERDOWN")) else "unknown"
+    def _recount(self) -> None:
+        """I9: what each server keeps up to date with each write is what it would count anew."""
+        for server in self._cluster.live():
+            snapshot = server.replica.snapshot
+            if (kept := snapshot.tally()) != (counted := tally_of(snapshot.value)):
+                wrong = (
+                    f"{server.uid} has miscounted its state: {kept.bytes} bytes, or {counted.bytes}"
+                )
+                raise InvariantViolation(APPLIED_ONCE, server.replica.instance - 1, wrong)
+
+    def _copy(self) -> SingleCopy:
+        around = self.surroundings
+        rules = Rules(
+            machine=inner(self._cluster.machine), value_bytes_max=around.config.value_bytes_max
+        )
+        return SingleCopy(
+            rules, DAYS, around.users or {}, has_usual_pages=has_usual_pages(self._plan.seed)
+        )
+
+    def judge(self) -> None:
+        """Check what the clients have seen. The surroundings of the servers must have ended."""
+        self._note_forgotten()
+        with self.surroundings.of_judge():
+            Verdict(
+                record=self.record,
+                history=History(self._applied, self._cluster.machine),
+                copy=self._copy(),
+                excuses=self._excuses,
+                forgotten=self._forgotten,
+            ).check()
+
+    def transcript(self) -> list[str]:
+        """Return a heading, and a line for each call that began before the faults ended."""
+        calls = (call for call in self.record.calls() if call.called.seconds < self._plan.seconds)
+        return ["What the clients sent and got, by seconds:", *map(shown_exchange, calls)]
+
+    def ended(self) -> Counter[str]:
+        """Return how many calls were answered or refused, or have an unknown outcome."""
+        ends = Counter[str]()
+        for call in self.record.calls():
+            error = self._excuses.for_error(call)
+            is_unknown = call.returned is None or (error or "").startswith("UNKNOWN")
+            ends["unknown" if is_unknown else "refused" if error else "answered"] += 1
+        return ends

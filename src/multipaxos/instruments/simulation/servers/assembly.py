@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from math import inf
 from random import Random
@@ -79,6 +80,7 @@ class ClusterAssembly(ABC):
         tolerant: bool = False,
         founders: Sequence[PeerID] | None = None,
         inherited: bool = False,
+        first_version: int | None = None,
         messengers: MessengerFactory | None = None,
     ) -> None:
         """
@@ -86,7 +88,8 @@ class ClusterAssembly(ABC):
 
         The *founders*, all servers unless told otherwise, are those that the configuration lists;
         the others know of these and of themselves, and may be added to the members. An *inherited*
-        chain was founded by an older version, and does not know its members yet.
+        chain was founded by an older version, and does not know its members yet. A *founded* one
+        runs the *first_version* of the machine, by default the newest.
 
         All servers share *replica_class* and *settings*, except those in *equipment*. A *tolerant*
         cluster records violations and keeps running, to show their consequences. With
@@ -160,7 +163,7 @@ class ClusterAssembly(ABC):
         self.is_manual = manual
         self.is_founded = founded
         if founded:
-            found(self, knows_members=not inherited)
+            found(self, knows_members=not inherited, version=first_version)
 
     @property
     def invariants(self) -> Invariants:
@@ -268,16 +271,18 @@ class ClusterAssembly(ABC):
         )
 
 
-def found(stage: ClusterAssembly, *, knows_members: bool = True) -> None:
+def found(
+    stage: ClusterAssembly, *, knows_members: bool = True, version: int | None = None
+) -> None:
     """Prepare the founders' disks as if they had founded a chain and reached link 1."""
     founders = tuple((uid, f"birth-of-{uid}") for uid in stage.founders)
+    founder = trial_server(stage.replica_class, stage.founders, stage.settings, stage.machine)
+    rules = founder.first_rules()
     founding = Founding(
         chain_id=FOUNDED_CHAIN,
         machine_kind=stage.machine.kind,
         founders=founders,
-        rules=trial_server(
-            stage.replica_class, stage.founders, stage.settings, stage.machine
-        ).first_rules()
+        rules=replace(rules, machine_version=version or rules.machine_version)
         if knows_members
         else None,
     )

@@ -1,6 +1,7 @@
 """The servers of a simulated cluster, as processes: they start, take events, stall, and end."""
 
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -31,8 +32,23 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.monitoring.observers import Observers, calls_of, together
 from multipaxos.runtime.old_copies import OldCopyAlarm
-from multipaxos.runtime.ports import Host, StorageError
+from multipaxos.runtime.ports import Host, Storage, StorageError
 from multipaxos.speed.pipelining import Pipelining
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Process:
+    """What a new process of *server* has to build its service from."""
+
+    server: SimulatedServer
+    replica: BaseReplicatedValue
+    storage: Storage
+    make_driver: Callable[[Host], Driver]
+    """Returns the driver on the simulated ports, for a host."""
+    on_call: Callable[[RequestID, Command], None]
+    """Shows a request to the checkers."""
+    on_return: Callable[[RequestID, Outcome], None]
+    """Shows them its outcome."""
 
 
 class Processes(ClusterAssembly):
@@ -49,8 +65,8 @@ class Processes(ClusterAssembly):
         """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
         super().__init__(*arguments, **options)
         self.expects_stray_chains = self.has_real_requests = self.gathers_requests = False
-        self.equip: Callable[[SimulatedRequests], object] = lambda _: None
-        """Gets the requests of each process before it starts, to add what a workload needs."""
+        self.build_service: Callable[[Process], Action] = self._build_plain_service
+        """Builds what surrounds the protocol in each process, and returns what starts it."""
         self.own_calls: dict[RequestID, ClientCall] = {}
         rate_error = self.settings.clock_rate_error
         audit = Audit(self.chains, self.servers, lambda: self.time.now, rate_error)
@@ -195,14 +211,64 @@ class Processes(ClusterAssembly):
             self.audit.started(server)
             self.audit.watch_learner(replica)
         self.invariants.quorums.choose(server.uid, replica.choose_quorums)
-        server.requests = self._requests_of(server, replica) if self.has_real_requests else None
+        start = self.build_service(
+            Process(
+                server=server,
+                replica=replica,
+                storage=storage,
+                make_driver=partial(self._make_driver, server, replica, storage, observer),
+                on_call=partial(self._called, server),
+                on_return=partial(self._answered, server),
+            )
+        )
+        if disk.cut or disk.fails:
+            server.note_outboxes()
+        together(calls_of("process_began", self.observers))(server)
+        server.gate.run(start)
+
+    def _build_plain_service(self, process: Process) -> Action:
+        """Give *process* a driver, and a real server's way to it if the run has real requests."""
+        server = process.server
+        host = Host(
+            on_answer=lambda answer: process.on_return(answer.request_id, answer.outcome),
+            on_halt=lambda _reason: None,
+        )
+        if not self.has_real_requests:
+            return process.make_driver(host).start
+        requests = server.requests = SimulatedRequests(
+            f"{server.uid}{server.starts}",
+            process.replica,
+            server.clock,
+            gathers=self.gathers_requests,
+            on_call=process.on_call,
+            on_return=process.on_return,
+        )
+        requests.driver = process.make_driver(
+            replace(
+                host,
+                on_answer=requests.answer,
+                on_idle=requests.hand_over,
+                on_changes=requests.change_log.take,
+            )
+        )
+        return requests.driver.start
+
+    def _make_driver(
+        self,
+        server: SimulatedServer,
+        replica: BaseReplicatedValue,
+        storage: Storage,
+        observer: Observers,
+        host: Host,
+    ) -> Driver:
+        connect = self.addresses.connect(replica, server.ask_where)
         server.driver = self.driver_class(
             replica,
-            host=Host(
+            host=replace(
+                host,
                 on_halt=partial(self._halted, server),
-                on_charter=self.addresses.connect(replica, server.ask_where),
-                stopwatch=lambda: disk.busy_seconds,
-                **self._callbacks_of(server),
+                on_charter=together([connect, host.on_charter]),
+                stopwatch=lambda: server.disk.busy_seconds,
             ),
             storage=storage,
             messenger=self,
@@ -211,36 +277,7 @@ class Processes(ClusterAssembly):
             worker=server.worker,
             alarm=self._alarm_of(server, replica),
         )
-        if server.requests is not None:
-            server.requests.driver = server.driver
-            self.equip(server.requests)
-        if disk.cut or disk.fails:
-            server.note_outboxes()
-        together(calls_of("process_began", self.observers))(server)
-        server.gate.run(server.driver.start)
-
-    def _requests_of(
-        self, server: SimulatedServer, replica: BaseReplicatedValue
-    ) -> SimulatedRequests:
-        return SimulatedRequests(
-            f"{server.uid}{server.starts}",
-            replica,
-            server.clock,
-            gathers=self.gathers_requests,
-            on_call=partial(self._called, server),
-            on_return=partial(self._answered, server),
-        )
-
-    def _callbacks_of(self, server: SimulatedServer) -> dict[str, Any]:
-        """Return the driver's callbacks that lead back to the clients of *server*."""
-        requests = server.requests
-        if requests is None:
-            return {"on_answer": lambda one: self._answered(server, one.request_id, one.outcome)}
-        return {
-            "on_answer": requests.answer,
-            "on_idle": requests.hand_over,
-            "on_changes": requests.change_log.take,
-        }
+        return server.driver
 
     def _alarm_of(self, server: SimulatedServer, replica: BaseReplicatedValue) -> OldCopyAlarm:
         alarm = OldCopyAlarm(

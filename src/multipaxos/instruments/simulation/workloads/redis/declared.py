@@ -119,6 +119,8 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     **dict.fromkeys(("value", "expected", "new", "message"), VALUES),
 }
 """Arguments that mean more with certain words. Any other gets a number."""
+NOW_MILLISECONDS = 1_800_000_000_000
+"""The time of day near which absolute times lie."""
 DAY = 86_400_000
 IDS = (b"0", b"1-1", b"1-1", b"2", b"2", b"2-1", b"3", b"3-1")
 HIGHEST_ID = b"%d-%d" % (2**64 - 1, 2**64 - 1)
@@ -146,7 +148,7 @@ class Drawing:
     def __init__(self, rng: Random, commands: Commands, *, milliseconds: int = 1000) -> None:
         """Draw with *rng*."""
         self.rng, self.commands, self.milliseconds = rng, commands, milliseconds
-        self.now = 1_800_000_000_000
+        self.now = NOW_MILLISECONDS
         self.longer = 0
         """Milliseconds that each relative time gets in addition."""
         self._ends: Sequence[bytes] = NUMBERS

@@ -1,0 +1,113 @@
+"""The states of a single copy that applies the commands in the chosen links one by one."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple, cast
+
+from multipaxos.chain.links import RequestID, updates_in
+from multipaxos.instruments.invariants.applied import Applied
+from multipaxos.machines.charter import MULTIPAXOS, version_of_machine
+from multipaxos.machines.commands.waits import BLOCKING
+from multipaxos.machines.execution import inner
+from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.pipelines import AT, PIPELINE, parts_of
+from multipaxos.machines.state_machine import EXPIRED, Command, Failure, Result, State, StateMachine
+
+
+class Place(NamedTuple):
+    """A *state*, and the *machine* in the version and at the time that it has there."""
+
+    machine: KeyedMachine
+    state: State
+
+    def after(self, command: Command) -> tuple["Place", Result, Sequence[str]]:
+        """Return the place after *command*, its result, and the keys that it has given a value."""
+        keys = self.machine.keyspace_of(self.state)
+        result = self.machine.result_in(keys, command)
+        after = Place(self.machine, self.machine.state_after(self.state, keys))
+        return after, result, keys.written
+
+
+class Step(NamedTuple):
+    """What leads from one place to the next: a write in a *link*, or only its time."""
+
+    link: int
+    request: RequestID | None = None
+    command: Command = ()
+    result: Result = None
+    written: Sequence[str] = ()
+
+    @property
+    def needs_caller(self) -> bool:
+        """Whether exactly one call must have asked for it."""
+        return bool(self.command) and needs_caller(self.command, self.result)
+
+
+def needs_caller(write: Command, result: Result) -> bool:
+    """Tell whether a *write* with this *result* is more than what servers may do by themselves."""
+    has_found_nothing = write[0] in BLOCKING and result is None
+    return not (isinstance(result, Failure) or has_found_nothing or write[0] == EXPIRED)
+
+
+class History:
+    """The *places* of the copy. The step at each index leads from that place to the next."""
+
+    def __init__(self, applied: Applied, newest: StateMachine) -> None:
+        """Follow the links in *applied* with the versions of the machine *newest*."""
+        self._applied, self._newest = applied, newest
+        self.steps: list[Step] = []
+        self.places = [Place(self._machine_after(0), newest.initial())]
+        self.refused: list[Command] = []
+        """The writes in the links that have failed, also for the quota or a limit."""
+        for link in range(1, applied.model.length):
+            self._follow(link)
+
+    def end_of(self, links: int) -> int:
+        """Return the index of the place after the first *links*."""
+        return next(
+            (at for at, step in enumerate(self.steps) if step.link >= links), len(self.steps)
+        )
+
+    def _machine_after(self, link: int) -> KeyedMachine:
+        prefix = self._applied.model.prefix(link + 1)
+        machine = inner(self._newest.of_version(version_of_machine(prefix.charter)))
+        return cast("KeyedMachine", machine.at(prefix.time))
+
+    def _follow(self, link: int) -> None:
+        old, new = self.places[-1].machine, self._machine_after(link)
+        for request, time, write in self._writes_in(link):
+            self._set_machine(link, old.at(new.time if time is None else time))
+            if not old.is_read(write):
+                place, result, written = self.places[-1].after(write)
+                self.steps.append(Step(link, request, write, result, written))
+                self.places.append(place)
+        self._set_machine(link, new)
+
+    def _set_machine(self, link: int, machine: KeyedMachine) -> None:
+        old, state = self.places[-1]
+        if (old.version, old.time) != (machine.version, machine.time):
+            if old.version != machine.version:
+                state = machine.upgraded_from(old.version, state)
+            self.steps.append(Step(link))
+            self.places.append(Place(machine, state))
+
+    def _writes_in(self, link: int) -> Iterator[tuple[RequestID, int | None, Command]]:
+        """Yield the commands that *link* has applied, each with its request and own time."""
+        # The first copy of a request in its link is the one that counts.
+        firsts: dict[RequestID, Command] = {}
+        for update in updates_in(self._applied.votes.chosen[link].value):
+            firsts.setdefault(update.request_id, update.command)
+        for request_id, request in firsts.items():
+            done = self._applied.model.done.get(request_id)
+            if done is None or done.link != link or request[0] == MULTIPAXOS:
+                continue
+            conditions, commands = parts_of(request)
+            if conditions and done.result is None:
+                continue
+            time = next((int(one[1]) for one in conditions if one[0] == AT), None)
+            is_divided = request[0] == PIPELINE and isinstance(done.result, tuple)
+            results: Any = done.result if is_divided else [done.result] * len(commands)
+            for command, result in zip(commands, results, strict=True):
+                if isinstance(result, Failure):
+                    self.refused.append(command)
+                else:
+                    yield request_id, time, command

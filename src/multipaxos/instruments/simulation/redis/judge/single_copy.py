@@ -1,0 +1,244 @@
+"""What a single Redis would do with a call, if it had the state of a certain place."""
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from multipaxos.configuration.users import Users
+from multipaxos.instruments.simulation.redis.judge.history import Place, needs_caller
+from multipaxos.instruments.simulation.redis.record import Call, Route
+from multipaxos.instruments.simulation.redis.replies import Reader, Typed
+from multipaxos.instruments.simulation.workloads.redis import scripts
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.machines.commands.stream_reports import tells_idle_times
+from multipaxos.machines.commands.waits import Wait, wait_of
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyspace.entries import SECOND
+from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.runtime.node.rights import Rights
+from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
+from multipaxos.runtime.redis.commands.own_commands import machine_command
+from multipaxos.runtime.redis.commands.resp import Encoding
+
+OK, QUEUED = Typed(b"+", b"OK"), Typed(b"+", b"QUEUED")
+PUBLISHING = ("PUBLISH", "SPUBLISH")
+"""Their replies count the subscribers that a server knows of."""
+BY_PAGES = ("MEMORY", "FINGERPRINT", "HSCAN", "SSCAN", "ZSCAN", "XINFO")
+"""Their replies depend on the size of pages."""
+LONG_WAIT_SECONDS = 2.0
+LUA_NUMBERS = range(-(2**53), 2**53)
+"""Lua rounds any other integer."""
+_SPOILING = ("ERR unknown", "ERR wrong number")
+"""After such an error, Redis discards the whole transaction."""
+
+
+class Outcome(NamedTuple):
+    """
+    The *replies* to a call, and its *writes* that need a caller.
+
+    A range stands for any integer in it, a type for any of its instances, and an error for any
+    that begins with its text.
+    """
+
+    replies: list[Any]
+    writes: list[Command]
+
+
+class SingleCopy:
+    """Runs calls by the *rules* of the servers, whose clocks show one of the *days*."""
+
+    def __init__(
+        self, rules: Rules, days: Sequence[int], users: Users, *, has_usual_pages: bool
+    ) -> None:
+        """Take the times of day in milliseconds, and the *users* if there are any."""
+        self.rules, self._days = rules, days
+        self.unknowable = PUBLISHING if has_usual_pages else PUBLISHING + BY_PAGES
+        """The commands of whose replies only the type is known."""
+        self.rights = {name: Rights.of(name, user) for name, user in users.items()}
+        self._parsed: dict[tuple[Words, int], Command | Failure] = {}
+
+    def outcomes(
+        self, call: Call, place: Place, words: Words | None = None, known: Collection[str] = ()
+    ) -> Iterator[Outcome]:
+        """
+        Yield what *call* may do at *place*.
+
+        If *words* are given, they replace its command. If *known* is, only those commands exist.
+        """
+        for day in self._days:
+            run = _Run(self, call, place, day, known or place.machine.forms)
+            replies = run.replies_to(call.requests if words is None else (words,))
+            yield Outcome(replies, run.writes)
+            if not run.has_used_day:
+                return
+
+    def parse(self, words: Words, database: int) -> Command | Failure:
+        """Return the command that *words* stand for, or what is wrong with them."""
+        if (words, database) not in self._parsed:
+            found: Command | Failure
+            try:
+                found = machine_command(words[0], words[1:], self.rules, database)
+            except RefusedError as error:
+                found = Failure(str(error))
+            self._parsed[words, database] = found
+        return self._parsed[words, database]
+
+    def wait_of(self, call: Call) -> Wait | None:
+        """Return what *call* may wait for, if it is a blocking command by itself."""
+        words = call.requests[0]
+        if words[0].decode() not in self.rules.blocking:
+            return None
+        command = self.parse(words, call.connection.route.database)
+        return None if isinstance(command, Failure) else wait_of(command)
+
+    def may_outlast_run(self, call: Call) -> bool:
+        """Tell whether *call* is a blocking command whose timeout need not pass during the run."""
+        wait = self.wait_of(call)
+        return wait is not None and not 0 < wait.seconds < LONG_WAIT_SECONDS
+
+
+@dataclass
+class _Run:
+    """One run of a *call*, which moves on from its *place* with each write."""
+
+    copy: SingleCopy
+    call: Call
+    place: Place
+    day: int
+    known: Collection[str]
+    writes: list[Command] = field(default_factory=list)
+    has_used_day: bool = False
+
+    @property
+    def _route(self) -> Route:
+        return self.call.connection.route
+
+    def replies_to(self, requests: Sequence[Words]) -> list[Any]:
+        """Run one command, or a transaction."""
+        if len(requests) == 1:
+            reply = self._reply_to(requests[0])
+            is_nil = reply is None and self.copy.wait_of(self.call)
+            return [Typed(b"*", None) if is_nil else reply]
+        faults = [self._spoiling(words) for words in requests[1:-1]]
+        if any(faults):
+            return [OK, *(fault or QUEUED for fault in faults), Exception("EXECABORT")]
+        return [OK, *[QUEUED] * len(faults), [*map(self._reply_to, requests[1:-1])]]
+
+    def _spoiling(self, words: Words) -> Exception | None:
+        if not words[0].startswith(b"EVAL"):
+            command = self.copy.parse(words, self._route.database)
+            if isinstance(command, Failure) and command.text.startswith(_SPOILING):
+                return Exception(command.text)
+        return None
+
+    def _reply_to(self, words: Words) -> Any:
+        if words[0] in (b"WATCH", b"SELECT", b"AUTH"):
+            return OK
+        if words[0].startswith(b"EVAL"):
+            return self._script(words)
+        return self._command(words, self._route.resp)
+
+    def _script(self, call: Words) -> Any:
+        """Do what the Lua of the simulated scripts does."""
+        replies, names, last, is_string = [], [], b"", False
+        for given in scripts.commands_in(call):
+            is_conditional = given[0] == scripts.IF_STRING
+            if is_conditional and not is_string:
+                continue
+            words = tuple(last if one == scripts.LAST_STRING else one for one in given)
+            reply = self._command(words[is_conditional:], resp=2, is_in_script=True)
+            names.append(words[is_conditional].decode())
+            if isinstance(reply, Exception) and scripts.BY_FIRST_ARGUMENT[call[1]].raises:
+                return Exception(f"ERR in {' '.join(names)}.")
+            is_string = isinstance(reply, bytes)
+            last = reply if is_string else last
+            replies.append(self._through_lua(reply))
+        return replies
+
+    def _through_lua(self, reply: Any) -> Any:
+        if isinstance(reply, list):
+            return [*map(self._through_lua, reply)]
+        if reply is None or reply == Typed(b"*", None):
+            return None if self._route.resp == 2 else Typed(b"_", b"")  # noqa: PLR2004 - RESP2
+        is_rounded = isinstance(reply, int) and reply not in LUA_NUMBERS
+        return range(-(2**63), 2**63) if is_rounded else reply
+
+    def _command(self, words: Words, resp: int, *, is_in_script: bool = False) -> Any:
+        rules, undated = self.copy.rules, self.copy.parse(words, self._route.database)
+        if isinstance(undated, Failure):
+            return _read(Encoding(resp).result(undated))
+        command = rules.machine.dated(undated, self.day)
+        self.has_used_day |= command != rules.machine.dated(undated, 1)
+        if rights := self.copy.rights.get(self._route.user):
+            command = rights.narrowed(command, rules.machine)
+            if refusal := rights.refusal(command, rules.machine):
+                return _read(Encoding(resp).result(Failure(refusal)))
+        before = self.place
+        if command[0] not in self.known:
+            return Exception("ERR ")  # The upgrade is not finished, as some servers explain.
+        self.place, result, _ = before.after(command)
+        if not rules.machine.is_read(command) and needs_caller(command, result):
+            self.writes.append(command)
+
+        def reply_of(result: Result) -> Any:
+            return _read(rules.encoding_of(command, Encoding(resp)).result(result))
+
+        reply = reply_of(result)
+        if command[0] in self.copy.unknowable and not isinstance(result, Failure | None):
+            return type(reply)
+        if not COMMANDS[command[0]].tells_time:
+            return reply
+        others = self._other_times(before.machine.time, command, is_in_script=is_in_script)
+        for time in others:
+            other = Place(before.machine.at(time), before.state).after(command)[1]
+            reply = _spanning(reply, reply_of(other))
+        return reply
+
+    def _other_times(self, time: int, read: Command, *, is_in_script: bool) -> list[int]:
+        """Return the earliest and the latest time of the chain at which a *read* may have run."""
+        called, returned = self.call.called, self.call.returned or self.call.called
+        has_script = is_in_script or any(one[0].startswith(b"EVAL") for one in self.call.requests)
+        # The chain's time never outruns true time.
+        latest = max(time, round(returned.seconds * SECOND))
+        if has_script:  # A slow script has run before its link.
+            return [max(0, time - round((returned.seconds - called.seconds) * SECOND)), latest]
+        # A master reads by its own clock, but idle times only in a link.
+        return [] if tells_idle_times(read) else [latest]
+
+
+def fits(reply: Any, expected: Any) -> bool:
+    """Tell whether *reply* is one that the *expected* reply of an :class:`Outcome` stands for."""
+    match reply, expected:
+        case int(), range():
+            return reply in expected
+        case _, type():
+            return isinstance(reply, expected)
+        case Exception(), Exception():
+            return str(reply).startswith(str(expected))
+        case list(), list():
+            return len(reply) == len(expected) and all(map(fits, reply, expected))
+        case Typed(), Typed():
+            return reply.sign == expected.sign and fits(reply.content, expected.content)
+        case _:
+            return type(reply) is type(expected) and bool(reply == expected)
+
+
+def _spanning(reply: Any, other: Any) -> Any:
+    """Widen each time in *reply*, so that it includes what the *other* reply has there."""
+    match reply, other:
+        case int(), int() if reply >= 0:
+            return _spanning(range(reply, reply + 1), other)
+        case range(), int():
+            return range(min(reply.start, max(0, other)), max(reply.stop, other + 1))
+        case list(), list() if len(reply) == len(other):
+            return [*map(_spanning, reply, other)]
+        case Typed(), Typed():
+            return Typed(reply.sign, _spanning(reply.content, other.content))
+        case _:
+            return reply
+
+
+def _read(encoded: bytes) -> Any:
+    reader = Reader()
+    reader.feed(encoded)
+    return reader.gets()

@@ -1,0 +1,168 @@
+"""A real server in a simulated process. Only its driver's ports and its sockets are simulated."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.chain.links import Outcome, RequestID
+from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.configuration.config import Config
+from multipaxos.instruments.simulation.redis.connections import Pipe, Receiver
+from multipaxos.instruments.simulation.redis.reactor import TURNS_SECONDS, Reactor
+from multipaxos.instruments.simulation.redis.threads import ScriptThreads
+from multipaxos.instruments.simulation.redis.transport import Transport
+from multipaxos.instruments.simulation.servers.processes import Process
+from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.codec import decode_envelope, encode_envelope
+from multipaxos.runtime.codec.notices import Subscribers
+from multipaxos.runtime.driver import Driver, Observer
+from multipaxos.runtime.monitoring.metrics import Metrics
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.ports import Host
+from multipaxos.runtime.redis.io_worker import IoWorker
+from multipaxos.runtime.redis.port.connection import ClientConnection
+from multipaxos.runtime.redis.scripting.scripts import Scripts
+from multipaxos.runtime.server import Server
+from multipaxos.trace import Silence
+
+SLOW_SCRIPTS = (0.0, 0.03, 0.2)
+"""The share of a process's scripts that are slow."""
+WITH_METRICS = 0.3
+"""The share of processes that measure their requests."""
+ENCODED = 0.03
+"""The share of messages that pass through the codec."""
+NO_DIRECTORY = Path("/nonexistent")
+"""The disk is simulated, so a server finds none of its own files."""
+
+
+class SimulatedNode(Server):
+    """The server in one *process*. It has *transports* to its clients."""
+
+    def __init__(
+        self,
+        process: Process,
+        config: Config,
+        rng: Random,
+        send_notice: Callable[[Envelope], None],
+    ) -> None:
+        """Draw its traits with *rng*. *send_notice* carries what is not for the protocol."""
+        self._process, self._rng, self._send_notice = process, rng, send_notice
+        server, replica = process.server, process.replica
+        self.gate = server.gate
+        self.transports: dict[Transport, None] = {}
+        super().__init__(
+            ServerOptions(
+                config=replace(config, settings=replica.settings),
+                uid=server.uid,
+                directory=NO_DIRECTORY,
+                storage="log",
+            ),
+            replica=replica,
+            storage=process.storage,
+            observer=_Calls(process),
+            metrics=Metrics(replica.machine) if rng.random() < WITH_METRICS else None,
+            certificate=None,
+            clock=SimpleNamespace(seconds=server.clock.peek, stop=lambda: None),
+            reactor=Reactor(server.clock, rng.choice(TURNS_SECONDS)),
+            on_halt=lambda _reason: None,
+            tell=lambda _warning: None,
+        )
+        self.port.io_worker = IoWorker(self.port, on_served=self.port.on_served)
+
+    @override
+    def _make_driver(self, host: Host, _watching: Observer | None) -> Driver:
+        # An exception ends the whole run, unless it is how the simulator kills a process.
+        driver = self._process.make_driver(replace(host, on_fault=lambda: None))
+        self._send, driver.messenger = driver.messenger.send, self
+        return driver
+
+    @override
+    def _make_scripts(self) -> Scripts:
+        slow = self._rng.choice(SLOW_SCRIPTS)
+        return Scripts(self, ScriptThreads(self.value_bytes_max, self.reactor, self._rng, slow))
+
+    # -- peers -------------------------------------------------------------------------------------
+
+    def send(self, envelope: Envelope) -> None:
+        """Send *envelope* to a peer. Now and then it is encoded and decoded, which takes long."""
+        if self._rng.random() < ENCODED:
+            envelope = decode_envelope(encode_envelope(envelope))
+        (self._send_notice if type(envelope.message) is Subscribers else self._send)(envelope)
+
+    def hear(self, envelope: Envelope) -> None:
+        """Take note of a peer's message, as a real messenger does before the protocol gets it."""
+        is_greeting = isinstance(envelope.message, IAmAt | WhereAreYou | Subscribers)
+        if is_greeting or envelope.sender not in self.last_heard:
+            self._greeted(envelope)
+        self.last_heard[envelope.sender] = self.reactor.seconds()
+
+    # -- clients -----------------------------------------------------------------------------------
+
+    def build(self) -> Any:
+        """Return the protocol of a new connection."""
+        return self.port.buildProtocol(None)
+
+    def closed(self, transport: Transport) -> None:
+        """Forget *transport*."""
+        self.transports.pop(transport, None)
+
+
+class _Calls(Silence):
+    """Takes the place of a server's trace, and shows its requests to the checkers."""
+
+    def __init__(self, process: Process) -> None:
+        super().__init__()
+        self._process = process
+        self.sinks = (SimpleNamespace(close=lambda: None),)
+
+    @override
+    def called(self, request_id: RequestID, command: Command, at: float | None = None) -> None:
+        self._process.on_call(request_id, command)
+
+    @override
+    def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
+        self._process.on_return(request_id, outcome)
+
+
+class NumberedConnection(ClientConnection):
+    """The port keeps its connections in a set, whose order must follow from the seed."""
+
+    def __init__(self, port: Any) -> None:
+        """Give it the next number."""
+        self._number: int = port.opened
+        super().__init__(port)
+
+    @override
+    def __hash__(self) -> int:
+        return self._number
+
+
+@dataclass(eq=False)
+class ServersPort:
+    """The endpoint of the server with this *name*. It has a *node* while its process runs."""
+
+    name: str
+    address: tuple[str, int]
+    node: SimulatedNode | None = None
+    is_listening: bool = False
+
+    def accept(self, to_client: Pipe) -> Receiver | None:
+        """Return the server's end of a new connection; None while it takes none."""
+        if self.node is None or not self.is_listening:
+            return None
+        transport = Transport(self.node, to_client)
+        self.node.transports[transport] = None
+        return transport
+
+    def close(self) -> None:
+        """Close all connections, as the system does for a process that has ended."""
+        node, self.node = self.node, None
+        if node is not None:
+            node.internal_errors.stop()
+            for transport in node.transports:
+                transport.to_client.close()

@@ -1,0 +1,69 @@
+"""What an operator does while Redis clients work: restarts, and the end of an upgrade."""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from composable_paxos import PeerID
+from multipaxos.composition import strategy_names
+from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.redis.node import ServersPort
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.machines.versions.earlier import NEWEST_VERSION
+
+DOWN_SECONDS, BETWEEN_SECONDS = 0.02, 0.1
+"""How long a server is down for its restart, and how long the next one is left alone."""
+
+
+class Restarts:
+    """Stops servers as a signal does, and starts them again."""
+
+    def __init__(
+        self, plan: RunPlan, nemesis: Nemesis, ports: Mapping[PeerID, ServersPort]
+    ) -> None:
+        """Work on the cluster of *nemesis*, until that stops."""
+        self._plan, self._nemesis, self._ports = plan, nemesis, ports
+        self._cluster = nemesis.cluster
+        self._has_master = plan.master
+
+    def switch_master(self) -> None:
+        """Restart all servers in turn: with ``elect_master`` if they lack it, and else without."""
+        plan, self._has_master = self._plan, not self._has_master
+        strategies = strategy_names(master=self._has_master, without=plan.without, extra=plan.extra)
+        self._cluster.equipment = plan.swarm.equipment(
+            strategies, plan.sized_settings, bug=None, inherited=False
+        )
+        self.restart(self._cluster.uids)
+
+    def restart(self, uids: Sequence[PeerID]) -> None:
+        """Restart *uids*, one after the other."""
+        cluster = self._cluster
+        if not uids or self._nemesis.stopped:
+            return
+        cluster.time.call_later(BETWEEN_SECONDS, partial(self.restart, uids[1:]))
+        port = self._ports[uids[0]]
+        if (node := port.node) is not None and port.is_listening:
+            port.is_listening = False
+            node.gate.run(partial(node.finish, partial(self._stop, port)))
+
+    def _stop(self, port: ServersPort) -> None:
+        if port.node is not None:
+            port.node.stop()
+            self._cluster.stop(port.name)
+            self._cluster.time.call_later(DOWN_SECONDS, partial(self._start, port.name))
+
+    def _start(self, uid: PeerID) -> None:
+        if uid not in self._nemesis.gone:
+            self._cluster.start(uid)
+
+
+def finishing_upgrade(since: int) -> Words:
+    """Return the request of ``multipaxos upgrade finish``, if the rules were last set *since*."""
+    return (
+        b"MULTIPAXOS",
+        b"RULES",
+        b"SET",
+        b"%d" % since,
+        b"machine_version",
+        b"%d" % NEWEST_VERSION,
+    )

@@ -1,0 +1,122 @@
+"""What a simulated process has in place of Twisted's reactor, and of the system's ``epoll``."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from multipaxos.instruments.simulation.clock import SimulatedClock
+
+# ruff: noqa: N802 - Twisted's names
+
+TURNS_SECONDS = (0.0, 0.0005, 0.003)
+"""How long a turn of a reactor may take. Messages arrive between the turns of a slow one."""
+
+
+class DelayedCall:
+    """A call of *action* on *clock*, in *seconds*."""
+
+    def __init__(self, clock: SimulatedClock, seconds: float, action: Callable[[], Any]) -> None:
+        """Plan it."""
+        self._clock, self._action = clock, action
+        self._cancel: Callable[[], None] | None = clock.call_later(seconds, self._call)
+
+    def active(self) -> bool:
+        """Tell whether it is still to come."""
+        return self._cancel is not None
+
+    def cancel(self) -> None:
+        """Do not make it."""
+        assert self._cancel is not None, "Twisted cancels only a call that is still to come"
+        self._cancel()
+        self._cancel = None
+
+    def reset(self, seconds: float) -> None:
+        """Make it in *seconds* from now instead."""
+        self.cancel()
+        self._cancel = self._clock.call_later(seconds, self._call)
+
+    def _call(self) -> None:
+        self._cancel = None
+        self._action()
+
+
+@dataclass(eq=False)
+class Reactor:
+    """Schedules calls on *clock*. Each of its turns takes *turn_seconds*."""
+
+    clock: SimulatedClock
+    turn_seconds: float
+
+    def seconds(self) -> float:
+        """Return the time."""
+        return self.clock.peek()
+
+    def callLater(self, delay: float, action: Callable[..., Any], *arguments: Any) -> DelayedCall:
+        """Call *action* in the first turn after *delay* seconds."""
+        return DelayedCall(self.clock, delay + self.turn_seconds, lambda: action(*arguments))
+
+    def callFromThread(self, action: Callable[[], Any]) -> None:
+        """Call *action* in the next turn."""
+        self.callLater(0, action)
+
+    def addReader(self, worker: Any) -> None:
+        """Let an I/O *worker* read whenever one of its sockets has something."""
+        poll: Poll = worker.fileno()
+        poll.on_readable = lambda: self.callLater(0, poll.report, worker.doRead)
+
+    def removeReader(self, _worker: object) -> None:
+        """Do nothing: a worker that is closed has no sockets."""
+
+
+class Polled(Protocol):
+    """A socket, which calls the *poll* that it is registered with when something arrives."""
+
+    poll: "Poll | None"
+
+    @property
+    def is_readable(self) -> bool:
+        """Whether it has data, or has reached their end."""
+
+
+class Poll:
+    """A ``select.epoll``. Like a simulated socket, it is its own file descriptor."""
+
+    def __init__(self) -> None:
+        """Begin without sockets."""
+        self.on_readable: Callable[[], object] = lambda: None
+        self._sockets: dict[Polled, None] = {}
+        self._is_reported = False
+
+    def fileno(self) -> "Poll":
+        """Return itself."""
+        return self
+
+    def register(self, socket: Polled, _events: object) -> None:
+        """Watch *socket*."""
+        self._sockets[socket], socket.poll = None, self
+        self.wake()
+
+    def unregister(self, socket: Polled) -> None:
+        """Watch *socket* no more."""
+        del self._sockets[socket]
+        socket.poll = None
+
+    def poll(self, _seconds: float, count_max: int) -> list[tuple[Polled, None]]:
+        """Return up to *count_max* sockets that can be read."""
+        return [(socket, None) for socket in self._sockets if socket.is_readable][:count_max]
+
+    def close(self) -> None:
+        """Forget all sockets."""
+        self._sockets.clear()
+
+    def wake(self) -> None:
+        """Tell the reactor, if a socket can be read."""
+        if not self._is_reported and self.poll(0, 1):
+            self._is_reported = True
+            self.on_readable()
+
+    def report(self, read: Callable[[], None]) -> None:
+        """Call *read*, and again in later turns for as long as something is left."""
+        self._is_reported = False
+        read()
+        self.wake()

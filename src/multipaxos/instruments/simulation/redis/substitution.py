@@ -1,0 +1,38 @@
+"""Replaces constants and sources of chance in the modules of a real server, for one run."""
+
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from importlib import import_module
+
+PACKAGE = "multipaxos"
+
+
+@contextmanager
+def substituted(values: Mapping[str, object]) -> Iterator[None]:
+    """
+    Give names such as ``chain.watches.RECENT_KEYS_MAX`` other *values* while the block runs.
+
+    That also holds in the modules that have imported the name, but not for what was computed from
+    it. The whole process is affected, so it must run nothing else meanwhile.
+    """
+    originals = {path: original(path) for path in values}
+    modules = [vars(one) for name, one in sys.modules.items() if name.startswith(f"{PACKAGE}.")]
+    changed = []
+    for path, value in values.items():
+        name = path.rpartition(".")[2]
+        for module in modules:
+            if module.get(name) is originals[path]:
+                changed.append((module, name, module[name]))
+                module[name] = value
+    try:
+        yield
+    finally:
+        for module, name, value in reversed(changed):
+            module[name] = value
+
+
+def original(path: str) -> object:
+    """Return the present value of the name at *path*."""
+    module, _, name = path.rpartition(".")
+    return getattr(import_module(f"{PACKAGE}.{module}"), name)

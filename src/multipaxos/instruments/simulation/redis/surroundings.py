@@ -1,0 +1,96 @@
+"""What the servers and proxies of one run find around them, in place of the real machine."""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
+from functools import partial
+from os import devnull
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+
+from multipaxos.configuration.config import built_in_config
+from multipaxos.configuration.users import User
+from multipaxos.instruments.simulation.cluster import CLUSTER
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.redis.node import NumberedConnection
+from multipaxos.instruments.simulation.redis.reactor import Poll
+from multipaxos.instruments.simulation.redis.substitution import substituted
+from multipaxos.instruments.simulation.redis.threads import in_thread
+from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS
+from multipaxos.instruments.simulation.workloads.redis.thresholds import draw_thresholds
+from multipaxos.machines.keyspace.databases import DATABASES
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+from multipaxos.runtime.node.operator_log import LOGGER
+
+DAYS = (NOW_MILLISECONDS, NOW_MILLISECONDS - 500, NOW_MILLISECONDS - 3_600_000)
+"""A server's clock shows one of these times of day. It stands still, so the judge can know it."""
+MEMORY_BYTES = 8 * 2**30
+
+PASSWORD = "secret"  # noqa: S105 - of simulated users
+USERS: Mapping[str, User] = {
+    "app": User(passwords=(PASSWORD,), write=("",), databases=tuple(DATABASES), admin=True),
+    "limited": User(passwords=(PASSWORD,), read=("b",), write=("a", "c", "q/"), databases=(0, 1)),
+}
+"""Their passwords stand here in place of hashes, which are slow on purpose."""
+WITH_USERS, WITH_AUDIT = 0.3, 0.2
+"""The shares of runs whose servers have users, and an audit log."""
+
+
+class Surroundings:
+    """The configuration, thresholds, clocks and chance of the run with this *plan*."""
+
+    def __init__(self, plan: RunPlan, acting: Callable[[], str]) -> None:
+        """Draw them. *acting* returns the server whose event is in progress."""
+        self._rng = rng = Random(f"{plan.seed}/surroundings")
+        self.thresholds, self.limits = draw_thresholds(plan.seed)
+        self.users = USERS if rng.random() < WITH_USERS else None
+        self.config = replace(
+            built_in_config(len(plan.uids), cluster=CLUSTER),
+            audit_file=Path(devnull) if rng.random() < WITH_AUDIT else None,
+            value_bytes_max=min(
+                (one.value_bytes_max for one in self.limits), default=VALUE_BYTES_DEFAULT
+            ),
+        )
+        days = {uid: rng.choice(DAYS) for uid in plan.uids}
+        self._day: Callable[[], int] = lambda: days[acting()]
+        self._draw = rng.getrandbits(32)
+
+    @contextmanager
+    def of_servers(self) -> Iterator[None]:
+        """Give them to the code of servers and proxies while the block runs."""
+        rng = self._rng
+        secrets = SimpleNamespace(
+            token_hex=lambda count: rng.randbytes(count).hex(),
+            token_bytes=rng.randbytes,
+            randbits=lambda _: self._draw,
+        )
+        machine = {
+            "runtime.node.request_ids.secrets": secrets,
+            "system.clock.wall_microseconds": lambda: 1000 * self._day(),
+            "system.memory.memory_bytes": lambda: MEMORY_BYTES,
+            "runtime.node.background.thread_time": lambda: 0.0,
+            "runtime.loop.long_work.in_thread": partial(in_thread, rng),
+            "runtime.node.logins.threading": SimpleNamespace(Thread=_thread_at_once),
+            "runtime.node.logins.matches": lambda password, known: password == known.encode(),
+            "runtime.redis.io_worker.select": SimpleNamespace(epoll=Poll, EPOLLIN=None),
+            "runtime.redis.port.file_limit.make_room_for": lambda connections: connections,
+            "runtime.redis.port.port.ClientConnection": NumberedConnection,
+        }
+        was_disabled, LOGGER.disabled = LOGGER.disabled, True
+        try:
+            with substituted(machine | self.thresholds):
+                yield
+        finally:
+            LOGGER.disabled = was_disabled
+
+    def of_judge(self) -> AbstractContextManager[None]:
+        """Give the judge's copy the random number that all commands of the run have got."""
+        secrets = SimpleNamespace(randbits=lambda _: self._draw)
+        return substituted({"runtime.redis.commands.own_commands.secrets": secrets})
+
+
+def _thread_at_once(
+    *, target: Callable[..., None], args: tuple[object, ...], **_: object
+) -> object:
+    return SimpleNamespace(start=partial(target, *args))

@@ -1,0 +1,70 @@
+"""Work that a real server does in threads. Here the seed decides how long it takes."""
+
+from collections.abc import Callable
+from functools import cache
+from random import Random
+from typing import TypeVar
+from zlib import crc32
+
+from typing_extensions import override
+
+from multipaxos.machines.keyspace.steps import Steps
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.redis.scripting import threads
+from multipaxos.runtime.redis.scripting.executor import Executor
+from multipaxos.runtime.redis.scripting.runs import Batch, Run
+
+T = TypeVar("T")
+
+STEPS = (0, 0, 1, 3, 30)
+"""For how many steps the loop waits for a thread."""
+SLOW_SECONDS = (0.01, 0.05, 0.3)
+"""How long a slow script goes on after its link has stopped waiting for it."""
+FULL_BATCHES = 0.1
+"""The share of scripts after which their batch has no time for another."""
+
+_executor = cache(Executor)
+"""A Lua interpreter takes long to start, and keeps nothing of a script but its compiled code."""
+
+
+def in_thread(rng: Random, work: Callable[[], T]) -> Steps[Callable[[], T]]:
+    """Do what :func:`multipaxos.runtime.loop.long_work.in_thread` does, in the last step."""
+    for _ in range(rng.choice(STEPS)):
+        yield
+    return work
+
+
+class ScriptThreads(threads.Threads):
+    """Runs scripts in real Lua. A share of them counts as *slow*, and ends later on *clock*."""
+
+    def __init__(self, value_bytes_max: int, clock: Scheduler, rng: Random, slow: float) -> None:
+        """Draw with *rng*."""
+        super().__init__(value_bytes_max)
+        self._clock, self._rng, self._slow = clock, rng, slow
+        self._running = 0
+
+    @override
+    def are_busy(self) -> bool:
+        return self._running >= threads.THREADS_MAX
+
+    @override
+    def run(self, batch: Batch, *, waits: bool = True) -> None:
+        assert not self.are_busy(), "the script would be refused"
+        is_slow = False
+
+        def execute(run: Run) -> bool:
+            nonlocal is_slow
+            _executor(self._value_bytes_max).execute(run)
+            # A script that is slow is slow again when it runs again.
+            is_slow = not waits or crc32(ascii(run.task.steps).encode()) < self._slow * 2**32
+            return not is_slow and self._rng.random() >= FULL_BATCHES
+
+        def end() -> None:
+            self._running -= 1
+            batch.begun[-1].is_done = True
+
+        batch.work(execute)
+        if is_slow:
+            self._running += 1
+            batch.begun[-1].is_done = False
+            self._clock.callLater(self._rng.choice(SLOW_SECONDS), end)

@@ -1,0 +1,146 @@
+"""The end of a simulated connection at a server or a proxy."""
+
+from socket import MSG_PEEK
+from types import SimpleNamespace
+from typing import Any, Protocol
+
+from multipaxos.instruments.simulation.clock import Gate
+from multipaxos.instruments.simulation.redis.connections import Pipe
+from multipaxos.instruments.simulation.redis.reactor import Poll
+
+# ruff: noqa: N802, N815, D102 - the names and meanings are those of Twisted and of sockets
+
+DRAIN_SECONDS = 0.002
+"""How long the buffer of a slow reader stays full after each write."""
+
+_ADDRESS = SimpleNamespace(host="192.0.2.1", port=6379)
+
+
+class Listener(Protocol):
+    """A process that accepts connections. Its events pass through its *gate*."""
+
+    gate: Gate
+    reactor: Any
+
+    def build(self) -> Any:
+        """Return the protocol of a new connection."""
+
+    def closed(self, transport: "Transport") -> None:
+        """Learn that the protocol has closed *transport*."""
+
+
+class Transport:
+    """
+    A receiver to the client, a Twisted transport to its *connection*, and a socket to a worker.
+
+    Whatever is written reaches the client, even if the connection is aborted afterwards.
+    """
+
+    def __init__(self, listener: Listener, to_client: Pipe) -> None:
+        """Connect *to_client* as soon as *listener* runs."""
+        self.to_client, self._listener = to_client, listener
+        self.connection: Any = None
+        self.poll: Poll | None = None
+        self.has_client_left = False
+        self._unread = b""
+        self._is_reading = True
+        self._has_told_end = False
+        self._producer: Any = None
+        self.connected, self.dataBuffer, self._tempDataBuffer = True, b"", ()
+        listener.gate.run(self._open)
+
+    def _open(self) -> None:
+        if not self.to_client.is_closed:
+            self.connection = self._listener.build()
+            self.connection.makeConnection(self)
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def receive(self, data: bytes) -> None:
+        self._unread += data
+        self._read_soon()
+
+    def receive_close(self) -> None:
+        self.has_client_left = True
+        self._read_soon()
+
+    @property
+    def is_readable(self) -> bool:
+        return bool(self._unread) or self.has_client_left
+
+    def recv(self, count: int, flags: int = 0) -> bytes:
+        data = self._unread[:count]
+        if flags != MSG_PEEK:
+            self._unread = self._unread[count:]
+        return data
+
+    def pauseProducing(self) -> None:
+        self._is_reading = False
+
+    def resumeProducing(self) -> None:
+        self._is_reading = True
+        self._listener.reactor.callLater(0, self._read)
+
+    def _read_soon(self) -> None:
+        if not self.to_client.is_closed:
+            self._listener.gate.run(self._read)
+
+    def _read(self) -> None:
+        if self.to_client.is_closed:
+            return
+        if self.poll is not None:
+            self.poll.wake()
+        elif self._is_reading and self._unread:
+            self.connection.dataReceived(self.recv(len(self._unread)))
+            if self.has_client_left:
+                self._listener.reactor.callLater(0, self._read)
+        elif self._is_reading and self.has_client_left and not self._has_told_end:
+            self._has_told_end = True
+            self.connection.readConnectionLost()
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    def send(self, data: bytes) -> int:
+        """Send *data* at once; to a slow reader, only half of it."""
+        count = len(data) // 2 if self.to_client.is_slow else len(data)
+        self.to_client.send(data[:count])
+        return count
+
+    def write(self, data: bytes) -> None:
+        """Send *data*. If the client reads slowly, the buffer is full for a moment."""
+        self.to_client.send(data)
+        if self.to_client.is_slow and self._producer and not self.dataBuffer:
+            self.dataBuffer = data
+            self._listener.reactor.callLater(DRAIN_SECONDS, self._drained)
+            self._producer.pauseProducing()
+
+    def _drained(self) -> None:
+        self.dataBuffer = b""
+        if self._producer and not self.to_client.is_closed:
+            self._producer.resumeProducing()
+
+    def registerProducer(self, producer: object, _streaming: object) -> None:
+        self._producer = producer
+
+    def unregisterProducer(self) -> None:
+        self._producer = None
+
+    def loseConnection(self) -> None:
+        if not self.to_client.is_closed:
+            self.connected = False
+            self.to_client.close()
+            self._listener.closed(self)
+            self._listener.reactor.callLater(0, self.connection.connectionLost)
+
+    # -- the rest ----------------------------------------------------------------------------------
+
+    def getPeer(self) -> object:
+        return _ADDRESS
+
+    def getHandle(self) -> "Transport":
+        return self
+
+    def setTcpNoDelay(self, _is_on: object) -> None:
+        pass
+
+    abortConnection, getHost, fileno, writeSomeData = loseConnection, getPeer, getHandle, send

@@ -1,0 +1,122 @@
+"""Plays visits. A client uses an idle connection if there is one, as a pool would."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from random import Random
+
+from multipaxos.instruments.simulation.clock import VirtualTime
+from multipaxos.instruments.simulation.redis.clients import RedisClient
+from multipaxos.instruments.simulation.redis.connections import Endpoint
+from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
+from multipaxos.instruments.simulation.redis.surroundings import PASSWORD
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.visits import Visit
+
+QUESTIONS_SECONDS = 0.3
+"""How long a client stays who has asked questions: some replies never end."""
+
+
+class Visitors:
+    """The clients of a run. What they see goes into the *record*."""
+
+    def __init__(self, record: Record, time: VirtualTime, rng: Random) -> None:
+        """Begin without connections."""
+        self._record, self._time, self._rng = record, time, rng
+        self._idle: dict[Route, list[RedisClient]] = {}
+        self._count = 0
+        self._stays: list[_Stay] = []
+
+    def stop(self) -> None:
+        """Let the clients who have begun send nothing more, and never leave."""
+        for stay in self._stays:
+            stay.is_stopped = True
+
+    def play(
+        self, visit: Visit, endpoint: Endpoint, route: Route, on_news: Callable[[], None]
+    ) -> Connection:
+        """Begin *visit*, and return its connection. *on_news* is called for each new reply."""
+        idle = self._idle.setdefault(route, [])
+        idle[:] = [client for client in idle if client.is_connected]
+        is_new = visit.way == "question" or not idle
+        client = self._connect(endpoint, route, visit.way) if is_new else idle.pop()
+        self._stays.append(_Stay(visit, client, idle, self._record, self._time, on_news))
+        self._stays[-1].begin(_greeting(route) if is_new else [])
+        return client.connection
+
+    def _connect(self, endpoint: Endpoint, route: Route, way: str) -> RedisClient:
+        self._count += 1
+        connection = Connection(name=f"client-{self._count} at {endpoint.name}", route=route)
+        if way != "question":
+            self._record.connections.append(connection)
+        return RedisClient(connection, endpoint, self._record, self._time, self._rng)
+
+
+@dataclass
+class _Stay:
+    """One *visit* of a *client*, which afterwards returns to the *idle* ones."""
+
+    visit: Visit
+    client: RedisClient
+    idle: list[RedisClient]
+    record: Record
+    time: VirtualTime
+    on_news: Callable[[], None]
+    is_done: bool = False
+    is_stopped: bool = False
+
+    def begin(self, greeting: Sequence[Words]) -> None:
+        """Send the *greeting*, if any, and then the rounds. Leave when patience ends."""
+        if greeting:
+            self.client.send(greeting, self._greeted)
+        else:
+            self._send(self.visit.rounds)
+        seconds = QUESTIONS_SECONDS if self.visit.way == "question" else self.visit.patience_seconds
+        if seconds < inf:
+            self._later(seconds, self._leave)
+
+    def _later(self, seconds: float, action: Callable[[], None]) -> None:
+        self.time.call_later(seconds, lambda: None if self.is_stopped else action())
+
+    def _greeted(self) -> None:
+        if any(isinstance(call.replies[0], Exception) for call in self.client.connection.calls):
+            self.client.leave()
+        else:
+            self._send(self.visit.rounds)
+
+    def _send(self, rounds: Sequence[Sequence[Words]]) -> None:
+        if rounds:
+            self.client.send(rounds[0], partial(self._answered, rounds[1:]))
+        elif self.visit.way not in ("question", "subscribe"):
+            self.is_done = True
+            self.idle.append(self.client)
+
+    def _answered(self, further: Sequence[Sequence[Words]]) -> None:
+        *earlier, last = self.client.connection.calls[-2:]
+        if not any((one.requests, one.replies) == (last.requests, last.replies) for one in earlier):
+            self._later(0.0, self.on_news)
+        self._later(self.visit.pause_seconds, partial(self._send, further))
+
+    def _leave(self) -> None:
+        """Close the connection. A subscriber who is not in a hurry unsubscribes first."""
+        visit, connection = self.visit, self.client.connection
+        has_sent = any(call.requests == visit.rounds[0] for call in connection.calls)
+        if visit.way == "subscribe" and has_sent and visit.pause_seconds:
+            connection.left = self.record.now()
+            verb = visit.rounds[0][0][0].replace(b"SUB", b"UNSUB")
+            self.client.send([(verb,)], self.client.leave)
+        elif not self.is_done:
+            self.client.leave()
+
+
+def _greeting(route: Route) -> list[Words]:
+    """Return what a new connection sends first."""
+    requests: list[Words] = []
+    if route.user:
+        requests.append((b"AUTH", route.user.encode(), PASSWORD.encode()))
+    if route.resp == 3:  # noqa: PLR2004 - RESP3
+        requests.append((b"HELLO", b"3"))
+    if route.database:
+        requests.append((b"SELECT", b"%d" % route.database))
+    return requests

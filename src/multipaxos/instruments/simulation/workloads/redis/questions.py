@@ -1,0 +1,85 @@
+"""
+Draws the commands about a connection or a server from their usage.
+
+No single copy has a reply to compare with. They must only not disturb the other clients, or meet a
+bug, and their replies must be well-formed.
+"""
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from random import Random
+
+from multipaxos.instruments.simulation.workloads.redis.declared import Drawing, Words
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.texts import text_of
+from multipaxos.runtime.redis.commands.interpreter import TABLE
+
+WRITING = ("EVAL", "MULTIPAXOS PROXY", "MULTIPAXOS RECOVER", "MULTIPAXOS RULES")
+"""These would write what the judge does not know of."""
+DISTURBING = ("CLIENT KILL", "MULTIPAXOS HANDOVER")
+"""These count as faults."""
+_USAGES = [row.form.usage for rows in TABLE.values() for row in rows.values()]
+QUESTIONS = [usage for usage in _USAGES if not usage.startswith(WRITING + DISTURBING)]
+DISTURBANCES = [usage for usage in _USAGES if usage.startswith(DISTURBING)]
+_OWN_WEIGHT = 4
+"""Our own commands are drawn this much more often: they do more than to tell a setting."""
+_READS = [name for name in COMMANDS if Dictionary().is_read((name,))]
+
+_BY_NAME: Mapping[str, Sequence[bytes]] = {
+    "cluster": (b"simulated",),
+    "uid": (b"A", b"B"),
+    "word": (b"CHECK",),
+    "username": (b"app", b"nobody"),
+    "password": (b"secret", b"wrong"),
+    "script": (b"return 1", b"return ("),
+    "type": (b"normal", b"pubsub"),
+    "parameter": (b"databases", b"maxmemory*", b"*"),
+    "section": (b"server", b"keyspace", b"all"),
+    "pattern": (b"*", b"c*"),
+    "channel": (b"c1", b"c2"),
+    **dict.fromkeys(("key", "prefix"), (b"a", b"q", b"")),
+}
+_INNERMOST_BRACKETS = re.compile(r"\[([^\[\]]*)\]")
+
+
+def draw_questions(drawing: Drawing, usages: Sequence[str]) -> list[Words]:
+    """Return a few requests with these *usages*. A usage may repeat, as in a backup."""
+    rng = drawing.rng
+    weights = [_OWN_WEIGHT if usage.startswith("MULTIPAXOS") else 1 for usage in usages]
+    return [
+        _with_usage(drawing, usage) for usage in rng.choices(rng.choices(usages, weights, k=3), k=5)
+    ]
+
+
+def _with_usage(drawing: Drawing, usage: str) -> Words:
+    """Return a request with this *usage*. An argument without a known name is a number."""
+    rng = drawing.rng
+    usage = usage.replace("command [argument ...]", "command")
+    while "[" in usage:
+        usage = _INNERMOST_BRACKETS.sub(lambda brackets: _one_or_none(rng, brackets[1]), usage)
+    words: list[bytes] = []
+    for name in usage.replace(" | ", "|").replace("...", "").split():
+        if name == "command":
+            words += _read(drawing)
+        elif name == "client":
+            words.append(b"library-%d" % rng.getrandbits(32))
+        elif name.islower():
+            words.append(rng.choice(_BY_NAME.get(name, (b"0", b"1", b"2"))))
+        else:
+            words.append(rng.choice(name.split("|")).encode())
+    return tuple(words)
+
+
+def _read(drawing: Drawing) -> Words:
+    """Return a read, or several as the client library joins them."""
+    reads = [drawing.command(name) for name in drawing.rng.choices(_READS, k=3)]
+    if drawing.rng.choice((True, False)):
+        return reads[0]
+    texts = [[*map(text_of, read)] for read in reads]
+    return b"MULTIPAXOS", b"TOGETHER", json.dumps(texts).encode(), b"PACKED"
+
+
+def _one_or_none(rng: Random, alternatives: str) -> str:
+    return rng.choice(["", rng.choice(alternatives.split(" | "))])

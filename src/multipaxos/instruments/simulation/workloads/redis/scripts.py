@@ -1,0 +1,89 @@
+"""
+The Lua scripts of simulated clients. Their arguments are any commands, which they run in order.
+
+A script returns the list of its commands' replies. It depends on what it reads: the word ``@``
+stands for the last string that a command has returned, and a command behind ``?`` runs only if the
+command before it has returned one.
+"""
+
+from collections.abc import Iterator, Sequence
+from hashlib import sha1
+from typing import NamedTuple
+
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
+
+END, LAST_STRING, IF_STRING = b";", b"@", b"?"
+
+_TEMPLATE = b"""
+%(beginning)b
+local replies, names, words, last, is_string = {}, {}, {}, '', false
+for _, word in ipairs(%(arguments)b) do
+  if word ~= ';' then
+    words[#words + 1] = word == '@' and last or word
+  else
+    if words[1] ~= '?' or is_string then
+      local first = words[1] == '?' and 2 or 1
+      local is_done, reply = pcall(redis.%(call)b, unpack(words, first))
+      names[#names + 1] = words[first]
+      if not is_done then error({err = 'ERR in ' .. table.concat(names, ' ') .. '.'}) end
+      is_string = type(reply) == 'string'
+      replies[#replies + 1], last = reply, is_string and reply or last
+    end
+    words = {}
+  end
+end
+return %(replies)b
+"""
+
+
+class Script(NamedTuple):
+    """A *source*, which ends at the first error if it *raises*, and then names what it has run."""
+
+    source: bytes
+    raises: bool
+
+    @property
+    def digest(self) -> bytes:
+        """Its name for EVALSHA."""
+        return sha1(self.source, usedforsecurity=False).hexdigest().encode()
+
+
+def _script(
+    *,
+    beginning: bytes = b"",
+    call: bytes = b"pcall",
+    arguments: bytes = b"ARGV",
+    replies: bytes = b"replies",
+) -> Script:
+    parts = {b"beginning": beginning, b"call": call, b"arguments": arguments, b"replies": replies}
+    return Script(_TEMPLATE % parts, raises=call == b"call")
+
+
+_WITHOUT_KEYS = b"""
+local function ask(...) return redis.pcall(...) end
+assert(ask('echo', 'x') == 'x' and ask('ping').ok == 'PONG' and #ask('time') == 2)
+assert(ask('select', 16).err and ask('multi').err and ask('get').err)
+"""
+SCRIPTS = (
+    _script(),
+    _script(call=b"call"),
+    _script(beginning=_WITHOUT_KEYS),
+    _script(arguments=b"cjson.decode(cjson.encode({words = ARGV, share = 0.5})).words"),
+    _script(replies=b"cmsgpack.unpack(cmsgpack.pack({all = replies})).all"),
+)
+BY_FIRST_ARGUMENT = {name: one for one in SCRIPTS for name in (one.source, one.digest)}
+"""Each script by what follows EVAL or EVALSHA."""
+
+
+def arguments_for(commands: Sequence[Words]) -> Words:
+    """Return what follows the script in a call that runs *commands*."""
+    return b"0", *(word for command in commands for word in (*command, END))
+
+
+def commands_in(call: Words) -> Iterator[Words]:
+    """Yield the commands that the *call* of a script was given."""
+    begin = len((b"EVAL", b"script", b"0"))
+    while begin < len(call):
+        end = call.index(END, begin)
+        yield call[begin:end]
+        begin = end + 1

@@ -1,0 +1,180 @@
+"""
+Tight values for the service's thresholds and limits, from which each run draws its own.
+
+With them, requests of a few bytes are long, costly or too many, and pages hold three lines. All
+servers and proxies of a run have the same, since some are part of what is replicated.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from random import Random
+
+from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
+
+THRESHOLDS: Mapping[str, tuple[float, ...]] = {
+    "chain.evaluation.SCRIPTS_TOGETHER": (1, 2),
+    "chain.deadlines.RUN_MAX": (2,),
+    "chain.watches.RECENT_KEYS_MAX": (4, 50),
+    "chain.watches.FOLLOWED_KEYS_MAX": (1, 4),
+    "chain.long_links.KEPT_MESSAGES_MAX": (1, 3),
+    "strategies.expiry.REMOVED_TOGETHER": (1, 2),
+    "strategies.expiry.FOLLOWED_AT_ONCE": (0,),
+    "machines.pipelines.LONG_WORDS": (4, 12),
+    "machines.pipelines.LONG_CHARACTERS": (30, 300),
+    "machines.pipelines.PIPELINE_COMMANDS_MAX": (2, 4),
+    "machines.pipelines.PIPELINE_CHARACTERS_MAX": (30, 200),
+    "machines.pieces.PIECE_CHARACTERS": (16, 200),
+    "machines.execution.MEASURED_TOGETHER": (1, 2),
+    "machines.workspace.KEYS_AT_ONCE": (1,),
+    "machines.collections.tree.LINES_MAX": (3, 6),
+    "machines.collections.tree.CHILDREN_MAX": (6, 8),
+    "machines.collections.tree.LEAF_CHARACTERS_MAX": (100, 400),
+    "machines.commands.selections.READ_TOGETHER": (1, 3),
+    "machines.keyspace.page_store.FREED_TOGETHER": (1, 3),
+    "machines.keyspace.page_store.WAITING_MAX": (1, 3),
+    "machines.keyspace.steps.KEYS_TOGETHER": (1, 2),
+    "machines.keyspace.steps.SORTED_TOGETHER": (100,),
+    "machines.keyspace.work.LOOK_WORK": (100, 5000),
+    "runtime.loop.slices.SLICE_SECONDS": (-1,),
+    "runtime.loop.slices.WORKS_MAX": (1,),
+    "runtime.loop.long_work.WORDS_MAX": (4, 12),
+    "runtime.node.background.PATIENCE_SECONDS": (-1,),
+    "runtime.node.background.WARY_PATIENCE_SECONDS": (-1,),
+    "runtime.node.background.WARY_WORDS": (0, 4),
+    "runtime.node.background.SHORT_CHARACTERS": (50,),
+    "runtime.node.change_log.CHANGES_MAX": (2, 20),
+    "runtime.node.change_log.CHARACTERS_MAX": (100,),
+    "runtime.node.requests.GATHERED_MAX": (1, 3),
+    "runtime.node.requests.LONG_CHARACTERS": (0, 50),
+    "runtime.node.trials.FREE_WORK": (0, 2000),
+    "runtime.node.trials.WORK_TOGETHER": (1000, 20_000),
+    "runtime.node.trials.TRIAL_SECONDS": (-1,),
+    "runtime.node.trials.TRIAL_WORDS": (3, 10),
+    "runtime.node.trials.LONG_ELEMENT_BYTES": (1, 30),
+    "runtime.node.trials.HUGE_ELEMENT_BYTES": (1, 30),
+    "runtime.redis.io_worker.SOCKETS_TOGETHER": (1, 2),
+    "runtime.redis.io_worker.READ_BYTES": (40,),
+    "runtime.redis.commands.relayed.SUBMITTED_MAX": (2, 4),
+    "runtime.redis.commands.request_reader._BLOCK_BYTES": (8, 100),
+    "runtime.redis.commands.request_reader._PIECE_BYTES": (16, 100),
+    "runtime.redis.commands.request_reader._RUN_MIN": (2,),
+    "runtime.redis.commands.resp.ITEMS_TOGETHER": (1, 3),
+    "runtime.redis.commands.resp.PIECE_CHARACTERS": (12, 120),
+    "runtime.redis.commands.script_sources.CACHED_BYTES_MAX": (1000, 2000),
+    "runtime.redis.commands.script_tasks.REPLY_WORD_BYTES": (8, 100),
+    "runtime.redis.port.backups.PART_CHARACTERS": (100,),
+    "runtime.redis.port.budget.FREE_BYTES": (10,),
+    "runtime.redis.port.budget.SHARED_CHARACTERS_MIN": (10,),
+    "runtime.redis.port.census.STEP_WORK": (0,),
+    "runtime.redis.port.connection.SIMPLE_IN_A_ROW": (1, 1, 2),
+    "runtime.redis.port.connection.HAND_OFF_SECONDS": (0.05, 0.5),
+    "runtime.redis.port.connection.GIVEN_UP_SECONDS": (0.001,),
+    "runtime.redis.port.delivery.MESSAGES_TOGETHER": (1, 2),
+    "runtime.redis.port.delivery.CHARACTERS_TOGETHER": (10,),
+    "runtime.redis.port.dispatch.LONG_TRANSACTION_BYTES": (0, 500),
+    "runtime.redis.port.evaluation.SUBSCRIPTIONS_MAX": (1,),
+    "runtime.redis.port.recorder.AT_ONCE_SECONDS": (0,),
+    "runtime.redis.port.relay.TOGETHER_CHARACTERS_MAX": (20, 300),
+    "runtime.redis.port.relay.LONG_CHARACTERS": (20, 300),
+    "runtime.redis.port.waiters.POPS_TOGETHER": (1, 2),
+    "runtime.redis.port.waiters.KEYS_TOGETHER": (1, 3),
+    "runtime.redis.scripting.jobs.STEPS_TOGETHER": (2,),
+    "runtime.redis.scripting.jobs.BYTES_TOGETHER": (1500,),
+    "runtime.redis.scripting.json_reading.KEYS_AT_ONCE": (1,),
+    "runtime.redis.scripting.runner.TURN_SECONDS": (-1,),
+    "runtime.redis.scripting.scripts.UNDER_WAY_MAX": (1, 2),
+    "runtime.redis.scripting.settlement.LINK_CHARACTERS": (10, 200),
+    "runtime.redis.scripting.threads.THREADS_MAX": (2,),
+    "proxy.upstream.BYTES_UNDER_WAY": (50, 1000),
+    "proxy.upstream.LONG_BYTES": (20,),
+    "proxy.upstream.WAITS_TOGETHER": (1, 2),
+}
+"""They choose a way to serve a request, so no client may notice them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """Tight *values* that are drawn together, and what the *errors* contain that they may cause."""
+
+    values: Mapping[str, tuple[float, ...]]
+    errors: tuple[str, ...] = ()
+    drops: bool = False
+    """Whether it may close a connection."""
+    value_bytes_max: int = VALUE_BYTES_DEFAULT
+    """The setting of that name, for all servers."""
+
+
+LIMITS: tuple[Limit, ...] = (
+    Limit(
+        # The default quota is 2,048 of these.
+        {"machines.keyspace.quota.MIB": (2, 4, 10)},
+        errors=("OOM",),
+    ),
+    Limit(
+        {"chain.ledger.RESULT_CHARACTERS_MAX": (300,), "chain.ledger.TAKEN_BYTES_MAX": (300,)},
+        errors=("UNKNOWN",),
+    ),
+    Limit(
+        {
+            "chain.proxy_sessions.SESSIONS_MAX": (2, 4),
+            "chain.proxy_sessions.BYTES_MAX": (500, 5000),
+        },
+        errors=("UNKNOWN",),
+    ),
+    Limit(
+        {
+            "runtime.redis.commands.request_reader.ARGUMENTS_MAX": (12,),
+            "runtime.redis.commands.request_reader.SCRIPT_ARGUMENTS_MAX": (30,),
+        },
+        errors=("too large", "too many"),
+    ),
+    Limit({"runtime.redis.commands.script_tasks.COMMANDS_MAX": (3,)}, errors=("commands",)),
+    Limit(
+        {
+            "runtime.redis.port.channels.BACKLOG_BYTES_MAX": (100, 1000),
+            "runtime.redis.port.message_log.BYTES_MAX": (100, 1000),
+        },
+        drops=True,
+    ),
+    Limit(
+        # A server relies on the second being the smaller.
+        {
+            "runtime.codec.text.LONG_BYTES": (20, 100),
+            "runtime.redis.commands.resp.PIECE_CHARACTERS": (12,),
+        }
+    ),
+    Limit({}, errors=("too large", "too long", "maximum"), value_bytes_max=1500),
+    Limit(
+        {"runtime.redis.port.connection.IDLE_SECONDS_MAX": (1,)},
+        drops=True,
+    ),
+)
+
+OF_SETTINGS = {"queue_max": ("REFUSED busy",), "sessions_max": ("REFUSED busy", "UNKNOWN")}
+"""What the errors contain that a tight setting of a server may cause."""
+
+TIGHTNESS = (0.0, 0.2, 0.5, 0.9)
+"""The average share of the thresholds that are tight in a run."""
+LIMITED = 0.12
+"""The share of runs in which a limit is tight."""
+
+
+def draw_thresholds(seed: int) -> tuple[dict[str, float], list[Limit]]:
+    """Return the tight values of a run by name, and the limits that are among them."""
+    rng = Random(f"{seed}/thresholds")
+    tightness = rng.choice(TIGHTNESS)
+    limits = [limit for limit in LIMITS if rng.random() < LIMITED]
+    tight = {name: values for name, values in THRESHOLDS.items() if rng.random() < tightness}
+    for limit in limits:
+        tight |= limit.values
+    return {name: rng.choice(values) for name, values in tight.items()}, limits
+
+
+def errors_of(settings: Iterable[str]) -> list[str]:
+    """Return what the errors contain that these tight *settings* may cause."""
+    return [error for name in settings for error in OF_SETTINGS.get(name, ())]
+
+
+def has_usual_pages(seed: int) -> bool:
+    """Tell whether the servers of a run lay out collections as the judge's copy does."""
+    return not any(name.startswith("machines.collections") for name in draw_thresholds(seed)[0])

@@ -1,0 +1,372 @@
+"""
+What Redis clients send: any declared command, in any way, on few keys.
+
+Each run draws its own mix of commands and ways, so some runs have much of what others lack.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain
+from math import inf
+from random import Random
+from types import ModuleType
+from typing import TypeVar
+
+from typing_extensions import override
+
+from multipaxos.instruments.simulation.workloads.redis import declared, scripts
+from multipaxos.instruments.simulation.workloads.redis.declared import Drawing, Words
+from multipaxos.instruments.simulation.workloads.redis.questions import (
+    DISTURBANCES,
+    QUESTIONS,
+    draw_questions,
+)
+from multipaxos.instruments.simulation.workloads.redis.thresholds import has_usual_pages
+from multipaxos.instruments.simulation.workloads.schedule import Request
+from multipaxos.machines.commands import (
+    blocking_pops,
+    hashes,
+    lifetimes,
+    lists,
+    sets,
+    sorted_sets,
+    stream_groups,
+    stream_reports,
+    streams,
+    strings,
+)
+from multipaxos.machines.commands.waits import BLOCKING, wait_of
+from multipaxos.machines.declaring.syntax import DRAW, Syntax
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyspace.databases import entries_of
+from multipaxos.machines.keyspace.entries import Entries
+from multipaxos.machines.texts import bytes_of, text_of
+from multipaxos.runtime.redis.commands.interpreter import TABLE
+
+T = TypeVar("T")
+
+WAYS: Mapping[str, float] = {
+    "alone": 10,
+    "series": 2,
+    "poll": 2,
+    "pipeline": 3,
+    "transaction": 3,
+    "watch": 4,
+    "script": 5,
+    "wait": 3,
+    "publish": 1,
+    "subscribe": 0.4,
+    "question": 1.5,
+    "filling": 0.3,
+    "disturbance": 0.2,
+    "upgrade": 0.2,
+    "switch master": 0.08,
+    "restart": 0.03,
+}
+"""The usual weight of each way to visit. The last four are an operator's."""
+EMPHASES = (0, 1, 1, 1, 4)
+"""A run multiplies the weight of each way by one of these."""
+FAMILY_EMPHASES = (0, 0, 1, 1, 8)
+"""The same for each module of commands."""
+
+CHANNELS, PATTERNS = (b"c1", b"c2"), (b"c*", b"?1")
+PAUSES_SECONDS = (0.0, 0.0, 0.003, 0.03, 0.2)
+"""How long a client thinks between a reply and its next request."""
+PATIENCES_SECONDS = (0.003, 0.01, 0.05, 0.3, 2.0)
+"""How long a client stays who leaves without waiting for its reply."""
+LEAVING = 0.03
+"""The share of clients that leave so; of those that wait or subscribe, most do."""
+TOLD = (0.0, 0.0, 0.1)
+"""The share of clients who tell others of their replies. Those must then read nothing older."""
+FILLED = 0.1
+"""The share of commands that come after others which give them data."""
+SCRIPTED = 0.15
+"""The share of scripts among the commands of a pipeline or a transaction."""
+LENGTHS = (0, 0, 0, 0, 0, 0, 40, 40, 300, 2000)
+"""By how much an element or a value is padded."""
+
+LAST_WAITS = (("subscribe", (b"PSUBSCRIBE", b"c*")), ("wait", (b"BLPOP", b"last", b"0")))
+"""The ways and requests of the clients who come to each endpoint when the faults end."""
+LAST_WRITES = (
+    *((verb, channel, b"last") for verb in (b"PUBLISH", b"SPUBLISH") for channel in CHANNELS),
+    (b"RPUSH", b"last", *[b"element"] * 5),
+)
+"""They give those clients something."""
+_READING_ALL = "GET", "LRANGE 0 -1", "HGETALL", "SMEMBERS", "ZRANGE 0 -1 WITHSCORES", "XRANGE - +"
+
+_CONTENTS = frozenset({"value", "element", "member", "field"})
+_MACHINE = Dictionary()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Visit(Request):
+    """What one client does. Its *command* is only the name of its way."""
+
+    rounds: tuple[tuple[Words, ...], ...] = ()
+    """The requests of a round are sent together, once the round before has its replies."""
+    pause_seconds: float = 0.0
+    """The time between two rounds."""
+    news: Words = ()
+    """A read of its keys. Whenever a reply is new, others send it to every server at once."""
+    database: int = 0
+    resp: int = 2
+    is_proxied: bool = False
+    user: str = "app"
+    """Whom it logs in as, if the servers have users."""
+
+    @property
+    def way(self) -> str:
+        """One of the WAYS."""
+        return self.command[0]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mix:
+    """What a focus emphasizes. The seed decides the rest."""
+
+    families: tuple[ModuleType, ...] = ()
+    """Only commands of these modules are drawn, unless there are none."""
+    ways: tuple[str, ...] = ()
+    proxied: tuple[float, ...] = (0.0, 0.4, 0.4, 1.0)
+    """The share of clients that use a proxy is one of these."""
+
+
+MIXES: Mapping[str, Mix] = {
+    "service": Mix(),
+    "scripts": Mix(families=(strings, lifetimes), ways=("script", "watch", "poll")),
+    "collections": Mix(families=(lists, hashes, sets, sorted_sets)),
+    "waiting": Mix(
+        families=(lists, blocking_pops),
+        ways=("wait", "publish", "subscribe"),
+        proxied=(0.0,),
+    ),
+    "groups": Mix(
+        families=(streams, stream_groups, stream_reports),
+        ways=("wait",),
+        proxied=(0.0,),
+    ),
+    "proxy": Mix(ways=("wait", "publish", "subscribe"), proxied=(1.0,)),
+}
+"""The mix of each focus whose clients speak Redis' protocol."""
+
+
+def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Visit]:
+    """Yield a visit at the time of each of the *requests*."""
+    rng = Random(f"{seed}/visits")
+    ways = {
+        way: weight * (max(EMPHASES) if way in mix.ways else rng.choice(EMPHASES))
+        for way, weight in WAYS.items()
+    }
+    ways["alone"] = ways["alone"] or 1
+    databases = rng.choice(((0,), (0,), (0, 0, 1), (1, 15)))
+    proxied, told = rng.choice(mix.proxied), rng.choice(TOLD)
+    visitor = _Visitor(rng, mix, has_usual_pages=has_usual_pages(seed))
+    for request in requests:
+        way = _weighted(rng, ways)
+        rounds = tuple(map(tuple, visitor.rounds(way)))
+        is_told = way == "poll" or rng.random() < told
+        is_leaving = rng.random() < (0.7 if way in ("wait", "subscribe") else LEAVING)
+        yield Visit(
+            number=request.number,
+            at=request.at,
+            command=(way,),
+            server_draw=request.server_draw,
+            patience_seconds=rng.choice(PATIENCES_SECONDS) if is_leaving else inf,
+            rounds=rounds,
+            news=(b"EXISTS", *visitor.keys_in([*chain(*rounds)])) if is_told else (),
+            pause_seconds=0.0 if way in ("poll", "question") else rng.choice(PAUSES_SECONDS),
+            database=rng.choice(databases),
+            resp=rng.choice((2, 2, 3)),
+            is_proxied=rng.random() < proxied,
+            user=rng.choice(("app", "app", "limited")),
+        )
+
+
+def reading_all(state: Entries, database: int) -> list[Words]:
+    """Return requests that read all that a *database* of *state* holds, whatever its type."""
+    keys = _MACHINE.apply(entries_of(state, database), ("KEYS", "*"))[1]
+    assert isinstance(keys, tuple), "that is what KEYS returns"
+    reads = [read.encode().split() for read in _READING_ALL]
+    each = ((name, bytes_of(str(key)), *rest) for key in keys for name, *rest in reads)
+    return [(b"KEYS", b"*"), *each]
+
+
+class _Visitor(Drawing):
+    """Draws the commands of one run, and the ways to send them."""
+
+    def __init__(self, rng: Random, mix: Mix, *, has_usual_pages: bool) -> None:
+        self._has_usual_pages = has_usual_pages
+        served = {name: one for name, one in COMMANDS.items() if name not in TABLE}
+        super().__init__(rng, served, milliseconds=rng.choice((20, 100, 1000)))
+        emphases = {
+            family: rng.choice(FAMILY_EMPHASES[2 * bool(mix.families) :])
+            for family in [one.__name__ for one in mix.families] or map(_family, served)
+        }
+        self._weights = [
+            weight * (emphases.get(_family(name), 0) + (not any(emphases.values())))
+            for name, weight in zip(served, self._weights, strict=True)
+        ]
+        drawn = {name for name, weight in zip(served, self._weights, strict=True) if weight}
+        self._waits = [name for name in BLOCKING if _fills_for(name, drawn)] or ["BLPOP"]
+        self._keys = rng.sample(declared.KEYS, rng.choice((1, 2, 4)))
+        self._count = 0
+
+    def rounds(self, way: str) -> Sequence[Sequence[Words]]:  # noqa: C901, PLR0911, PLR0912 - by way
+        """Return what a client sends who visits in this *way*."""
+        rng = self.rng
+        match way:
+            case "alone":
+                return [[one] for one in self._commands(1)]
+            case "series":
+                return [[self._step()] for _ in range(rng.choice((3, 6)))]
+            case "poll":
+                return self._poll()
+            case "pipeline":
+                return [[self._step() for _ in range(rng.choice((2, 3, 8)))]]
+            case "transaction":
+                return [self._transaction()]
+            case "watch":
+                return self._watch()
+            case "script":
+                return [[self._script()]]
+            case "wait":
+                wait = self._wait()
+                return [*filter(None, [self._fillings_for(wait, share=0.5)]), [wait]]
+            case "publish":
+                return [[self.command(rng.choice(("PUBLISH", "PUBLISH", "SPUBLISH")))]]
+            case "subscribe":
+                verb = rng.choice((b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"))
+                return [[(verb, rng.choice(PATTERNS if verb == b"PSUBSCRIBE" else CHANNELS))]]
+            case "question":
+                return [[one] for one in draw_questions(self, QUESTIONS)]
+            case "disturbance":
+                return [draw_questions(self, DISTURBANCES)[:1]]
+            case "filling":
+                return [declared.FILLINGS]
+            case _:
+                return []
+
+    def _commands(self, count: int) -> list[Words]:
+        """Return *count* commands. Now and then, others come first that give them data."""
+        drawn = [self._never_waiting() for _ in range(count)]
+        return [*self._fillings_for(drawn[0], FILLED), *drawn]
+
+    def _fillings_for(self, command: Words, share: float) -> list[Words]:
+        """Return commands that make new data for *command*, but only in a *share* of the calls."""
+        fillings = declared.fillings_for(command[0].decode())
+        if not fillings or self.rng.random() >= share:
+            return []
+        return [(b"DEL", *dict.fromkeys(map(declared.key_of, fillings))), *fillings]
+
+    def _never_waiting(self) -> Words:
+        while (command := self.command())[0].decode() in BLOCKING and _waits(command):
+            pass
+        return command
+
+    def _watch(self) -> list[list[Words]]:
+        """Watch keys, and end with a transaction. The client itself may use them in between."""
+        transaction, between = self._transaction(), self._never_waiting()
+        if self.rng.random() < 0.4:
+            watch = [*self._fillings_for(between, 0.5), (b"WATCH", *self.keys_in([between]))]
+            return [watch, [between], transaction]
+        watch = [(b"WATCH", *self.keys_in([*transaction, between]))]
+        return self.rng.choice(([watch, transaction], [watch, transaction], [watch + transaction]))
+
+    def _poll(self) -> list[list[Words]]:
+        """Let a key expire soon, and ask for it again and again in one way."""
+        rng = self.rng
+        key, milliseconds = rng.choice(self._keys), b"%d" % rng.randrange(1, 30)
+        read, script = (b"GET", key), rng.choice(scripts.SCRIPTS)
+        in_script = b"EVAL", script.source, *scripts.arguments_for([read])
+        in_transaction: list[Words] = [(b"MULTI",), read, self.command(), (b"EXEC",)]
+        ways: list[list[Words]] = [[read], [in_script], [in_script], in_transaction]
+        return [[(b"PSETEX", key, milliseconds, b"1")], *[rng.choice(ways)] * 5]
+
+    def _step(self) -> Words:
+        return self._script() if self.rng.random() < SCRIPTED else self._never_waiting()
+
+    def _transaction(self) -> list[Words]:
+        # As Redis' manual advises, a script in a transaction brings its source.
+        steps = [
+            self._script(by_digest=0) if self.rng.random() < SCRIPTED else self.command()
+            for _ in range(self.rng.choice((1, 2, 3)))
+        ]
+        return [(b"MULTI",), *steps, (b"EXEC",)]
+
+    def _script(self, by_digest: float = 0.5) -> Words:
+        rng, script = self.rng, self.rng.choice(scripts.SCRIPTS)
+        given = [one for one in self._commands(rng.choice((1, 2, 4))) if _is_valid(one)]
+        for place, command in enumerate(given[1:], 1):
+            if b"#" in command[-1][1:2] and rng.random() < 0.5:
+                command = (*command[:-1], scripts.LAST_STRING)  # noqa: PLW2901 - it is changed
+            given[place] = (scripts.IF_STRING, *command) if rng.random() < 0.2 else command
+        arguments = scripts.arguments_for(given)
+        if rng.random() < by_digest:
+            return b"EVALSHA", script.digest, *arguments
+        return b"EVAL", script.source, *arguments
+
+    def _wait(self) -> Words:
+        while not _waits(command := self.command(self.rng.choice(self._waits))):
+            pass
+        return command
+
+    def keys_in(self, requests: Sequence[Words]) -> list[bytes]:
+        """Return one or two of the words of *requests* that are keys anywhere."""
+        keys = {*self._keys, *map(declared.key_of, declared.FILLINGS)}
+        named = [word for request in requests for word in request if word in keys] or self._keys
+        return self.rng.choices(named, k=self.rng.choice((1, 2)))
+
+    # -- the words of a command --------------------------------------------------------------------
+
+    @override
+    def command(self, name: str | None = None) -> Words:
+        """Return a command, without the random number that its server adds."""
+        command = super().command(name)
+        return command[:-2] if DRAW.encode() in command[-2:-1] else command
+
+    @override
+    def _repetitions(self) -> int:
+        return 12 if self.rng.random() < 0.03 else super()._repetitions()
+
+    @override
+    def _argument(self, syntax: Syntax, name: str) -> bytes:
+        rng, word = self.rng, super()._argument(syntax, name)
+        if name == "message" or (name in _CONTENTS and rng.random() < 0.4):
+            self._count += 1
+            return b"v#%d" % self._count + b"." * rng.choice(LENGTHS)
+        if word == b"~" and not self._has_usual_pages:
+            return b"="  # An approximate trim removes whole pages.
+        if (syntax.name, name) == ("XREAD", "id") and rng.random() < 0.5:
+            return b"$"
+        if name == "channel":
+            return rng.choice(CHANNELS)
+        if name == "timeout":
+            is_in_seconds = syntax.name not in declared.ON_STREAMS
+            return rng.choice((b"0", b"0.02", b"0.3") if is_in_seconds else (b"0", b"20", b"300"))
+        is_plain_key = name.endswith("key") and name not in declared.BY_NAME
+        return rng.choice(self._keys) if is_plain_key and word in declared.KEYS else word
+
+
+def _family(name: str) -> str:
+    """Return the name of the module that declares the command *name*."""
+    function = COMMANDS[name].function
+    return getattr(function, "func", function).__module__
+
+
+def _fills_for(wait: str, drawn: set[str]) -> bool:
+    """Tell whether any of the *drawn* commands may give a *wait* what it waits for."""
+    return any(filling[0].decode() in drawn for filling in declared.fillings_for(wait))
+
+
+def _is_valid(words: Words) -> bool:
+    command = _MACHINE.dated(tuple(map(text_of, words)), 1)
+    return _MACHINE.refusal(command) is None
+
+
+def _waits(words: Words) -> bool:
+    return _is_valid(words) and wait_of(tuple(map(text_of, words))) is not None
+
+
+def _weighted(rng: Random, weights: Mapping[T, float]) -> T:
+    return rng.choices([*weights], [*weights.values()])[0]
