@@ -195,7 +195,8 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
     assert re.search(r"^I\d+ \w+ was broken", result.output, re.MULTILINE)
     assert "The smallest run found" in result.output
     assert "Prepare" in result.output
-    body = result.output.splitlines()[:-1]
+    # On a busy machine, standard error also has reports of progress, which are never wrapped.
+    body = result.stdout.splitlines()[:-1]
     assert max(map(len, body)) <= WIDTH_MAX
 
     repeated = simulate(*repeat(result))

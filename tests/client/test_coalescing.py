@@ -334,11 +334,13 @@ def test_each_coalesced_caller_gets_its_own_error(way: str) -> None:
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         for endpoint in cluster.servers:
             cluster.kill(endpoint)
+        # The timeout is short only from now on, because the first greeting had to succeed.
+        (value.value if way == "threads" else value).timeout_seconds = 0.2
         with pytest.raises(ClientError):
             await value.get("n")
         return await all_of(value, COUNTS[:20])
 
-    errors = run(main, way, timeout_seconds=0.2)
+    errors = run(main, way, timeout_seconds=60)
 
     assert all(isinstance(error, NotReachableError) for error in errors)
     assert len({id(error) for error in errors}) == 20
