@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.scripting.servers import Client, Cluster, Server
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.links import Snapshot
 from multipaxos.machines import workspace
@@ -35,7 +36,7 @@ def cluster() -> Cluster:
 
 def client_in(cluster: Cluster, database: int) -> Client:
     """Return a connection to a follower that has selected *database*."""
-    client = cluster.connect(cluster.follower)
+    client = cluster.connect(cluster.followers[0])
     assert client.ask("SELECT", database) == "OK"
     return client
 
@@ -110,10 +111,10 @@ def test_a_waiter_takes_only_from_its_database(cluster: Cluster) -> None:
 
     ask(other, "RPUSH q job")
     cluster.run(1)
-    assert waiter.replies == ["OK"]
+    assert waiter.read() == ["OK"]
     other.ask("MOVE", "q", 1)
 
-    assert (state_of(cluster), waiter.replies[-1]) == (None, ["q", "job"])
+    assert (state_of(cluster), waiter.read()[-1]) == (None, ["q", "job"])
 
 
 def test_what_a_server_does_for_a_waiter_stays_in_its_database(cluster: Cluster) -> None:
@@ -126,7 +127,7 @@ def test_what_a_server_does_for_a_waiter_stays_in_its_database(cluster: Cluster)
     ask(writer, "XADD s 2-0 a new")
     cluster.run(0.1)
 
-    assert reader.replies[-1] == [["s", [["2-0", ["a", "new"]]]]]
+    assert reader.read()[-1] == [["s", [["2-0", ["a", "new"]]]]]
     assert undoing(tagged(("BLPOP", "q", "0"), 1), ("q", "a")) == tagged(("LPUSH", "q", "a"), 1)
 
 
@@ -148,12 +149,12 @@ def test_a_watcher_sees_only_its_database(
     writer.ask("MSET", *range(60))
     for watcher, words in zip(watchers, ([], ["k"]), strict=True):
         watcher.ask(
-            "MULTIPAXOS", "WATCH", cluster.servers[cluster.follower].instance - 1, 99, *words
+            "MULTIPAXOS", "WATCH", cluster.servers[cluster.followers[0]].instance - 1, 99, *words
         )
 
     ask(writer, "SET k 0; SELECT 2; SET k 2; SELECT 1; SET k 1; FLUSHDB; SET bare")
 
-    every, one = ([push[3:] for push in w.replies[1:] if push[0] != "beat"] for w in watchers)
+    every, one = ([push[3:] for push in w.read()[1:] if push[0] != "beat"] for w in watchers)
     assert (one, every) == ([["k", '"1"'], ["k", "null"]], [*one, [None, '"bare"']])
 
 
@@ -162,14 +163,14 @@ def test_a_watcher_sees_only_its_database(
 
 def test_a_slow_script_runs_again_only_for_its_own_keys(cluster: Cluster) -> None:
     """A key of the same name in another database is another key."""
-    runner, threads = client_in(cluster, 1), cluster.servers[cluster.master].threads
+    runner, threads = client_in(cluster, 1), cluster.threads[cluster.master]
     for database, runs, seen in ((0, 1, None), (1, 3, "new")):
         runner.send(["EVAL", "return redis.call('get', 'k') -- slow", 0])
         cluster.run(0.1)
         client_in(cluster, database).ask("SET", "k", "new")
         cluster.run(2)
 
-        assert (threads.runs, runner.replies[-1]) == (runs, seen)
+        assert (threads.runs, runner.read()[-1]) == (runs, seen)
 
 
 def test_many_writes_of_a_script_are_joined_within_their_databases(
@@ -257,8 +258,7 @@ def test_many_keys_get_and_tell_their_times_at_once(cluster: Cluster) -> None:
 
 def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
     """An older member would take the database for an argument, and the way back would close."""
-    cluster = Cluster(has_master=False, holds_version=True)
-    cluster.set_rules(machine_version=6)
+    cluster = Cluster(has_master=False, version=6)
     client = client_in(cluster, 0)
 
     replies = ask(
@@ -273,8 +273,7 @@ def test_there_is_only_database_0_until_the_upgrade_is_finished() -> None:
 
 def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
     """Its link does not say which keys it changed, so servers find the expiry times again."""
-    cluster = Cluster(has_master=False, holds_version=True)
-    cluster.set_rules(machine_version=6)
+    cluster = Cluster(has_master=False, version=6)
     client = client_in(cluster, 0)
     ask(client, "SET old 1 EX 900")
 
@@ -287,10 +286,9 @@ def test_only_later_keys_expire_after_a_flush_in_version_6() -> None:
 @pytest.mark.parametrize("version", [6, 7])
 def test_a_server_without_memory_selects_only_once_it_knows_the_version(version: int) -> None:
     """Until then it could not send a command's database along."""
-    cluster = Cluster(has_master=False, holds_version=True)
-    cluster.set_rules(Map(k="1"), machine_version=version)
-    cluster.servers["C"].driver.stop()
-    cluster.servers["C"] = Server(cluster, "C")
+    cluster = Cluster(has_master=False, version=version)
+    cluster.set_rules(Map(k="1"))
+    cluster.restart("C", None)
 
     replies = ask(cluster.connect("C"), "MULTI; SELECT 1; DEL k; EXEC")
 
@@ -300,8 +298,7 @@ def test_a_server_without_memory_selects_only_once_it_knows_the_version(version:
 
 def test_a_server_that_has_missed_the_upgrade_asks_before_it_refuses() -> None:
     """And a request that is under way at a change of the rules is not taken for an old one."""
-    cluster = Cluster(has_master=False, holds_version=True)
-    cluster.set_rules(machine_version=6)
+    cluster = Cluster(has_master=False, version=6)
     cluster.cut_off = {"C"}
     ask(cluster.connect("A"), "MULTIPAXOS RULES SET 0 machine_version 7")
     cluster.cut_off = set()

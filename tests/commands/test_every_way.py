@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 import pytest
 from immutables import Map
 from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
-from tests.scripting import servers
+from tests.servers.cluster import Cluster
+from tests.servers.scripts import LocalThreads
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.instruments.simulation.workloads.redis.declared import (
@@ -45,6 +46,7 @@ from multipaxos.machines.keyspace.quota import (
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
+from multipaxos.runtime.node import contact
 from multipaxos.runtime.redis.commands.interpreter import TABLE
 from multipaxos.runtime.redis.scripting import settlement
 
@@ -92,7 +94,7 @@ class Seen(NamedTuple):
 @pytest.fixture(autouse=True)
 def _instant_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a script take no time, so that all ways happen at the same times."""
-    monkeypatch.setattr(servers, "HOP_SECONDS", 0)
+    monkeypatch.setattr(Cluster, "hop_seconds", 0)
     # A link within a pause would round the chain's time differently.
     monkeypatch.setattr("multipaxos.proxy.requests.RELEASE_SECONDS", 0)
     monkeypatch.setattr(waits, "SEEN_MILLISECONDS", 0)  # A consumer is seen even if it waits.
@@ -101,7 +103,7 @@ def _instant_workers(monkeypatch: pytest.MonkeyPatch) -> None:
 def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
     """Return a nearly full store, whose time of day begins at *day* and follows its clock."""
     store = Store()
-    began, seconds = store.cluster.clock.seconds(), store.cluster.clock.seconds
+    began, seconds = store.cluster.reactor.seconds(), store.cluster.reactor.seconds
 
     def time_ns() -> int:
         return int(day + round(1000 * (seconds() - began - store.seconds_ago))) * 10**6
@@ -269,7 +271,7 @@ if left > 0 then redis.call('set', KEYS[2], 'moved', 'px', left) end
 @pytest.mark.uncounted
 def test_a_slow_script_prolongs_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unless it asks for a new time to live, each end after it was an end before it."""
-    monkeypatch.setattr(servers, "HOP_SECONDS", 0.05)
+    monkeypatch.setattr(Cluster, "hop_seconds", 0.05)
     drawing, store = Drawing(Random(1), TIMELESS), Store()
 
     def ends() -> set[int]:
@@ -296,20 +298,23 @@ def test_nobody_sees_a_shorter_time_to_live_before_a_script_has_acted_on_it(
     uid: str, seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However many *seconds* it takes. Only its last milliseconds and its request's way remain."""
-    monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
-    monkeypatch.setattr(servers, "SLOW_SECONDS", seconds)
-    cluster = servers.Cluster()
-    runner, observer = cluster.connect(getattr(cluster, uid)), cluster.connect(cluster.master)
+    monkeypatch.setattr(Cluster, "hop_seconds", 0.001)
+    monkeypatch.setattr(LocalThreads, "slow_seconds", seconds)
+    cluster = Cluster()
+    runner, observer = (
+        cluster.connect(cluster.master if uid == "master" else cluster.followers[0]),
+        cluster.connect(cluster.master),
+    )
     observer.ask("SET", "lease", "me", "EX", 900)
     script = "redis.call('set', KEYS[2], 1) return redis.call('pttl', KEYS[1]) -- slow"
 
     runner.send(["EVAL", script, 2, "lease", "done"])
     seen = []
-    while not runner.replies:
+    while not runner.read():
         cluster.run(0.005)
         seen.append(observer.ask_all(["MULTI"], ["PTTL", "lease"], ["GET", "done"], ["EXEC"])[-1])
 
-    (read,) = runner.replies
+    (read,) = runner.read()
     assert all(read <= left + 15 for left, done in seen if not done)
     assert all(read >= left for left, done in seen if done)
 
@@ -320,9 +325,9 @@ def test_what_a_script_reads_ahead_of_time_is_checked_when_the_time_has_come(
     *, is_renewed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Even if it then writes nothing: the key that it found expired may have been renewed."""
-    monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
-    monkeypatch.setattr(servers, "SLOW_SECONDS", 1)
-    cluster = servers.Cluster()
+    monkeypatch.setattr(Cluster, "hop_seconds", 0.001)
+    monkeypatch.setattr(LocalThreads, "slow_seconds", 1)
+    cluster = Cluster()
     runner, other = cluster.connect(cluster.master), cluster.connect(cluster.master)
     other.ask("SET", "lease", "me", "PX", 2000)
     script = (
@@ -332,9 +337,9 @@ def test_what_a_script_reads_ahead_of_time_is_checked_when_the_time_has_come(
     runner.send(["EVAL", script, 2, "lease", "n"])
     cluster.run(1.5)
     other.ask(*(("EXPIRE", "lease", 900) if is_renewed else ("PING",)))
-    cluster.run_until(lambda: bool(runner.replies))
+    cluster.run_until(lambda: bool(runner.read()))
 
-    assert runner.replies == [1 if is_renewed else None]
+    assert runner.read() == [1 if is_renewed else None]
 
 
 @pytest.mark.uncounted
@@ -346,13 +351,14 @@ def test_a_script_reads_no_stale_time(
     name: str, also: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not even at a follower whose own time stops at an expiry that it has missed."""
-    monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
-    cluster = servers.Cluster()
-    monkeypatch.setattr(time, "time_ns", lambda: 10**18 + int(cluster.clock.seconds() * 10**9))
-    late, master = cluster.connect(cluster.follower), cluster.connect(cluster.master)
+    monkeypatch.setattr(contact, "PATIENCE_LOOKS", 100)  # It would refuse once it feels cut off.
+    monkeypatch.setattr(Cluster, "hop_seconds", 0.001)
+    cluster = Cluster()
+    monkeypatch.setattr(time, "time_ns", lambda: 10**18 + int(cluster.reactor.seconds() * 10**9))
+    late, master = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
     master.ask_all(["SET", "k", 1, "EX", 900], ["SET", "other", 1, "PX", 100])
     late.ask("GET", "k")
-    cluster.cut_off = {cluster.follower}
+    cluster.cut_off = {cluster.followers[0]}
     cluster.run(5)
     earlier, cluster.cut_off = master.ask(name, "k"), set()
 
@@ -435,12 +441,12 @@ def test_a_command_does_the_same_in_every_database(name: str) -> None:
 
 def test_a_read_that_outlasts_the_lease_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lone master has a new lease at once, but must not begin the read again under each."""
-    cluster, apply, reads = servers.Cluster(uids="A"), Register.apply, []
+    cluster, apply, reads = Cluster(uids="A"), Register.apply, []
 
     def slowly(machine: Register, state: Any, command: Command) -> Any:
         reads.append(command)
         assert len(reads) <= 3, "it is computed again and again"
-        cluster.clock.rightNow += 60
+        cluster.reactor.rightNow += 60
         return apply(machine, state, command)
 
     monkeypatch.setattr(Register, "apply", slowly)

@@ -13,7 +13,7 @@ import pytest
 from immutables import Map
 from tests.commands.test_pages import assert_no_page_is_lost, changed
 from tests.runtime import saves
-from tests.scripting.servers import Cluster
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import Snapshot

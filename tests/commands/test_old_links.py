@@ -6,7 +6,7 @@ from typing import ClassVar
 import pytest
 from immutables import Map
 from tests.commands.replay import replay
-from tests.scripting.servers import Cluster
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.messages import RELEASE
 from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary

@@ -6,7 +6,6 @@ import pytest
 from immutables import Map
 from tests.commands.test_every_way import WAYS
 from tests.commands.ways import Store
-from tests.scripting import servers
 
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.dictionary import Dictionary
@@ -47,12 +46,9 @@ def _with_careless_commands(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.uncounted
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("limit", [5000, VALUE_BYTES_DEFAULT, 3 * 2**20])
-def test_a_careless_command_keeps_the_limit_of_its_server(
-    way: str, limit: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_careless_command_keeps_the_limit_of_its_server(way: str, limit: int) -> None:
     """And nothing remains of it, although it has written to other keys before."""
-    monkeypatch.setattr(servers.Server, "value_bytes_max", limit)
-    store = Store(quota_mib=9)
+    store = Store(quota_mib=9, value_bytes_max=limit)
     store.send([(b"SET", b"a", b"old")])
     most = limit - len('""')
 

@@ -2,16 +2,13 @@
 
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import replace
-from functools import partial
 from json import loads
 from types import SimpleNamespace
 from typing import Any
 
 import hiredis
-from tests.proxy.wiring import Front
-from tests.runtime.clients import Transport
-from tests.scripting.servers import Cluster
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from multipaxos.chain.links import Chosen, Refused
@@ -24,8 +21,6 @@ from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.keyspace.pages import head_in
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import bytes_of
-from multipaxos.runtime.node import status
-from multipaxos.runtime.node.request_ids import RequestIDPool, client_id
 
 CALL_ALL = b"""
 local replies, place = {}, 1
@@ -69,33 +64,36 @@ class Store:
     """A server with a small quota, a connection to it, and the *changes* that it reports."""
 
     def __init__(
-        self, *, quota_mib: int = 1, version: int = RELEASE, has_master: bool = False
+        self,
+        *,
+        quota_mib: int = 1,
+        version: int = RELEASE,
+        has_master: bool = False,
+        **settings: Any,
     ) -> None:
         """
-        Start the server; as one of three, if it *has_master*.
+        Start the server with these *settings*; as one of three, if it *has_master*.
 
         A member that is cut off keeps its chain at an earlier *version*.
         """
         is_alone = version == RELEASE and not has_master
-        self.cluster = Cluster(has_master=has_master, uids="A" if is_alone else "ABC")
+        self.cluster = Cluster(has_master=has_master, uids="A" if is_alone else "ABC", **settings)
         self.cluster.cut_off = set() if version == RELEASE else {"C"}
         self.cluster.set_rules(quota_mib=quota_mib, machine_version=version)
-        self.server = server = self.cluster.servers["A"]
+        self.server = server = self.cluster.server
         self.changes: list[tuple[bytes, bytes | None]] = []
-        self.links: list[Any] = []
+        self.links: list[Any] = self.cluster.links["A"]
+        self.links.clear()
         self.seconds_ago = 0
         """Tests set the time of day back by this much."""
         self.began = server.replica.instance, server.replica.snapshot
         server.change_log.listen(self, self._note)
-        server.driver.host = replace(server.driver.host, on_learned=self._learn)
         add = server.port.waiters.add
         # Nobody else would push, so a wait times out at once, and all ways take the same time.
         server.port.waiters.add = lambda waiter: add(_impatient(waiter))  # type: ignore[method-assign]
-        self.reader: Any = hiredis.Reader()
-        self._transport, self._sequence = Transport(), 0
-        connection: Any = server.port.buildProtocol(None)
-        connection.makeConnection(self._transport)
-        self._connection = connection
+        self._value: Any = ReplicatedValue("A", server.config, directory=self.cluster.directory)
+        self.client, self._sequence = self.cluster.connect(), 0
+        self.client.decode = plain
 
     @property
     def values(self) -> dict[bytes, bytes]:
@@ -106,31 +104,12 @@ class Store:
 
     def use_proxy(self) -> None:
         """Send through a proxy from now on."""
-        replica = self.server.replica
-        addresses = status.addresses(replica.snapshot.charter, self.server.config, lambda _: None)
-        members = status.members(replica, silence_seconds={}, addresses=addresses)
-        vars(self.server).update(
-            cluster="",
-            members=lambda **_: members,
-            why_not_ready=lambda: None,
-            role=lambda: status.Role(link=0),
-        )
-        client = Front({"A": self.server}, self.cluster.clock, self.cluster.run_until).connect()
-        self._connection, self._transport = client.connection, client.transport
+        self.client = Front(self.cluster).connect()
+        self.client.decode = plain
 
     def send(self, commands: Sequence[Words]) -> list[Any]:
         """Send *commands* at once, and return their replies."""
-        replies: list[Any] = []
-
-        def has_all() -> bool:
-            self.reader.feed(self._transport.take())
-            while (reply := self.reader.gets()) is not False:
-                replies.append(reply)
-            return len(replies) == len(commands)
-
-        self._connection.dataReceived(encoded(commands))
-        self.cluster.run_until(has_all)
-        return [*map(plain, replies)]
+        return self.client.ask_all(*commands)
 
     def propose(self, command: Words) -> Any:
         """Send *command* with an id, as the Python client does."""
@@ -142,21 +121,13 @@ class Store:
 
     def embedded(self, command: Words) -> Any:
         """Execute *command* as the program does in which the server runs."""
-        clock, server, told = self.cluster.clock, self.server, list[Any]()
-        server.clock = clock  # type: ignore[attr-defined]
-        loop = SimpleNamespace(promise=_Promise, later=clock.callLater, check_thread=lambda: None)
-        value: Any = object.__new__(ReplicatedValue)
-        ids = RequestIDPool(partial(client_id, "embedded"))
-        vars(value).update(server=server, _event_loop=loop, _open={}, _ids=ids)
-        vars(value).update(timeout_seconds=1.0, options=SimpleNamespace(uid="A"))
-        ensureDeferred(value.execute(*command)).addBoth(told.append)
+        later, told = self.cluster.reactor.callLater, list[Any]()
+        loop = SimpleNamespace(promise=_Promise, later=later, check_thread=lambda: None)
+        vars(self._value).update(server=self.server, _event_loop=loop)
+        ensureDeferred(self._value.execute(*command)).addBoth(told.append)
         self.cluster.run_until(lambda: bool(told))
         assert isinstance(told[0], Chosen | Refused), told
         return told[0].reason if isinstance(told[0], Refused) else plain(told[0].result)
-
-    def _learn(self, link: Any) -> None:
-        self.links.append(link)
-        self.server.link_learned(link)
 
     def _note(self, news: Any) -> None:
         self.changes += [(bytes_of(key or ""), plain(value)) for key, value in news.changes]

@@ -88,7 +88,6 @@ def test_a_bug_in_a_command_fails_its_request_and_changes_nothing(
 ) -> None:
     """All three servers go on, with the state that they had and equal digests."""
     store = Store(has_master=True)
-    store.cluster.run_until(lambda: any(s.replica.lease for s in store.cluster.servers.values()))
     if is_proxied:
         store.use_proxy()
     store.send(FILLED)

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import pytest
-from tests.proxy.wiring import Front
-from tests.users.server import Client
-from tests.waiting.cluster import Cluster, leave, running
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
 
 from multipaxos.machines.commands.waits import Wait, Want
 from multipaxos.machines.internal_errors import INTERNAL_ERROR, OUR_BUG
@@ -35,7 +35,7 @@ def bug(*_: object, **__: object) -> NoReturn:
 @pytest.fixture
 def cluster(tmp_path: Path, internal_errors: list[Exception]) -> Iterator[Cluster]:
     """Yield three servers, none of which may halt. Afterwards, a bug must have been met."""
-    with running(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         yield cluster
         assert cluster.ask("INCR still-serving") == 1
     assert {*map(type, internal_errors)} == {PlantedError}
@@ -46,7 +46,7 @@ def cluster(tmp_path: Path, internal_errors: list[Exception]) -> Iterator[Cluste
 def connect(request: pytest.FixtureRequest, cluster: Cluster) -> Connect:
     """Return a function that connects a client, which sends the given commands."""
     if request.param == "proxy":
-        front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+        front = Front(cluster)
         cluster.run(0.5)
         return front.connect
     uid = cluster.master if request.param == "master" else cluster.followers[0]
@@ -170,7 +170,7 @@ def test_a_bug_in_putting_an_element_back_stops_no_server(
     client = cluster.connect(cluster.master, "BLPOP q 0")
     cluster.run_until(lambda: cluster.servers[cluster.master].replica.queue)
 
-    leave(client)
+    client.leave()
     cluster.run()
 
 
@@ -191,7 +191,7 @@ def test_a_proxy_does_not_repeat_a_write_whose_answer_has_met_a_bug(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was applied."""
-    front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    front = Front(cluster)
     cluster.run(0.5)
     with monkeypatch.context() as patch:
         patch.setattr(f"{PORT}.relay.Relay._answer_write", bug)
@@ -241,7 +241,7 @@ def test_a_bug_in_what_all_clients_share_halts_the_server(
 ) -> None:
     """The requests of other clients were lost with it, so one connection must not contain it."""
     halts: list[str] = []
-    with running(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         server: Any = cluster.servers["A"]
         monkeypatch.setattr(server, "halt_for", lambda error: halts.append(str(error)))
         monkeypatch.setattr("multipaxos.runtime.node.requests.GATHERED_MAX", 1)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
-from tests.runtime.clients import request
+from tests.servers.clients import request
 from typing_extensions import override
 
 from multipaxos.client import Chosen, Client

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
-from tests.runtime.clients import request
+from tests.servers.clients import request
 
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.runtime.redis.commands.resp import bulk

@@ -17,7 +17,6 @@ from itertools import chain
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -304,8 +303,7 @@ def test_redis_gives_the_same_replies(redis: Redis, way: str, version: int) -> N
     drawing, ours = Drawing(Random(f"{way} {version}"), shared, milliseconds=DAY), Store()
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.
     drawing.now = time.time_ns() // 10**9 * 1000 + DAY // 5
-    ours.reader = Reader()
-    vars(ours.server).update(role=lambda: SimpleNamespace(is_master=True))  # HELLO asks for it.
+    ours.client.reader = Reader()
     for store in (ours, redis):
         store.send([(b"HELLO", b"%d" % version)])
     seen: Counter[str] = Counter()

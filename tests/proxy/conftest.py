@@ -1,24 +1,22 @@
 """What the tests of the proxy share."""
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.proxy.wiring import Front
-from tests.waiting.cluster import Cluster, running
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Yield three servers with a master."""
-    with running(tmp_path) as cluster:
-        yield cluster
+def cluster(tmp_path: Path) -> Cluster:
+    """Return three servers with a master."""
+    return Cluster(tmp_path)
 
 
 @pytest.fixture
 def front(cluster: Cluster) -> Front:
     """Return a proxy that uses the master."""
-    front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    front = Front(cluster)
     cluster.run(0.5)
     assert front.used == cluster.master
     return front

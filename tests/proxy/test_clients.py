@@ -1,14 +1,14 @@
 """What belongs to a connection stays at the proxy; the servers judge logins and rights."""
 
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.proxy.wiring import TIMEOUT_SECONDS, Front, relayed_by
-from tests.users.server import Client, Site, running, user
-from tests.waiting.cluster import Cluster
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import TIMEOUT_SECONDS, Front, relayed_by
+from tests.users.server import Site, user
 
 from multipaxos.machines.keyspace.databases import stored_name
 from multipaxos.machines.pipelines import expect, pack_conditional
@@ -27,15 +27,9 @@ DIGEST = digest_of(SOURCE)
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    """Yield a server with users."""
-    with running(tmp_path, USERS, 'audit_file = "audit"') as site:
-        yield site
-
-
-def front_of(site: Site) -> Front:
-    """Return a proxy for *site*."""
-    return Front({"A": site.server}, site.reactor, site.run_until)
+def site(tmp_path: Path) -> Site:
+    """Return a server with users."""
+    return Site(tmp_path, USERS, 'audit_file = "audit"')
 
 
 def log_in_from(front: Front, host: str, login: str) -> Client:
@@ -55,7 +49,7 @@ def kinds(replies: list[Any]) -> list[str]:
 def test_each_client_has_its_own_login(site: Site) -> None:
     """The audit log names it, also for a script."""
     commands = "GET a, AUTH ann no, AUTH ann pw, SET a 1, AUTH bob pw, SET a 1, RESET, GET a"
-    front = front_of(site)
+    front = Front(site)
 
     client = front.connect(*commands.split(", "))
     front.connect("HELLO 3 AUTH ann pw", "EVAL return(redis.call('INCR','ann/n')) 0")
@@ -70,7 +64,7 @@ def test_each_client_has_its_own_login(site: Site) -> None:
 @pytest.mark.parametrize("ann", [user("new", write=("ann/",)), user(read=("ann/",))])
 def test_a_user_who_loses_something_is_disconnected(site: Site, ann: Any) -> None:
     """As at a server. The others stay."""
-    front = front_of(site)
+    front = Front(site)
     clients = [front.connect(f"AUTH {name} pw", "SUBSCRIBE ann/news") for name in USERS]
     site.run(1)
 
@@ -85,7 +79,7 @@ def test_only_valid_logins_count_against_the_limit(
 ) -> None:
     """One too many is refused."""
     monkeypatch.setattr("multipaxos.proxy.proxy.ACCOUNTS_MAX", 1)
-    front = front_of(site)
+    front = Front(site)
 
     replies = [front.ask(f"AUTH {login}") for login in ("ann 1", "ann 2", "ann pw", "bob pw")]
 
@@ -103,7 +97,7 @@ def test_wrong_passwords_keep_nobody_out(
     monkeypatch.setattr("multipaxos.proxy.passwords.TRIED_TOGETHER", 2)
     site.log_in(login)
     site.log_in("ann")
-    front = front_of(site)
+    front = Front(site)
     for number in range(80):
         log_in_from(front, "192.0.2.1", guess.format(number))
     site.run(1)
@@ -119,7 +113,7 @@ def test_wrong_passwords_keep_nobody_out(
 def test_an_overlong_password_does_not_lock_its_user_out(site: Site, excess: int) -> None:
     """A client that is logged in can send a longer one than a server would read from the proxy."""
     password = "x" * (STRANGERS_ARGUMENT_BYTES_MAX + excess)
-    front = front_of(site)
+    front = Front(site)
     client = front.connect("AUTH bob pw")
     site.run(1)
 
@@ -136,7 +130,7 @@ def test_an_overlong_password_does_not_lock_its_user_out(site: Site, excess: int
 def test_a_guess_of_a_known_password_waits_its_turn(site: Site, leaves: bool) -> None:
     """Silence tells a guesser nothing. As at a server, a host that has used it need not wait."""
     site.log_in("ann")
-    front = front_of(site)
+    front = Front(site)
     log_in_from(front, "192.0.2.2", "ann pw")
     site.run(1)
     guesses = [log_in_from(front, "192.0.2.1", f"ann {n}") for n in range(FREE_MISTAKES + 1)]
@@ -155,7 +149,7 @@ def test_a_guess_of_a_known_password_waits_its_turn(site: Site, leaves: bool) ->
 @pytest.mark.parametrize("user, named", [("ann", "ann"), ("my-password", "an unknown user")])
 def test_its_log_names_a_guesser(site: Site, user: str, named: str) -> None:
     """The servers see only the proxy's address."""
-    front = front_of(site)
+    front = Front(site)
     log_in_from(front, "192.0.2.2", "ann pw")
     site.run(1)
 
@@ -168,7 +162,7 @@ def test_its_log_names_a_guesser(site: Site, user: str, named: str) -> None:
 @pytest.mark.parametrize("own, warnings", [((), 0), (("ann", b"pw"), 0), (("ann", b"no"), 1)])
 def test_it_warns_once_if_its_own_password_is_wrong(site: Site, own: Any, warnings: int) -> None:
     """Its readiness then says nothing about a majority."""
-    front = Front({"A": site.server}, site.reactor, site.run_until, own=own)
+    front = Front(site, own=own)
 
     site.run(7)
 
@@ -233,7 +227,7 @@ def test_it_says_at_once_that_it_needs_an_upgrade(site: Site, is_old_release: bo
         patch.setattr(relay, "knows_effects", lambda _: False)
         if is_old_release:
             patch.delitem(TABLE["MULTIPAXOS"], "PROXY")
-        front = front_of(site)
+        front = Front(site)
         client = front.connect("AUTH bob pw", "INCR n")
         site.run(1)
 
@@ -244,7 +238,7 @@ def test_it_says_at_once_that_it_needs_an_upgrade(site: Site, is_old_release: bo
 
 def test_it_may_start_before_the_servers(site: Site) -> None:
     """Clients wait for as long as commands do."""
-    front = front_of(site)
+    front = Front(site)
     front.dead.add("A")
     early = front.connect("AUTH bob pw")
     site.run(TIMEOUT_SECONDS + 1)
@@ -270,7 +264,7 @@ def test_a_long_pipeline_waits_for_a_majority_only_once(cluster: Cluster, front:
 
 def test_workers_find_each_other_by_name(cluster: Cluster, front: Front) -> None:
     """RQ and BullMQ look in CLIENT LIST, also at other hosts and after a failover."""
-    other = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    other = Front(cluster)
     front.connect("CLIENT SETNAME here")
     other.connect("HELLO 3 SETNAME there")
     cluster.run()
@@ -393,6 +387,6 @@ def test_a_reader_waits_from_the_moment_that_its_last_id_is_known(front: Front) 
     assert front.ask("XREAD BLOCK 0 STREAMS s $").startswith("-WRONGTYPE")
 
     writer.ask_all(("DEL", "s"), ("XADD", "s", "1", "f", "v"))
-    front.run_until(reader.read)
+    front.cluster.run_until(reader.read)
 
     assert reader.read() == [[["s", [["1-0", ["f", "v"]]]]]]

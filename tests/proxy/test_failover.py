@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from tests.proxy.wiring import TIMEOUT_SECONDS, Front
-from tests.waiting.cluster import Cluster, leave
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import TIMEOUT_SECONDS, Front
 
 from multipaxos.runtime.node.contact import NO_MAJORITY
 from multipaxos.runtime.redis.commands.actions import RefusedError
@@ -112,7 +112,7 @@ def test_a_client_that_leaves_during_its_pop_takes_nothing(cluster: Cluster, fro
     client = front.connect("BLPOP q 0")
     cluster.run_until(lambda: cluster.servers[cluster.master].replica.queue)
 
-    leave(client)
+    client.leave()
     fail(cluster, front)
     cluster.run(3)
 
@@ -135,7 +135,7 @@ def test_a_pop_is_not_retried_for_a_client_that_has_left(
     fail(cluster, front, "frozen")
     cluster.run()
 
-    leave(client)
+    client.leave()
     cluster.run(2.5)
     cluster.cut_off.clear()
     front.thaw()
@@ -337,7 +337,7 @@ def test_each_kind_of_timeout_is_counted(front: Front, command: str) -> None:
 
 def test_it_learns_the_other_members(cluster: Cluster) -> None:
     """One server is enough to begin with."""
-    front = Front(cluster.servers, cluster.reactor, cluster.run_until, cluster.followers[0])
+    front = Front(cluster, cluster.followers[0])
 
     cluster.run(1)
 
@@ -420,7 +420,7 @@ def test_a_pop_that_outlasts_the_timeout_takes_nothing(
         cluster.run(0.01)
         cluster.deaf = {*"ABC"}
     if fault == "client left":
-        leave(client)
+        client.leave()
 
     cluster.run(4 * TIMEOUT_SECONDS)
     front.mute, cluster.deaf = set(), set()
@@ -440,7 +440,7 @@ def test_an_element_is_put_back_once_although_that_outlasts_the_timeout_too(
     client, upstream = front.connect("BLPOP q 0"), front.proxy.accounts[()].upstream
     cluster.run_until(lambda: upstream.requests)
     cluster.run_until(lambda: cluster.servers[cluster.master].replica.queue)
-    leave(client)
+    client.leave()
     cluster.run_until(lambda: not upstream.requests)
     cluster.run_until(lambda: upstream.requests)
 

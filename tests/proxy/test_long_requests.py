@@ -6,10 +6,9 @@ from traceback import format_stack
 from typing import Any
 
 import pytest
-from tests.proxy.wiring import Front
-from tests.scripting.servers import HOP_SECONDS
-from tests.users.server import Client
-from tests.waiting.cluster import Cluster
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
 
 from multipaxos.chain.links import updates_in
 from multipaxos.machines.pipelines import LongRequest
@@ -91,7 +90,7 @@ def test_a_scripts_long_effects_share_their_link_with_no_later_write(cluster: Cl
     script = "for at = 1, 4 do redis.call('SET', at, ('x'):rep(1000000)) end"
     cluster.connect(cluster.master).ask("SCRIPT", "LOAD", script)
     cluster.connect(cluster.master, "INCR first")
-    cluster.run(HOP_SECONDS / 2)
+    cluster.run(cluster.hop_seconds / 2)
 
     cluster.connect(cluster.master).send(("EVAL", script, "0"))
     writer = cluster.connect(cluster.master, "INCR n")

@@ -3,9 +3,9 @@
 import json
 from pathlib import Path
 
-from tests.proxy.wiring import Front
-from tests.users.server import running, user
-from tests.waiting.cluster import Cluster
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
+from tests.users.server import Site, user
 
 from multipaxos.runtime.redis.commands.interpreter import TABLE
 
@@ -38,8 +38,8 @@ def test_commands_for_one_particular_server_are_refused(front: Front) -> None:
 
 def test_the_audit_log_has_the_clients_user_and_the_proxys_address(tmp_path: Path) -> None:
     """A server records only what it can check."""
-    with running(tmp_path, {"ann": user(write=("",))}, 'audit_file = "audit"') as site:
-        front = Front({"A": site.server}, site.reactor, site.run_until)
+    with Site(tmp_path, {"ann": user(write=("",))}, 'audit_file = "audit"') as site:
+        front = Front(site)
         client = front.connect()
         intake = client.connection.intake
         intake.become(intake.caller._replace(peer="192.0.2.1:1"))

@@ -4,8 +4,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.proxy.wiring import Front
-from tests.waiting.cluster import Cluster, running
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
 
 from multipaxos.chain import proxy_sessions
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions
@@ -152,7 +152,7 @@ def test_the_results_of_a_dead_proxy_expire(
     assert snapshot_from_wire(snapshot_to_wire(snapshot)) == snapshot
     assert kept(cluster).room() < len(ELEMENT)
 
-    other = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    other = Front(cluster)
 
     assert other.ask("LPOP q") == ELEMENT
     cluster.run()
@@ -169,7 +169,7 @@ def test_a_reply_that_has_given_way_is_not_made_again(
     client = front.connect("LPOP q", "LPOP q")
     cluster.run()
 
-    Front(cluster.servers, cluster.reactor, cluster.run_until).ask("LPOP q")
+    Front(cluster).ask("LPOP q")
     front.mute.clear()
     for wire in front.wires:
         wire.close()
@@ -186,10 +186,10 @@ def test_replies_survive_a_snapshot_in_parts_and_a_restart(
     """One server has them from the snapshot, and the others from their links."""
     monkeypatch.setattr("multipaxos.runtime.options.kind_in", lambda *_: storage)
     monkeypatch.setattr(ChunkedSnapshots, "part_characters", 1)
-    with running(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         cluster.cut_off.add(cluster.followers[0])
         cluster.ask(f"MSET a {ELEMENT} b 1 c 2")
-        front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+        front = Front(cluster)
         front.ask("GETDEL a")
         front.proxy.close()
         cluster.run(1)
@@ -198,7 +198,7 @@ def test_replies_survive_a_snapshot_in_parts_and_a_restart(
         cluster.run(3)
         assert len({*map(len, cluster.links.values())}) == 2
 
-    with running(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         for server in cluster.servers.values():
             sessions = (server.replica.snapshot.proxies or NO_SESSIONS).sessions
             assert [session.result for session in sessions.values()] == [ELEMENT]

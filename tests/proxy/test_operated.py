@@ -5,8 +5,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.proxy.wiring import Front
-from tests.waiting.cluster import Cluster
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
 
 from multipaxos.chain.succession import Successor
 from multipaxos.client.chain_record import ChainRecord, beside, text_of
@@ -68,7 +68,7 @@ def test_a_proxy_that_has_used_the_successor_never_goes_back(
     """B and C serve the old chain, and are all that it can reach."""
 
     def start() -> Front:
-        front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+        front = Front(cluster)
         front.proxy.shared.around.servers.record = ChainRecord(tmp_path / "cluster.toml", [])
         return front
 

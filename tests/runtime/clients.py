@@ -6,7 +6,8 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeAlias
 
-from twisted.internet.address import IPv4Address
+from tests.servers.clients import Transport
+from tests.servers.proxy import KeptLog
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
@@ -28,84 +29,6 @@ from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.port import ClientPort
 
 OnOutcome: TypeAlias = Callable[[Outcome], None]
-
-
-class Transport:
-    """A TCP transport that keeps what is written."""
-
-    def __init__(self) -> None:
-        """Begin open, reading and empty."""
-        self.written = b""
-        self.closed: str | None = None
-        self._reads = True
-
-    def is_open(self) -> bool:
-        """Tell whether the server has not closed the connection."""
-        return self.closed is None
-
-    def is_read(self) -> bool:
-        """Tell whether the server reads what arrives."""
-        return self._reads
-
-    # ruff: disable[N802]
-    def getPeer(self) -> IPv4Address:
-        """Return the client's address."""
-        return IPv4Address("TCP", "127.0.0.1", 50_000)
-
-    def getHost(self) -> IPv4Address:
-        """Return the server's address."""
-        return IPv4Address("TCP", "127.0.0.1", 7001)
-
-    def write(self, data: bytes) -> None:
-        """Keep *data*."""
-        self.written += data
-
-    def loseConnection(self) -> None:
-        """Close."""
-        self.closed = "after writing"
-
-    def abortConnection(self) -> None:
-        """Close at once."""
-        self.closed = "at once"
-
-    def pauseProducing(self) -> None:
-        """Stop reading."""
-        self._reads = False
-
-    def resumeProducing(self) -> None:
-        """Read."""
-        self._reads = True
-
-    def registerProducer(self, producer: object, streaming: bool) -> None:
-        """Take note of nothing: the test plays this part."""
-        assert streaming, producer
-
-    def unregisterProducer(self) -> None:
-        """Take note of nothing."""
-
-    def setTcpNoDelay(self, enabled: bool) -> None:
-        """Take note of nothing."""
-        assert enabled
-
-    # ruff: enable[N802]
-
-    def take(self) -> bytes:
-        """Return what was written since the last time."""
-        written, self.written = self.written, b""
-        return written
-
-
-class KeptLog(list[str]):
-    """An operator's log that keeps its sentences."""
-
-    def note(self, event: str, text: str, **_: object) -> None:
-        """Keep *text*."""
-        self.append(f"{event}: {text}")
-
-    alert = note
-
-    def look_at_chain(self, **_: object) -> None:
-        """Log nothing of the chain."""
 
 
 def with_replica(service: "Service") -> "Service":
@@ -257,9 +180,3 @@ class Service:
         connection.makeConnection(transport)  # type: ignore[no-untyped-call]
         assert isinstance(connection, ClientConnection)
         return connection, transport
-
-
-def request(*arguments: str | bytes) -> bytes:
-    """Encode a request."""
-    texts = [each.encode() if isinstance(each, str) else each for each in arguments]
-    return b"*%d\r\n" % len(texts) + b"".join(b"$%d\r\n%b\r\n" % (len(t), t) for t in texts)

@@ -8,7 +8,7 @@ import hiredis
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.scripting.servers import Cluster
+from tests.servers.cluster import Cluster
 from typing_extensions import override
 
 from multipaxos.chain.links import RequestID
@@ -171,7 +171,6 @@ def test_the_port_refuses_invalid_questions() -> None:
         "CLIENT LIST ID 1 x": "Invalid client ID",
     }
     cluster = Cluster(uids="A")
-    vars(cluster.servers["A"]).update(cluster="main", uid="A", history=str)
 
     replies = cluster.connect().ask_all(*map(str.split, errors))
 
@@ -181,8 +180,8 @@ def test_the_port_refuses_invalid_questions() -> None:
 def test_a_stale_read_of_all_keys_in_a_transaction_takes_steps() -> None:
     """Other clients are served in between, as they are outside a transaction."""
     cluster = Cluster(uids="A")
-    server, client = cluster.servers["A"], cluster.connect()
-    vars(server).update(stale_steps=server.requests.long_reads.steps)
+    client = cluster.connect()
+    vars(cluster.server).update(stale_steps=cluster.server.requests.long_reads.steps)
     client.ask("SET", "k", "v")
 
     *_, ((_, keys),) = client.ask_all(["MULTI"], ["MULTIPAXOS", "STALE", "KEYS", "*"], ["EXEC"])

@@ -7,7 +7,8 @@ from pathlib import Path
 import hiredis
 import pytest
 from tests.allocations import start_tracing
-from tests.runtime.clients import Service, Transport, request, with_replica
+from tests.runtime.clients import Service, with_replica
+from tests.servers.clients import Transport, request
 
 from multipaxos.chain.links import Chosen
 from multipaxos.machines.pipelines import commands_of

@@ -3,7 +3,8 @@
 import pytest
 from immutables import Map
 from tests.chain.support import Hand, link_of, stored
-from tests.runtime.clients import Service, Transport, request, with_replica
+from tests.runtime.clients import Service, with_replica
+from tests.servers.clients import Transport, request
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import (

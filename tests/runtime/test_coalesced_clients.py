@@ -4,7 +4,8 @@ import json
 from dataclasses import replace
 
 import pytest
-from tests.runtime.clients import Service, request
+from tests.runtime.clients import Service
+from tests.servers.clients import request
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, RequestID

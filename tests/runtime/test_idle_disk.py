@@ -2,14 +2,14 @@
 
 from pathlib import Path
 
-from tests.waiting.cluster import Cluster
+from tests.servers.cluster import Cluster
 
 from multipaxos.runtime.node.node import PROBE_SECONDS
 
 
 def test_a_server_probes_its_disk_a_minute_after_its_last_save(tmp_path: Path) -> None:
     """A write in between begins the minute anew."""
-    cluster = Cluster(tmp_path, has_master=False, seed=1, is_traced=False)
+    cluster = Cluster(tmp_path, has_master=False, seed=1)
     storage = cluster.servers["A"].storage
     cluster.run(PROBE_SECONDS / 2)
     cluster.ask("SET k v")
@@ -20,6 +20,4 @@ def test_a_server_probes_its_disk_a_minute_after_its_last_save(tmp_path: Path) -
         cluster.run(seconds)
         counts.append(storage.saves - saves)
 
-    for server in cluster.servers.values():
-        server.stop()
     assert counts == [0, 1, 1, 2]

@@ -1,29 +1,21 @@
 """Servers that were given up or removed, and return: whole servers with keys, in virtual time."""
 
 import json
-from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from random import Random
-from types import SimpleNamespace
-from typing import Any
 
 import msgspec
 import pytest
 from click.testing import CliRunner
-from tests.scripting.servers import HOP_SECONDS, local_scripts
-from tests.users.server import Client
-from tests.waiting.cluster import HeapReactor
+from tests.servers.cluster import Cluster
+from typing_extensions import override
 
 from multipaxos.cli import main
 from multipaxos.configuration.cluster_key import ClusterKey, read_keys, read_retired
 from multipaxos.configuration.config import built_in_config, load_config, tables_of
-from multipaxos.runtime.building import build_server
-from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node import alarms
 from multipaxos.runtime.node.majority import CannotGoOnError
-from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.bulletins import Bulletin, signed
@@ -36,55 +28,44 @@ SERVERS = built_in_config(4).servers
 NO_DATA = "-CLUSTERDOWN not done: this server is not a member of the cluster"
 
 
-class Hosts:
-    """Hosts that each have a folder with a configuration, a key file and a state."""
+class Hosts(Cluster):
+    """Servers that exchange datagrams. Each has a folder with its configuration, key and state."""
 
     def __init__(self, folder: Path) -> None:
         """Start A, B and C, and write a value."""
-        self.folder, self.reactor = folder, HeapReactor()
-        self.up: dict[str, Server] = {}
         self.halted: dict[str, str] = {}
         """Why each server has stopped by itself."""
-        self.deaf: set[str] = set()
-        """The servers that hear nothing."""
         CliRunner().invoke(main, ["keygen", str(folder / "first.key")])
-        self.start("ABC")
-        self.run(3)
-        assert self.ask("A", "SET key before") == "OK"
+        super().__init__(folder)
+        assert self.ask("SET key before", "A") == "OK"
 
+    @override
     def start(self, uids: str, lists: str = "ABC") -> None:
         """Start the servers *uids* with a configuration that *lists* these."""
         for uid in uids:
-            own = self.folder / uid
+            own = self.directory / uid
             if not own.exists():
                 own.mkdir(0o700)
                 (own / "cluster.key").touch(0o600)
-                (own / "cluster.key").write_bytes((self.folder / "first.key").read_bytes())
+                (own / "cluster.key").write_bytes((self.directory / "first.key").read_bytes())
             head = 'cluster = "main"\ncluster_key_file = "cluster.key"\n'
             (own / "cluster.toml").write_text(head + tables_of(map(SERVERS.__getitem__, lists)))
             self.halted.pop(uid, None)
-            self.up[uid] = server = self._build(uid)
-            vars(server.messenger.udp)["send"] = partial(self._send, uid)
-            Node.start(server)
-
-    def stop(self, uids: str) -> None:
-        """Stop those of the servers *uids* that are up."""
-        for uid in self.up.keys() & {*uids}:
-            self.up.pop(uid).stop()
+        super().start(uids)
 
     def change_key(self, uids: str) -> None:
         """Take both steps of a change of the key, on the hosts *uids*."""
-        path = self.folder / uids[0] / "cluster.key"
+        path = self.directory / uids[0] / "cluster.key"
         for _ in range(2):
             CliRunner().invoke(main, ["keygen", str(path), "--next", "--force"])
             for uid in uids[1:]:
-                (self.folder / uid / "cluster.key").write_bytes(path.read_bytes())
+                (self.directory / uid / "cluster.key").write_bytes(path.read_bytes())
             self.run(2)
 
     def recover(self) -> None:
         """Give up B and C, and let A go on alone."""
         self.stop("BC")
-        survivor = self.up["A"]
+        survivor = self.servers["A"]
         chain_id = survivor.replica.chain_id
         while survivor.replica.chain_id == chain_id:
             self.run(1)
@@ -93,59 +74,39 @@ class Hosts:
 
     def change(self, *words: str) -> None:
         """Change the members."""
-        charter = self.up["A"].replica.snapshot.charter
+        charter = self.servers["A"].replica.snapshot.charter
         assert charter is not None
         verb, *rest = words
         command = f"MULTIPAXOS MEMBERS {verb} {charter.since} {' '.join(rest)}"
-        assert not isinstance(self.ask("A", command), Exception)
+        assert not isinstance(self.ask(command, "A"), Exception)
         self.run(3)
 
-    def connect(self, uid: str) -> Client:
-        """Return a client of the server *uid*."""
-        site: Any = SimpleNamespace(server=self.up[uid], run_until=self.run_until)
-        return Client(site)
+    @override
+    def _options(self, uid: str) -> ServerOptions:
+        config = load_config(self.directory / uid / "cluster.toml")
+        return ServerOptions(config=config, uid=uid, directory=self.directory / uid, is_master=True)
 
-    def ask(self, uid: str, command: str) -> Any:
-        """Return the reply of *uid* to *command*."""
-        return self.connect(uid).ask(*command.split())
+    @override
+    def _plug_in(self, server: Server) -> None:
+        vars(server.messenger.udp)["send"] = partial(self._send, server.uid)
 
-    def run(self, seconds: float) -> None:
-        """Let *seconds* pass."""
-        end = self.reactor.callLater(seconds, lambda: None)
-        self.run_until(lambda: not end.active())
-
-    def run_until(self, condition: Any) -> None:
-        """Make one call after the other until *condition* holds."""
-        while not condition():
-            self.reactor.call_next()
-
-    def _build(self, uid: str) -> Server:
-        config = load_config(self.folder / uid / "cluster.toml")
-        options = ServerOptions(config=config, uid=uid, directory=self.folder / uid, is_master=True)
-        clock = partial(BootTimeClock, seconds=self.reactor.seconds)
-        chance = Random(f"{uid}{self.reactor.seconds()}")
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("multipaxos.runtime.building.BootTimeClock", clock)
-            patch.setattr("multipaxos.runtime.building.SystemRandom", lambda: chance)
-            patch.setattr("multipaxos.runtime.server.Scripts", local_scripts)
-            on_halt = partial(self.halted.__setitem__, uid)
-            return build_server(options, reactor=self.reactor, on_halt=on_halt)
+    @override
+    def _halted(self, uid: str, reason: str) -> None:
+        self.halted[uid] = reason
 
     def _send(self, sender: str, datagram: bytes, _receiver: str, address: SocketAddress) -> None:
         def arrive() -> None:
-            for uid, server in self.up.items():
+            for uid, server in self.servers.items():
                 if SERVERS[uid].peer.endpoint == address and uid not in self.deaf:
                     server.messenger.receive([(datagram, SERVERS[sender].peer.endpoint)])
 
-        self.reactor.callLater(HOP_SECONDS, arrive)
+        self.reactor.callLater(self.hop_seconds, arrive)
 
 
 @pytest.fixture
-def hosts(tmp_path: Path) -> Iterator[Hosts]:
-    """Yield three servers that serve."""
-    hosts = Hosts(tmp_path)
-    yield hosts
-    hosts.stop("ABCD")
+def hosts(tmp_path: Path) -> Hosts:
+    """Return three servers that serve."""
+    return Hosts(tmp_path)
 
 
 # --------------------------------------------------------------------------------------- two chains
@@ -154,7 +115,7 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 @pytest.mark.parametrize("key_changes", [0, 1, 8])
 def test_an_old_majority_stops_before_it_decides_anything(hosts: Hosts, key_changes: int) -> None:
     """Also if the survivor has restarted, no longer lists them, and has another key."""
-    link = hosts.up["A"].replica.instance
+    link = hosts.servers["A"].replica.instance
     hosts.recover()
     for _ in range(key_changes):
         hosts.change_key("A")
@@ -166,8 +127,8 @@ def test_an_old_majority_stops_before_it_decides_anything(hosts: Hosts, key_chan
 
     assert hosts.halted.keys() == {"B", "C"}
     assert "was given up" in hosts.halted["B"]
-    assert hosts.up["B"].replica.instance <= link
-    assert hosts.ask("A", "GET key") == "before"
+    assert hosts.servers["B"].replica.instance <= link
+    assert hosts.ask("GET key", "A") == "before"
 
 
 def test_old_servers_stay_stopped_until_the_operator_takes_the_news_back(hosts: Hosts) -> None:
@@ -178,15 +139,15 @@ def test_old_servers_stay_stopped_until_the_operator_takes_the_news_back(hosts: 
     hosts.stop("ABC")
 
     hosts.start("BC")
-    assert str(hosts.ask("B", "MULTIPAXOS STALE GET key")) == NO_DATA
+    assert str(hosts.ask("MULTIPAXOS STALE GET key", "B")) == NO_DATA
     hosts.run(1)
 
     assert hosts.halted.keys() == {"B", "C"}
     hosts.stop("BC")
-    for path in hosts.folder.glob("*/*.dismissed"):
+    for path in hosts.directory.glob("*/*.dismissed"):
         path.unlink()
     hosts.start("BC")
-    assert hosts.ask("B", "GET key") == "before"
+    assert hosts.ask("GET key", "B") == "before"
 
 
 def test_an_old_server_without_its_state_file_can_be_added_again(hosts: Hosts) -> None:
@@ -195,22 +156,22 @@ def test_an_old_server_without_its_state_file_can_be_added_again(hosts: Hosts) -
     hosts.start("B")
     hosts.run(1)
     hosts.stop("B")
-    (hosts.folder / "B/B.state").unlink()
+    (hosts.directory / "B/B.state").unlink()
 
     hosts.start("B", lists="AB")
     hosts.run(2)
-    assert hosts.up["B"].phase == "waits to be added"
+    assert hosts.servers["B"].phase == "waits to be added"
     hosts.change("ADD", "B", str(SERVERS["B"].peer), str(SERVERS["B"].client))
     hosts.stop("B")
     hosts.start("B", lists="AB")
 
-    assert hosts.ask("B", "GET key") == "before"
+    assert hosts.ask("GET key", "B") == "before"
 
 
 def test_a_damaged_dismissal_is_not_taken_for_none(hosts: Hosts) -> None:
     """The server would serve the old chain again."""
     hosts.stop("B")
-    (hosts.folder / "B/B.dismissed").write_text("{")
+    (hosts.directory / "B/B.dismissed").write_text("{")
 
     with pytest.raises(StorageError, match="Start the server without state"):
         hosts.start("B")
@@ -227,7 +188,9 @@ def test_a_successor_calls_the_former_servers(hosts: Hosts) -> None:
     hosts.run(5)
     assert not hosts.halted
 
-    (hosts.folder / "D/cluster.former").write_text(f"{SERVERS['B'].peer}\n{SERVERS['C'].peer} # C")
+    (hosts.directory / "D/cluster.former").write_text(
+        f"{SERVERS['B'].peer}\n{SERVERS['C'].peer} # C"
+    )
     hosts.run(2)
 
     assert hosts.halted.keys() == {"B", "C"}
@@ -236,35 +199,37 @@ def test_a_successor_calls_the_former_servers(hosts: Hosts) -> None:
 def test_an_old_server_that_does_not_stop_raises_an_alarm(hosts: Hosts) -> None:
     """It may run an earlier release. The alarm ends with it."""
     hosts.recover()
-    assert "MultipaxosTwoChains" not in hosts.up["A"].alarms()
+    assert "MultipaxosTwoChains" not in hosts.servers["A"].alarms()
     hosts.deaf.add("B")
 
     hosts.start("B")
     hosts.run(2)
 
-    said = hosts.up["A"].alarms()["MultipaxosTwoChains"]
-    assert f"B at 127.0.0.1 keeps {hosts.up['B'].replica.chain_id}: there are two chains" in said
+    said = hosts.servers["A"].alarms()["MultipaxosTwoChains"]
+    assert (
+        f"B at 127.0.0.1 keeps {hosts.servers['B'].replica.chain_id}: there are two chains" in said
+    )
     hosts.stop("B")
     hosts.run(11)
-    assert "MultipaxosTwoChains" not in hosts.up["A"].alarms()
+    assert "MultipaxosTwoChains" not in hosts.servers["A"].alarms()
 
 
 def test_a_retired_key_neither_stops_a_server_nor_speaks_to_it(hosts: Hosts) -> None:
     """Whoever has kept it must be able to do nothing."""
-    (old,) = read_keys(hosts.folder / "first.key")
+    (old,) = read_keys(hosts.directory / "first.key")
     assert old is not None
     hosts.change_key("ABC")
-    server, source = hosts.up["A"], SERVERS["D"].peer.endpoint
+    server, source = hosts.servers["A"], SERVERS["D"].peer.endpoint
     chain = server.replica.chain_id
     news = Bulletin(cluster="main", chain="new", succeeds=chain, link=10**15, births=())
-    (retired,) = read_retired(hosts.folder / "A/cluster.key")
+    (retired,) = read_retired(hosts.directory / "A/cluster.key")
     sealed = [Seals("main", "D", (key,)).seal(b"{}", "A")[0] for key in (old, ClusterKey(retired))]
     before = server.messenger.refused[Refusal.UNKNOWN_KEY]
 
     forged = [signed(news, [retired]), signed(news, []), *sealed]
     server.messenger.receive([(message, source) for message in forged])
 
-    assert old.secret.hex() not in (hosts.folder / "A/cluster.key").read_text()
+    assert old.secret.hex() not in (hosts.directory / "A/cluster.key").read_text()
     assert server.messenger.refused[Refusal.UNKNOWN_KEY] == before + len(forged)
     own = [key.for_bulletins for key in server.messenger.seals.keys if key]
     server.messenger.receive(
@@ -284,7 +249,7 @@ def test_a_removed_server_serves_no_data(hosts: Hosts, is_key_changed: bool) -> 
     """Not even after its next start, when nobody is there to tell it again."""
     hosts.stop("C")
     hosts.change("REMOVE", "C")
-    hosts.ask("A", "SET key after")
+    hosts.ask("SET key after", "A")
     if is_key_changed:
         hosts.change_key("AB")
     hosts.start("C")
@@ -294,11 +259,11 @@ def test_a_removed_server_serves_no_data(hosts: Hosts, is_key_changed: bool) -> 
     hosts.start("C")
 
     for command in ("STALE GET key", "HISTORY 9", "BACKUP STALE", "WATCH 0 0 key"):
-        assert str(hosts.ask("C", f"MULTIPAXOS {command}")) == NO_DATA
-    assert str(hosts.ask("C", "GET key")) == NO_DATA
-    status = json.loads(hosts.up["C"].status())
+        assert str(hosts.ask(f"MULTIPAXOS {command}", "C")) == NO_DATA
+    assert str(hosts.ask("GET key", "C")) == NO_DATA
+    status = json.loads(hosts.servers["C"].status())
     assert (status["phase"], status["value"]) == ("removed", None)
-    assert b"after" not in (hosts.folder / "C/C.state").read_bytes()
+    assert b"after" not in (hosts.directory / "C/C.state").read_bytes()
 
 
 def test_a_transaction_at_a_removed_server_reads_nothing(hosts: Hosts) -> None:
@@ -321,7 +286,7 @@ def test_an_outsider_shows_in_the_status_and_only_later_as_an_alarm(
         hosts.change("REMOVE", "C")
     else:
         hosts.start("D", lists="ABCD")
-    member = hosts.up["A"]
+    member = hosts.servers["A"]
 
     hosts.run(30)
 

@@ -1,7 +1,8 @@
 """Pipelines at the client port: what was sent together goes through the chain as one."""
 
 import pytest
-from tests.runtime.clients import Service, request, with_replica
+from tests.runtime.clients import Service, with_replica
+from tests.servers.clients import request
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.allocations import start_tracing
-from tests.runtime.clients import request
+from tests.servers.clients import request
 
 from multipaxos.runtime.redis.commands import request_reader
 from multipaxos.runtime.redis.commands.request_reader import (

@@ -5,7 +5,8 @@ from typing import Any
 
 import hiredis
 import pytest
-from tests.runtime.clients import Service, request
+from tests.runtime.clients import Service
+from tests.servers.clients import request
 
 from multipaxos.configuration.address import Address
 from multipaxos.machines.texts.patterns import matcher

@@ -1,7 +1,10 @@
 """What the tests of scripts share."""
 
+from collections.abc import Iterator
+
 import pytest
-from tests.scripting.servers import Client, Cluster
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
 
 
 @pytest.fixture
@@ -11,9 +14,10 @@ def cluster() -> Cluster:
 
 
 @pytest.fixture(scope="module")
-def shared_cluster() -> Cluster:
+def shared_cluster() -> Iterator[Cluster]:
     """Three servers that all tests of a module use."""
-    return Cluster()
+    with Cluster() as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="module")

@@ -1,13 +1,10 @@
 """Binary values and keys, from the client's port to the state and back."""
 
 from collections.abc import Callable
-from typing import Any
 
-import hiredis
 import pytest
 from immutables import Map
-from tests.runtime.clients import Transport, request
-from tests.scripting.servers import Cluster
+from tests.servers.cluster import Cluster
 
 from multipaxos.configuration.limits import VALUE_BYTES_MAX
 from multipaxos.machines.dictionary import Dictionary
@@ -36,18 +33,9 @@ WAYS: dict[str, list[tuple[str | bytes, ...]]] = {
 
 def asking(cluster: Cluster) -> Callable[..., object]:
     """Return a function that sends a request to *cluster*, and returns the reply in bytes."""
-    transport, reader = Transport(), hiredis.Reader(notEnoughData=...)
-    connection: Any = cluster.servers["A"].port.buildProtocol(None)
-    connection.makeConnection(transport)
-
-    def ask(*words: str | bytes) -> object:
-        connection.dataReceived(request(*words))
-        while (reply := reader.gets()) is ...:
-            cluster.run(0.01)
-            reader.feed(transport.take())
-        return reply
-
-    return ask
+    client = cluster.connect()
+    client.decode = lambda reply: reply
+    return client.ask
 
 
 @pytest.mark.parametrize("way", WAYS)

@@ -7,9 +7,10 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
-from tests.runtime.clients import request
-from tests.scripting.servers import SLOW, Cluster
 from tests.scripting.test_lost_replies import LOST
+from tests.servers.clients import request
+from tests.servers.cluster import Cluster
+from tests.servers.scripts import SLOW
 
 from multipaxos.runtime.redis.io_worker import IoWorker
 
@@ -23,9 +24,7 @@ class Busy:
 
     def __init__(self, stack: ExitStack) -> None:
         self.cluster = cluster = Cluster()
-        cluster.clock.addReader = cluster.clock.removeReader = lambda _: None
-        server: Any = cluster.servers[cluster.follower]
-        server.clock = cluster.clock
+        server = cluster.servers[cluster.followers[0]]
         self.worker = server.port.io_worker = IoWorker(server.port, on_served=None)
         stack.callback(self.worker.close)
         self.other, *self.clients = (cluster.connect(server.uid) for _ in range(4))
@@ -50,8 +49,7 @@ class Busy:
         for client, ours in zip(self.clients, self._sockets, strict=True):
             with suppress(BlockingIOError):
                 client.connection.tcp.write(ours.recv(2**16, socket.MSG_DONTWAIT))
-            client.read()
-        return [client.replies for client in self.clients]
+        return [client.read() for client in self.clients]
 
 
 @pytest.fixture
@@ -65,7 +63,7 @@ def test_scripts_share_a_run_and_keep_their_databases(busy: Busy) -> None:
     """One thread runs them all."""
     busy.clients[1].ask("SELECT", 1)
     busy.send(COUNT, COUNT, COUNT)
-    threads = busy.cluster.servers[busy.cluster.master].threads
+    threads = busy.cluster.threads[busy.cluster.master]
     threads.runs = 0
 
     assert len(busy.worker.waiting) == 3
@@ -97,7 +95,7 @@ def test_a_lost_reply_runs_no_script_again(busy: Busy) -> None:
     """A session keeps only the short ones."""
     busy.send(COUNT, "return ('x'):rep(2e4) .. redis.call('incr', KEYS[1])", COUNT)
 
-    busy.cluster.skip_links(busy.cluster.follower)
+    busy.cluster.skip_links(busy.cluster.followers[0])
 
     assert busy.replies() == [[1], [LOST], [3]]
     assert busy.other.ask("GET", "n") == "3"

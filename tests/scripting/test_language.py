@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from tests.scripting.host import Host
-from tests.scripting.servers import Client
+from tests.servers.clients import Client
 
 from multipaxos.runtime.redis.commands import script_sources as sources
 from multipaxos.runtime.redis.commands.script_sources import SourceCache

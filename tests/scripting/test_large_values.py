@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from tests.allocations import start_tracing
 from tests.scripting.host import Host
-from tests.scripting.servers import Client
+from tests.servers.clients import Client
 
 from multipaxos.machines.declaring.reply_shapes import Shape, Type
 from multipaxos.machines.texts.sizes import TOO_LARGE

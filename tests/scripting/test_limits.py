@@ -8,7 +8,7 @@ from threading import Event
 
 import pytest
 from tests.scripting.host import Host
-from tests.scripting.servers import Client
+from tests.servers.clients import Client
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.quota import tally_of

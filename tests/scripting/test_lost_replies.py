@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.scripting.servers import Cluster
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.ledger import PIPELINED_RESULTS_MAX, TAKEN_BYTES_MAX
 from multipaxos.machines.texts.sizes import RESULT_LOST
@@ -21,13 +21,13 @@ MANY = PIPELINED_RESULTS_MAX - 1
 def replies_after_gap(cluster: Cluster, *pipelines: Sequence[Sequence[object]]) -> list[Any]:
     """Have a client send each pipeline to a follower, which then skips their link."""
     cluster.run(0.1)  # Until it knows the master, it forwards nothing.
-    uid = cluster.follower
+    uid = cluster.followers[0]
     clients = [cluster.connect(uid) for _ in pipelines]
     for client, commands in zip(clients, pipelines, strict=True):
         client.send(*commands)
     cluster.skip_links(uid)
     cluster.run_until(lambda: all(one.connection.proposals.pending is None for one in clients))
-    return [reply for client in clients for reply in client.replies]
+    return [reply for client in clients for reply in client.read()]
 
 
 @pytest.mark.uncounted

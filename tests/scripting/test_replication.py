@@ -5,8 +5,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.scripting import servers
-from tests.scripting.servers import UIDS, Client, Cluster
+from tests.servers.clients import Client
+from tests.servers.cluster import UIDS, Cluster
+from tests.servers.scripts import LocalThreads
 
 from multipaxos.chain.evaluation import has_scripts
 from multipaxos.chain.links import RequestID
@@ -25,7 +26,7 @@ def stop_all(cluster: Cluster, clients: list[Client]) -> list[int]:
     for client in clients:
         client.again = None
     cluster.run_until(lambda: all(each.connection.proposals.pending is None for each in clients))
-    return sorted(reply for client in clients for reply in client.replies)
+    return sorted(reply for client in clients for reply in client.read())
 
 
 # ---------------------------------------------------------------------------------------- effects
@@ -75,14 +76,14 @@ def test_an_absolute_expiry_is_kept_exactly(client: Client) -> None:
 @pytest.mark.uncounted
 def test_writing_back_a_time_to_live_does_not_prolong_a_key(cluster: Cluster) -> None:
     """Otherwise each call would add the time that its link takes."""
-    client = cluster.connect(cluster.follower)
+    client = cluster.connect(cluster.followers[0])
     client.ask("SET", "k", 0, "PX", 1000)
     script = "local t = redis.call('pttl', 'k') redis.call('set', 'k', ARGV[1], 'px', t) return t"
-    began = cluster.clock.seconds()
+    began = cluster.reactor.seconds()
 
     left = [client.ask("EVAL", script, 0, number) for number in range(1, 50)]
 
-    assert left[-1] == pytest.approx(1000 - 1000 * (cluster.clock.seconds() - began), abs=20)
+    assert left[-1] == pytest.approx(1000 - 1000 * (cluster.reactor.seconds() - began), abs=20)
 
 
 @pytest.mark.parametrize(
@@ -92,7 +93,7 @@ def test_a_script_at_a_stale_server_sees_the_newest_write(
     cluster: Cluster, script: str, reply: object
 ) -> None:
     """Even one that only reads must not trust its server's own copy."""
-    stale = cluster.follower
+    stale = cluster.followers[0]
     cluster.cut_off = {stale}
     cluster.connect(cluster.master).ask("SET", "k", 1)
     cluster.cut_off = set()
@@ -102,7 +103,7 @@ def test_a_script_at_a_stale_server_sees_the_newest_write(
 
 def test_a_lock_that_expires_while_its_script_runs_is_not_extended(cluster: Cluster) -> None:
     """The script runs at the time of its link."""
-    uid = cluster.follower
+    uid = cluster.followers[0]
     holder, other = cluster.connect(uid), cluster.connect(cluster.master)
     extend = "return redis.call('get', 'lock') == 'me' and redis.call('pexpire', 'lock', 9000) or 0"
     holder.ask("SET", "lock", "me", "PX", 50)
@@ -112,9 +113,9 @@ def test_a_lock_that_expires_while_its_script_runs_is_not_extended(cluster: Clus
     cluster.run(0.1)
     assert other.ask("SET", "lock", "you", "NX") == "OK"
     cluster.cut_off = set()
-    cluster.run_until(lambda: bool(holder.replies))
+    cluster.run_until(lambda: bool(holder.read()))
 
-    assert (holder.replies, other.ask("TTL", "lock")) == ([0], -1)
+    assert (holder.read(), other.ask("TTL", "lock")) == ([0], -1)
 
 
 def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster) -> None:
@@ -126,7 +127,7 @@ def test_at_the_quota_one_script_is_refused_and_another_deletes(cluster: Cluster
     grower.send(["EVAL", "redis.call('set', 'new', ('x'):rep(2e6))", 0])
 
     assert trimmer.eval("return redis.call('del', 'old')") == 1
-    assert grower.replies[0].startswith("-OOM")
+    assert grower.read()[0].startswith("-OOM")
     assert trimmer.ask("DBSIZE") == 0
 
 
@@ -190,7 +191,7 @@ def test_a_slow_script_keeps_its_place_in_a_pipeline(client: Client) -> None:
 
 def test_a_loaded_script_outlives_its_server(cluster: Cluster) -> None:
     """SCRIPT LOAD reaches all servers that run."""
-    loader, other = cluster.master, cluster.follower
+    loader, other = cluster.master, cluster.followers[0]
     digest = cluster.connect(loader).ask("SCRIPT", "LOAD", ADD)
 
     cluster.cut_off = {loader}
@@ -230,7 +231,7 @@ def test_an_invalid_request_gets_an_error(client: Client, command: list[str], er
 
 def test_a_master_gets_a_script_that_it_lacks(cluster: Cluster) -> None:
     """The server that was asked has it."""
-    client = cluster.connect(cluster.follower)
+    client = cluster.connect(cluster.followers[0])
     digest = client.ask("SCRIPT", "LOAD", ADD)
 
     cluster.connect(cluster.master).ask("SCRIPT", "FLUSH")
@@ -250,12 +251,12 @@ def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) ->
     for plain, scripting in zip(clients[:3], clients[3:], strict=True):
         plain.repeat("INCR", "hot")
         scripting.repeat("EVAL", ADD, 1, "hot")
-    cluster.run_until(lambda: all(len(client.replies) >= 10 for client in clients))
+    cluster.run_until(lambda: all(len(client.read()) >= 10 for client in clients))
 
     counts = stop_all(cluster, clients)
 
     assert counts == list(range(1, len(counts) + 1))
-    shares = [len(client.replies) for client in clients]
+    shares = [len(client.read()) for client in clients]
     assert shares[3:] == pytest.approx(shares[:3], abs=2)
 
 
@@ -264,7 +265,7 @@ def test_a_script_gets_through_although_its_server_loses_every_link(
     script: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a master, its rounds begin late because it runs the script first. Here none does."""
-    monkeypatch.setattr(servers, "SLOW_SECONDS", 0.02)
+    monkeypatch.setattr(LocalThreads, "slow_seconds", 0.02)
     cluster = Cluster(has_master=False)
     rival, client = cluster.connect("B"), cluster.connect("A")
     client.eval("return 1")
@@ -272,9 +273,9 @@ def test_a_script_gets_through_although_its_server_loses_every_link(
     rival.repeat("INCR", "k" if script == ADD else "other")
     client.send(["EVAL", script, 1, "k"])
 
-    cluster.run_until(lambda: bool(client.replies[1:]), seconds_max=0.5)
+    cluster.run_until(lambda: bool(client.read()[1:]), seconds_max=0.5)
 
-    counts = sorted(client.replies[1:] + stop_all(cluster, [rival]) * (script == ADD))
+    counts = sorted(client.read()[1:] + stop_all(cluster, [rival]) * (script == ADD))
     assert counts == list(range(1, int(rival.ask("GET", "k")) + 1))
 
 
@@ -296,7 +297,7 @@ def test_a_script_is_shared_although_plain_writes_are_proposed_between_its_runs(
 
     cluster.run(0.1)
 
-    assert client.replies[1:] == [1]
+    assert client.read()[1:] == [1]
 
 
 @pytest.mark.uncounted
@@ -305,7 +306,7 @@ def test_a_script_runs_once_and_its_writes_once_at_each_server(
     hop_seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if it names no key, and behind links that are still in flight."""
-    monkeypatch.setattr(servers, "HOP_SECONDS", hop_seconds)
+    monkeypatch.setattr(Cluster, "hop_seconds", hop_seconds)
     cluster, commands, right = Cluster(), Counter[str](), KeyedMachine.result_in
     cluster.run(3)
     clients = [cluster.connect(uid) for uid in UIDS * 4]
@@ -349,9 +350,9 @@ def test_a_link_holds_no_script_that_it_could_skip(cluster: Cluster) -> None:
     for client in clients:
         client.send(["EVAL", ADD, 1, "k"])
 
-    cluster.run_until(lambda: all(client.replies for client in clients))
+    cluster.run_until(lambda: all(client.read() for client in clients))
 
-    counts = sorted(one.replies[0] for one in clients if isinstance(one.replies[0], int))
+    counts = sorted(one.read()[0] for one in clients if isinstance(one.read()[0], int))
     assert counts == list(range(1, int(clients[0].ask("GET", "k")) + 1))
 
 

@@ -4,12 +4,15 @@ from random import Random
 from typing import Any
 
 import pytest
-from tests.scripting import servers
-from tests.scripting.servers import UIDS, Client, Cluster
 from tests.scripting.test_replication import ADD, stop_all
+from tests.servers.clients import Client
+from tests.servers.cluster import UIDS, Cluster
+from tests.servers.scripts import LocalThreads
 
+from multipaxos.chain.links import updates_in
 from multipaxos.machines import workspace
 from multipaxos.machines.keyspace import work
+from multipaxos.machines.pipelines import commands_of
 from multipaxos.runtime.redis.scripting import runner
 
 SLOW_ADD = f"{ADD} -- slow"
@@ -17,15 +20,15 @@ SLOW_ADD = f"{ADD} -- slow"
 
 def test_a_slow_script_runs_once_and_delays_nobody(cluster: Cluster) -> None:
     """Unless its keys change."""
-    slow, other = cluster.connect(cluster.follower), cluster.connect(cluster.master)
+    slow, other = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
     slow.send(["EVAL", SLOW_ADD, 1, "k"])
     cluster.run(0.1)
 
     replies = other.ask_all(["INCR", "n"], ["EVAL", ADD, 1, "n"], ["GET", "k"])
 
-    assert (replies, slow.replies) == ([1, 2, None], [])
-    cluster.run_until(lambda: bool(slow.replies))
-    assert (slow.replies, cluster.servers[cluster.master].threads.runs) == ([1], 2)
+    assert (replies, slow.read()) == ([1, 2, None], [])
+    cluster.run_until(lambda: bool(slow.read()))
+    assert (slow.read(), cluster.threads[cluster.master].runs) == ([1], 2)
 
 
 def test_a_crowd_of_slow_scripts_waits_for_threads(cluster: Cluster) -> None:
@@ -36,10 +39,10 @@ def test_a_crowd_of_slow_scripts_waits_for_threads(cluster: Cluster) -> None:
     cluster.run(0.1)
 
     assert cluster.connect().ask("INCR", "n") == 1
-    assert not any(client.replies for client in clients)
+    assert not any(client.read() for client in clients)
     assert cluster.connect().ask("EVAL", ADD, 1, "n") == 2
-    cluster.run_until(lambda: all(client.replies for client in clients))
-    assert [client.replies for client in clients] == [[1]] * len(clients)
+    cluster.run_until(lambda: all(client.read() for client in clients))
+    assert [client.read() for client in clients] == [[1]] * len(clients)
 
 
 def test_scripts_pause_once_the_server_has_waited_for_them(
@@ -65,13 +68,13 @@ def test_scripts_pause_once_the_server_has_waited_for_them(
 
 def test_scripts_that_arrive_with_a_slow_one_do_not_wait_for_it(cluster: Cluster) -> None:
     """Their request is divided, and nothing of it is applied twice."""
-    clients = [cluster.connect(cluster.follower) for _ in range(3)]
+    clients = [cluster.connect(cluster.followers[0]) for _ in range(3)]
     for client, script, key in zip(clients, (ADD, SLOW_ADD, ADD), "aba", strict=True):
         client.send(["EVAL", script, 1, key])
 
     cluster.run(0.1)
 
-    assert [client.replies for client in clients] == [[1], [], [2]]
+    assert [client.read() for client in clients] == [[1], [], [2]]
     assert stop_all(cluster, clients) == [1, 1, 2]
 
 
@@ -81,8 +84,8 @@ def test_a_slow_script_on_a_hot_key_gets_through(
     cluster: Cluster, rival: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In its second run, the writes to that key wait, and no others do."""
-    monkeypatch.setattr(servers, "SLOW_SECONDS", 0.1)
-    clients, slow = [cluster.connect(uid) for uid in UIDS], cluster.connect(cluster.follower)
+    monkeypatch.setattr(LocalThreads, "slow_seconds", 0.1)
+    clients, slow = [cluster.connect(uid) for uid in UIDS], cluster.connect(cluster.followers[0])
     for client in clients:
         client.repeat(*rival)
     slow.send(["EVAL", SLOW_ADD, 1, "hot"])
@@ -90,12 +93,12 @@ def test_a_slow_script_on_a_hot_key_gets_through(
 
     others = cluster.connect().ask_all(["INCR", "n"], ["EVAL", ADD, 1, "n"])
 
-    assert (others, slow.replies) == ([1, 2], [])
-    cluster.run_until(lambda: bool(slow.replies))
+    assert (others, slow.read()) == ([1, 2], [])
+    cluster.run_until(lambda: bool(slow.read()))
     cluster.run(0.05)
-    counts = sorted(slow.replies + stop_all(cluster, clients))
+    counts = sorted(slow.read() + stop_all(cluster, clients))
     assert counts == list(range(1, len(counts) + 1))
-    assert all(max(client.replies) > slow.replies[0] for client in clients)
+    assert all(max(client.read()) > slow.read()[0] for client in clients)
 
 
 @pytest.mark.uncounted
@@ -119,8 +122,8 @@ def test_a_slow_script_sees_what_has_changed_before_its_link(
 
     client.ask(*change)
 
-    shared_cluster.run_until(lambda: bool(slow.replies))
-    assert slow.replies == [reply]
+    shared_cluster.run_until(lambda: bool(slow.read()))
+    assert slow.read() == [reply]
 
 
 @pytest.mark.parametrize("change_at, reply", [(0.0, 7), (0.17, 7), (0.5, 0)])
@@ -128,7 +131,7 @@ def test_a_slow_script_on_many_keys_is_compared_in_steps(
     cluster: Cluster, change_at: float, reply: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It runs again if a key changes before those steps, or during them."""
-    monkeypatch.setattr(servers, "SLOW_SECONDS", 0.1)
+    monkeypatch.setattr(LocalThreads, "slow_seconds", 0.1)
     monkeypatch.setattr(workspace, "KEYS_AT_ONCE", 1)
     slow, other = cluster.connect(), cluster.connect()
     script = "for i = 1, 30 do redis.call('get', i) end return 0 + (redis.call('get', 'k') or 0)"
@@ -137,8 +140,8 @@ def test_a_slow_script_on_many_keys_is_compared_in_steps(
     cluster.run(0.03 + change_at)
     other.ask("SET", "k", 7)
 
-    cluster.run_until(lambda: bool(slow.replies))
-    assert slow.replies == [reply]
+    cluster.run_until(lambda: bool(slow.read()))
+    assert slow.read() == [reply]
 
 
 def test_a_slow_script_is_refused_if_each_run_is_outdated(cluster: Cluster) -> None:
@@ -146,11 +149,11 @@ def test_a_slow_script_is_refused_if_each_run_is_outdated(cluster: Cluster) -> N
     slow, writer = cluster.connect(), cluster.connect()
     slow.send(["EVAL", "redis.call('set', 'size', redis.call('dbsize')) -- slow", 0])
 
-    while not slow.replies:
-        writer.ask("SET", f"k{cluster.clock.seconds()}", 1)
+    while not slow.read():
+        writer.ask("SET", f"k{cluster.reactor.seconds()}", 1)
         cluster.run(0.2)
 
-    assert slow.replies[0].startswith("-REFUSED other clients kept changing the script's keys")
+    assert slow.read()[0].startswith("-REFUSED other clients kept changing the script's keys")
     assert writer.ask("GET", "size") is None
 
 
@@ -169,10 +172,10 @@ def test_a_slow_script_does_not_wait_for_a_removal_that_it_keeps_out(cluster: Cl
 @pytest.mark.uncounted
 def test_slow_scripts_follow_each_other_and_outlive_their_master(cluster: Cluster) -> None:
     """The next master runs those that the old one had begun."""
-    clients = [cluster.connect(cluster.follower) for _ in range(3)]
+    clients = [cluster.connect(cluster.followers[0]) for _ in range(3)]
     for client in clients:
         client.send(["EVAL", SLOW_ADD, 1, "k"])
-    cluster.run_until(lambda: any(client.replies for client in clients))
+    cluster.run_until(lambda: any(client.read() for client in clients))
 
     cluster.cut_off = {cluster.master}
 
@@ -264,13 +267,14 @@ def test_many_writes_to_few_collections_travel_as_few(cluster: Cluster) -> None:
 
     cluster.connect().eval(script)
 
-    assert [one[:2] for one in cluster.servers["A"].applied] == [("SREM", "s"), ("RPUSH", "q")]
+    *_, update = updates_in(cluster.links["A"][-1])
+    assert [one[:2] for one in commands_of(update.command)] == [("SREM", "s"), ("RPUSH", "q")]
 
 
 def test_a_slow_script_ends_after_the_master_was_switched_off() -> None:
     """The chain still names the last master, but each server now proposes for itself."""
     cluster = Cluster()
-    follower, cluster.has_master = cluster.follower, False
+    follower, cluster.has_master = cluster.followers[0], False
     cluster.set_rules()
     client = cluster.connect(follower)
 

@@ -3,24 +3,14 @@
 import ssl
 from typing import Any
 
-from tests.runtime.clients import Service, Transport
+from tests.runtime.clients import Service
+from tests.servers.clients import Transport
 from tests.tls.certificates import Authority
 from twisted.internet.task import Clock
-from typing_extensions import override
 
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.tls.certificate import ServerCertificate
 from multipaxos.runtime.tls.connections import TlsConnections
-
-
-class Wire(Transport):
-    """What is below TLS; it keeps who wants to know whether there is room."""
-
-    producer: Any = None
-
-    @override
-    def registerProducer(self, producer: object, streaming: bool) -> None:
-        self.producer = producer
 
 
 class TlsClient:
@@ -36,7 +26,7 @@ class TlsClient:
         session: ssl.SSLSession | None = None,
     ) -> None:
         """Connect to *port*, as in an earlier *session*; the handshake begins with :meth:`ask`."""
-        self.transport = Wire()
+        self.transport = Transport()
         self._clock = clock
         self._server: Any = port.buildProtocol(None)
         self._server.makeConnection(self.transport)

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.runtime.clients import Transport, request
 from tests.runtime.test_http_port import Subject
+from tests.servers.clients import Transport, request
 from tests.tls.certificates import Authority
 from tests.tls.memory import TO_OTHERS, Port, TlsClient, files_of
 from twisted.internet.task import Clock

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tests.docs.documents import blocks_in
-from tests.runtime.clients import request
+from tests.servers.clients import request
 from tests.tls.memory import Port
 
 from multipaxos.cli import main

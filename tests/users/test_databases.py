@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.users.server import Site, running, user
+from tests.users.server import Site, user
 from tests.users.ways import WAYS, packed, with_id
 
 from multipaxos.configuration.address import ConfigError
@@ -23,7 +23,7 @@ NOT_IN_ONE = "NOPERM user earlier lacks the right to use database 1"
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
     """Yield a server with a key in database 0, and one in database 1."""
-    with running(tmp_path, USERS, 'audit_file = "audit"') as site:
+    with Site(tmp_path, USERS, 'audit_file = "audit"') as site:
         site.log_in("owner").ask_all(("SET", "k", "0"), ("SELECT", "1"), ("SET", "k", "secret"))
         yield site
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from immutables import Map
-from tests.users.server import Site, running, user
+from tests.users.server import Site, user
 from tests.users.ways import MACHINE, NOW, OWN, WAYS, WAYS_OF_READS, Way
 from typing_extensions import override
 
@@ -52,7 +52,7 @@ def fill(site: Site) -> None:
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """Yield a server whose state no test may change."""
-    with running(tmp_path_factory.mktemp("denied"), USERS) as site:
+    with Site(tmp_path_factory.mktemp("denied"), USERS) as site:
         fill(site)
         yield site
 
@@ -60,7 +60,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 @pytest.fixture(scope="module")
 def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """Yield a server for commands that are allowed."""
-    with running(tmp_path_factory.mktemp("allowed"), USERS) as site:
+    with Site(tmp_path_factory.mktemp("allowed"), USERS) as site:
         yield site
 
 

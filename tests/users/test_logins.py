@@ -1,14 +1,13 @@
 """Logging in: passwords, certificates, floods of wrong passwords, and a changing users' file."""
 
 import ssl
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.runtime.clients import request
+from tests.servers.clients import request
 from tests.tls.certificates import Authority
 from tests.tls.memory import TlsClient, files_of
-from tests.users.server import SERVER, Client, Site, running, user
+from tests.users.server import SERVER, Site, user
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import matches
@@ -31,10 +30,9 @@ STRANGER = "-NOAUTH Authentication required."
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    """Yield a server with USERS and the old password."""
-    with running(tmp_path, USERS, OLD_PASSWORD) as site:
-        yield site
+def site(tmp_path: Path) -> Site:
+    """Return a server with USERS and the old password."""
+    return Site(tmp_path, USERS, OLD_PASSWORD)
 
 
 @pytest.fixture
@@ -65,7 +63,7 @@ def hashes(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 )
 def test_the_right_password_logs_in(site: Site, login: str, name: str) -> None:
     """Requests behind it in the same packet wait for the verdict. RESET logs out."""
-    _, info, *rest = Client(site).ask_all(
+    _, info, *rest = site.connect().ask_all(
         tuple(login.split()),
         ("CLIENT", "INFO"),
         ("SET", "ann/1", "1"),
@@ -92,7 +90,7 @@ def test_a_wrong_password_changes_nothing(site: Site, login: str) -> None:
     """A stranger stays one, and a user stays that user."""
     words = tuple(login.split())
 
-    assert Client(site).ask_all(words, ("GET", "ann/1")) == [WRONG, STRANGER]
+    assert site.connect().ask_all(words, ("GET", "ann/1")) == [WRONG, STRANGER]
     assert site.log_in("bob").ask_all(words, ("GET", "bob/1")) == [WRONG, None]
 
 
@@ -103,13 +101,13 @@ def test_the_old_password_keeps_all_its_rights(site: Site) -> None:
     site.change({"default": user()})
 
     assert root.ask_all(("FLUSHALL",), ("SCRIPT", "FLUSH")) == ["OK", "OK"]
-    assert Client(site).ask("AUTH", "pw") == WRONG
+    assert site.connect().ask("AUTH", "pw") == WRONG
 
 
 def test_an_open_server_takes_any_password_of_the_default_user(tmp_path: Path) -> None:
     """As Redis does. The short form is an error, since it shows a mistake in the set-up."""
-    with running(tmp_path, None) as site:
-        short, *others = Client(site).ask_all(
+    with Site(tmp_path, None) as site:
+        short, *others = site.connect().ask_all(
             ("AUTH", "x"), ("AUTH", "default", "x"), ("AUTH", "ann", "x"), ("FLUSHALL",)
         )
 
@@ -121,20 +119,20 @@ def test_the_password_of_a_client_user_is_not_the_old_password(tmp_path: Path) -
     """A server that has no users then must not start: it would be open to everybody."""
     settings = f'{OLD_PASSWORD}\nclient_user = "ann"'
 
-    with running(tmp_path, USERS, settings) as site:
-        assert Client(site).ask_all(("AUTH", "root"), ("PING",)) == [WRONG, STRANGER]
+    with Site(tmp_path, USERS, settings) as site:
+        assert site.connect().ask_all(("AUTH", "root"), ("PING",)) == [WRONG, STRANGER]
     with pytest.raises(ConfigError, match="needs a users_file"):
-        Site(tmp_path, None, settings, "register")
+        Site(tmp_path, None, settings)
 
 
 def test_a_password_is_hashed_once(site: Site, hashes: list[bytes]) -> None:
     """Once the right password is known, a wrong one needs no hash either."""
-    clients = [Client(site) for _ in range(300)]
+    clients = [site.connect() for _ in range(300)]
 
     for client, password in zip(clients, ["stale", "stale", "old"] * 100, strict=True):
         client.send(("AUTH", "ann", password))
     site.run(0)
-    guesses = Client(site).ask_all(*[("AUTH", "ann", str(number)) for number in range(100)])
+    guesses = site.connect().ask_all(*[("AUTH", "ann", str(number)) for number in range(100)])
 
     assert [client.read() for client in clients] == [[WRONG], [WRONG], ["OK"]] * 100
     assert guesses == [WRONG] * 100
@@ -143,15 +141,15 @@ def test_a_password_is_hashed_once(site: Site, hashes: list[bytes]) -> None:
 
 def test_a_padded_password_does_not_lock_out_the_plain_one(site: Site) -> None:
     """To scrypt, zero bytes at a password's end make no difference."""
-    replies = Client(site).ask_all(("AUTH", "ann", "old\0"), ("AUTH", "ann", "old"))
+    replies = site.connect().ask_all(("AUTH", "ann", "old\0"), ("AUTH", "ann", "old"))
 
     assert replies == ["OK", "OK"]
 
 
 def test_a_flood_of_wrong_passwords_holds_nobody_up(site: Site, hashes: list[bytes]) -> None:
     """Users are served while a hash is computed, and another host's login takes the next turn."""
-    bob, ann = site.log_in("bob"), Client(site)
-    flood = [Client(site, "10.6.6.6") for _ in range(200)]
+    bob, ann = site.log_in("bob"), site.connect()
+    flood = [site.connect(host="10.6.6.6") for _ in range(200)]
     for number, client in enumerate(flood):
         client.send(("AUTH", "ann", str(number)))
 
@@ -167,7 +165,7 @@ def test_a_flood_of_wrong_passwords_holds_nobody_up(site: Site, hashes: list[byt
 @pytest.mark.parametrize("leaving", ["connectionLost", "readConnectionLost"])
 def test_a_client_that_leaves_costs_no_hash(site: Site, hashes: list[bytes], leaving: str) -> None:
     """So a flood ends when its connections do. An orderly close looks like a half-close."""
-    clients = [Client(site) for _ in range(50)]
+    clients = [site.connect() for _ in range(50)]
     for number, client in enumerate(clients):
         client.send(("AUTH", "ann", str(number)))
     site.reactor.advance(1)
@@ -187,18 +185,18 @@ def test_a_hash_that_fails_is_not_remembered(site: Site) -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("multipaxos.runtime.node.logins.matches", fail)
-        assert Client(site).ask("AUTH", "bob", "pw") == WRONG
+        assert site.connect().ask("AUTH", "bob", "pw") == WRONG
 
-    assert Client(site).ask("AUTH", "bob", "pw") == "OK"
+    assert site.connect().ask("AUTH", "bob", "pw") == "OK"
 
 
 def test_wrong_passwords_are_counted_and_fill_no_log(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     """An unknown name is not logged, because it may be a password."""
-    Client(site).ask("AUTH", "ann", "hunter2")
+    site.connect().ask("AUTH", "ann", "hunter2")
     for _ in range(99):
-        Client(site).send(("AUTH", "hunter2", "ann"))
+        site.connect().send(("AUTH", "hunter2", "ann"))
     site.run(3 * QUIET_SECONDS)
 
     assert [line for line in caplog.messages if "password" in line] == [
@@ -211,7 +209,7 @@ def test_wrong_passwords_are_counted_and_fill_no_log(
 def seconds_for(site: Site, host: str, login: str) -> float:
     """Return how long a new connection from *host* waits for the reply to *login*."""
     began: float = site.reactor.seconds()
-    Client(site, host).ask(*login.split())
+    site.connect(host=host).ask(*login.split())
     return round(float(site.reactor.seconds()) - began, 6)
 
 
@@ -230,8 +228,8 @@ def test_a_guesser_slows_only_the_first_login_at_its_own_host(site: Site) -> Non
     """If that were quick, the guesser would not need to wait for its refusals."""
     assert seconds_for(site, "10.6.6.6", "AUTH bob pw") == 0
     for number in range(200):
-        Client(site, "10.6.6.6").send(("AUTH", "bob", str(number)))
-    impatient = Client(site, "10.6.6.6")
+        site.connect(host="10.6.6.6").send(("AUTH", "bob", str(number)))
+    impatient = site.connect(host="10.6.6.6")
     impatient.send(("AUTH", "root"))
     impatient.connection.connectionLost()
 
@@ -244,8 +242,8 @@ def test_a_guesser_slows_only_the_first_login_at_its_own_host(site: Site) -> Non
 def test_more_connections_get_no_more_tries(site: Site) -> None:
     """But a pool of connections with one password needs only one turn."""
     for _ in range(FREE_MISTAKES):
-        Client(site).ask("AUTH", "x")
-    clients = [Client(site) for _ in range(5)]
+        site.connect().ask("AUTH", "x")
+    clients = [site.connect() for _ in range(5)]
     for client, password in zip(clients, ("1", "root", "2", "root", "3"), strict=True):
         client.send(("AUTH", password))
 
@@ -257,8 +255,8 @@ def test_more_connections_get_no_more_tries(site: Site) -> None:
 def test_a_user_who_is_removed_during_the_delay_is_refused(site: Site) -> None:
     """The verdict counts when it is told."""
     for _ in range(FREE_MISTAKES):
-        Client(site).ask("AUTH", "bob", "x")
-    client = Client(site)
+        site.connect().ask("AUTH", "bob", "x")
+    client = site.connect()
     client.send(("AUTH", "bob", "pw"))
     site.run(0)
 
@@ -296,9 +294,7 @@ def test_a_certificate_logs_in_as_its_user(tmp_path: Path, common_name: str, rep
     context.load_cert_chain(tmp_path / f"{common_name}.crt", tmp_path / f"{common_name}.key")
     certificate = ServerCertificate(files_of(authority, user_ca_file=ca), tell=print)
 
-    with running(
-        tmp_path, {"ann": User(certificates=("ann.example.org",), write=("ann/",))}
-    ) as site:
+    with Site(tmp_path, {"ann": User(certificates=("ann.example.org",), write=("ann/",))}) as site:
         port = TlsConnections(site.server.port, certificate, clock=site.reactor, to_others=b"")
         client = TlsClient(port, site.reactor, context)
 
@@ -325,7 +321,7 @@ def test_a_password_is_changed_with_no_failed_request(site: Site) -> None:
 
     assert switched.ask("INCR", "ann/n") == 3
     assert (early.transport.is_open(), switched.transport.is_open()) == (False, True)
-    assert Client(site).ask("AUTH", "ann", "old") == WRONG
+    assert site.connect().ask("AUTH", "ann", "old") == WRONG
 
 
 def test_a_granted_right_reaches_open_connections(site: Site) -> None:
@@ -357,7 +353,7 @@ def test_a_revoked_users_connections_end(site: Site, rest: dict[str, User]) -> N
 
 def test_a_user_who_is_removed_during_the_hash_is_refused(site: Site) -> None:
     """The verdict follows the file as it is then."""
-    bob = Client(site)
+    bob = site.connect()
     bob.send(("AUTH", "bob", "pw"))
 
     site.save("users.toml", written({"ann": ANN}))
@@ -395,7 +391,7 @@ def test_a_bad_file_keeps_the_users_and_raises_an_alarm(site: Site) -> None:
 @pytest.mark.parametrize("settings", ["", OLD_PASSWORD], ids=["open", "with the old password"])
 def test_users_are_switched_on_without_a_restart(tmp_path: Path, settings: str) -> None:
     """Clients of the old password notice nothing, but those without any are locked out."""
-    with running(tmp_path, None, settings) as site:
+    with Site(tmp_path, None, settings) as site:
         early = site.log_in("default", "root")
 
         site.save(
@@ -405,4 +401,4 @@ def test_users_are_switched_on_without_a_restart(tmp_path: Path, settings: str) 
 
         assert site.log_in("bob").ask("GET", "bob/1") is None
         assert early.transport.is_open() == bool(settings)
-        assert Client(site).ask("PING") == STRANGER
+        assert site.connect().ask("PING") == STRANGER

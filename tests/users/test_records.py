@@ -3,14 +3,13 @@
 import json
 import logging
 import resource
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.commands.ways import script_of
-from tests.proxy.wiring import Front
-from tests.users.server import Client, Site, running, user
+from tests.servers.proxy import Front
+from tests.users.server import Site, user
 from tests.users.ways import WAYS
 
 from multipaxos.chain.links import Chosen
@@ -27,10 +26,9 @@ AUDITING = 'audit_file = "audit.jsonl"'
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    """Yield a server with an audit log."""
-    with running(tmp_path, USERS, AUDITING) as site:
-        yield site
+def site(tmp_path: Path) -> Site:
+    """Return a server with an audit log."""
+    return Site(tmp_path, USERS, AUDITING)
 
 
 def audited(site: Site, *fields: str, name: str = "audit.jsonl") -> list[tuple[Any, ...]]:
@@ -76,8 +74,8 @@ def test_a_long_write_is_audited_in_slices(
     site: Site, monkeypatch: pytest.MonkeyPatch, kind: str, is_proxied: bool, ending: str
 ) -> None:
     """Others are served in between. Its reply waits for the last line, and no line is lost."""
-    servers, call_later = {"A": site.server}, site.reactor.callLater
-    ann = Front(servers, site.reactor, site.run_until).connect() if is_proxied else Client(site)
+    call_later = site.reactor.callLater
+    ann = Front(site).connect() if is_proxied else site.connect()
     ann.ask("AUTH", "ann", "pw")
     bob, commands = site.log_in("bob"), LONG_WRITES[kind]
     # Each slice is a single step, and has its own moment.
@@ -96,7 +94,7 @@ def test_a_long_write_is_audited_in_slices(
         ann.connection.connectionLost()
         site.run(1)
     else:
-        site.server.stop()
+        site.stop("A")
 
     assert audited(site, "command", "keys") == [("INCR", ["n"])] * 50
 
@@ -214,7 +212,7 @@ def test_a_full_disk_leaves_only_whole_lines(site: Site) -> None:
 def test_a_server_does_not_start_without_its_audit_log(tmp_path: Path) -> None:
     """The error names the setting."""
     with pytest.raises(ConfigError, match=r"audit_file: cannot write .*: No such file"):
-        Site(tmp_path, USERS, 'audit_file = "missing/audit.jsonl"', "register")
+        Site(tmp_path, USERS, 'audit_file = "missing/audit.jsonl"')
 
 
 @pytest.mark.parametrize(
@@ -233,7 +231,7 @@ def test_the_log_says_who_asked_for_an_administrative_act(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, way: str, act: str
 ) -> None:
     """That needs no audit log."""
-    with running(tmp_path, USERS) as site, caplog.at_level(logging.INFO):
+    with Site(tmp_path, USERS) as site, caplog.at_level(logging.INFO):
         ann = site.log_in("ann")
         ann.ask("SET", "key", "value")
 

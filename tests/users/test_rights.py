@@ -1,12 +1,11 @@
 """What users may do beyond single commands: listings, watches, retries and administration."""
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from tests.users.server import Site, running, user
+from tests.users.server import Site, user
 from typing_extensions import override
 
 from multipaxos.machines.declaring.declarations import Table as Declarations
@@ -28,10 +27,9 @@ LACKS = "-NOPERM user ann lacks the right to"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    """Yield a server with USERS."""
-    with running(tmp_path, USERS) as site:
-        yield site
+def site(tmp_path: Path) -> Site:
+    """Return a server with USERS."""
+    return Site(tmp_path, USERS)
 
 
 def test_a_listing_must_stay_within_a_prefix(site: Site) -> None:
@@ -239,7 +237,7 @@ class Ledger(StateMachine):
 
 def test_a_custom_machine_is_checked_by_its_forms(tmp_path: Path) -> None:
     """A command that names no key needs the right to all."""
-    with running(tmp_path, USERS, state=f"{__name__}:Ledger") as site:
+    with Site(tmp_path, USERS, state=f"{__name__}:Ledger") as site:
         ann = site.log_in("ann")
 
         assert ann.ask("BALANCE", "shared/1") == 2

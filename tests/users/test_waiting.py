@@ -1,11 +1,10 @@
 """Channels go by the same prefixes as keys, and a wait lasts no longer than its user's rights."""
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.users.server import Site, running, user
+from tests.users.server import Site, user
 from tests.users.ways import WAYS
 
 from multipaxos.runtime.redis.commands.interpreter import TABLE
@@ -22,10 +21,9 @@ NAMING_CHANNELS = [
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    """Yield a server with an audit log."""
-    with running(tmp_path, USERS, 'audit_file = "audit.jsonl"') as site:
-        yield site
+def site(tmp_path: Path) -> Site:
+    """Return a server with an audit log."""
+    return Site(tmp_path, USERS, 'audit_file = "audit.jsonl"')
 
 
 def audited(site: Site) -> list[tuple[str, str, list[str]]]:

@@ -9,9 +9,8 @@ from itertools import count
 from typing import Any
 
 from tests.commands.ways import script_of
-from tests.proxy.wiring import relayed_by
-from tests.runtime.clients import request
-from tests.users.server import Client
+from tests.servers.clients import Client, request
+from tests.servers.proxy import relayed_by
 
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.machines.dictionary import Dictionary
@@ -32,7 +31,7 @@ READ_OWN = (b"GET", OWN)
 
 def with_id(client: Client, words: Words) -> Any:
     """Send a command as our own client does."""
-    link = str(client.site.server.instance)
+    link = str(client.cluster.server.instance)
     return client.ask("MULTIPAXOS", "PROPOSE", "c", str(next(SEQUENCE)), link, *words)
 
 
@@ -57,7 +56,7 @@ def in_a_condition(client: Client, words: Words) -> Any:
 
 def by_the_io_worker(client: Client, words: Words) -> Any:
     """Send it when the I/O worker has the connection."""
-    port, (ours, theirs) = client.site.server.port, socket.socketpair()
+    port, (ours, theirs) = client.cluster.server.port, socket.socketpair()
     worker = port.io_worker = IoWorker(port, on_served=lambda *_: None)
     client.transport.getHandle = lambda: theirs  # type: ignore[attr-defined]
 
@@ -71,7 +70,7 @@ def by_the_io_worker(client: Client, words: Words) -> Any:
         client.replies = []
         ours.sendall(request(*words))
         worker.doRead()
-        client.site.run_until(is_answered)
+        client.cluster.run_until(is_answered)
         worker.close()
     port.io_worker = None
     return client.replies

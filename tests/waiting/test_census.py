@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from tests.waiting.cluster import Cluster, leave
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.messages import RELEASE, Envelope
 from multipaxos.runtime.codec.notices import Subscribers
@@ -84,7 +84,7 @@ def test_a_change_shows_everywhere_after_the_pause(
     assert counts(cluster) == [50, 50, 50]
 
     for client in clients:
-        leave(client)
+        client.leave()
         cluster.run(0.0001)
     cluster.run(census.PAUSE_SECONDS)
     assert counts(cluster) == [0, 0, 0]

@@ -1,7 +1,7 @@
 """CLIENT KILL ends connections, and loses nothing."""
 
 import pytest
-from tests.waiting.cluster import Cluster
+from tests.servers.cluster import Cluster
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 import pytest
-from tests.users.server import Client
-from tests.waiting.cluster import Cluster, leave
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.messages import Answered, Envelope
 from multipaxos.runtime.node import requests
@@ -59,7 +59,7 @@ def test_a_client_that_was_put_off_may_end_its_input(cluster: Cluster) -> None:
     for client in slow_crowd(cluster):
         client.send(("PING",))
     last = cluster.connect(cluster.master, "ECHO a", "INCR n")
-    leave(last)
+    last.leave()
     assert last.read() == []
 
     cluster.run(1)

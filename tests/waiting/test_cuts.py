@@ -8,8 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.scripting.servers import UIDS
-from tests.waiting.cluster import Cluster, running
+from tests.servers.cluster import UIDS, Cluster
 
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.cli.alarms import alarm_lines
@@ -139,7 +138,7 @@ def test_a_server_is_healthy_if_a_peer_answers_it(
     tmp_path: Path, has_master: bool, cut: str
 ) -> None:
     """That takes both directions of a route. When the cut heals, all are healthy again."""
-    with running(tmp_path, has_master=has_master) as cluster:
+    with Cluster(tmp_path, has_master=has_master) as cluster:
         names = "".join([cluster.master, *cluster.followers])
         routes = cut.translate(str.maketrans("ABC", names)).split(",") if cut else []
         observed = [Observed(cluster, uid) for uid in UIDS]
@@ -243,7 +242,7 @@ def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster
 @pytest.mark.parametrize("has_master, is_master", [(True, True), (True, False), (False, False)])
 def test_a_removed_server_is_not_healthy(tmp_path: Path, has_master: bool, is_master: bool) -> None:
     """However well it is connected, no link reaches it any more."""
-    with running(tmp_path, has_master=has_master) as cluster:
+    with Cluster(tmp_path, has_master=has_master) as cluster:
         removed = cluster.master if is_master else cluster.followers[0]
         observed = [Observed(cluster, uid) for uid in UIDS]
         cluster.run()

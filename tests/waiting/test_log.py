@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.waiting.cluster import Cluster, running
+from tests.servers.cluster import Cluster
 
 
 def logged(caplog: pytest.LogCaptureFixture, event: str) -> list[tuple[str, str]]:
@@ -80,10 +80,10 @@ def test_only_a_start_after_a_crash_says_so(
 ) -> None:
     """A copy of the files of running servers is what a crash leaves."""
     caplog.set_level(logging.INFO, "multipaxos")
-    with running(tmp_path / "stopped"):
+    with Cluster(tmp_path / "stopped"):
         shutil.copytree(tmp_path / "stopped", tmp_path / "crashed")
 
     for name, crashed in (("stopped", ""), ("crashed", "ABC"), ("crashed", "")):
         caplog.clear()
-        with running(tmp_path / name):
+        with Cluster(tmp_path / name):
             assert [uid for uid, _ in logged(caplog, "crash")] == [*crashed]

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from tests.users.server import Client
-from tests.waiting.cluster import Cluster
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.messages import Envelope, Forward
 from multipaxos.machines.pipelines import pack
@@ -144,7 +144,7 @@ def test_subscribing_costs_no_link_and_no_request(
 
     assert [count for _, _, count in client.read()] == [*range(1, 3000), *range(3000, -1, -1)]
     assert not any(isinstance(one.message, Forward) for one in sent)
-    assert not client.site.server.port.channels
+    assert not client.cluster.server.port.channels
 
 
 def test_no_message_follows_the_end_of_its_subscription(cluster: Cluster) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from tests.commands.ways import Store
-from tests.users.server import Client
-from tests.waiting.cluster import Cluster, leave, running
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.links import updates_in
 from multipaxos.cli import main
@@ -225,7 +225,7 @@ def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: byt
 
 def test_waiters_and_subscribers_are_not_idle(tmp_path: Path) -> None:
     """It may wait for longer than any other request. That costs no link without a master either."""
-    with running(tmp_path, has_master=False) as cluster:
+    with Cluster(tmp_path, has_master=False) as cluster:
         links = len(cluster.links["B"])
         client = waiting(cluster, "B", "BLPOP q 0")
         subscriber = cluster.connect("B", "SUBSCRIBE news")
@@ -242,7 +242,7 @@ def test_waiters_and_subscribers_are_not_idle(tmp_path: Path) -> None:
 @pytest.mark.parametrize("has_master", [True, False])
 def test_a_server_that_lags_does_not_answer_nil(tmp_path: Path, has_master: bool) -> None:
     """The element was there before the wait began."""
-    with running(tmp_path, has_master=has_master) as cluster:
+    with Cluster(tmp_path, has_master=has_master) as cluster:
         late = cluster.followers[-1]
         cluster.cut_off.add(late)
         cluster.ask("RPUSH q x")
@@ -257,7 +257,7 @@ def test_a_server_that_lags_does_not_answer_nil(tmp_path: Path, has_master: bool
 @pytest.mark.parametrize("has_master", [True, False])
 def test_a_server_that_is_cut_off_says_so(tmp_path: Path, has_master: bool) -> None:
     """To those who were waiting, and to those who come."""
-    with running(tmp_path, has_master=has_master) as cluster:
+    with Cluster(tmp_path, has_master=has_master) as cluster:
         early = waiting(cluster, "B", "BLPOP q 0")
 
         cluster.cut_off.add("B")
@@ -374,8 +374,8 @@ def test_a_waiter_that_has_left_takes_nothing(cluster: Cluster) -> None:
     gone, stays = waiting(cluster, "B", "BLPOP q 0"), waiting(cluster, "B", "BLPOP q 0")
     hasty = cluster.connect("B", "RPUSH q a b", "BLPOP q 0")
 
-    leave(gone)
-    leave(hasty)
+    gone.leave()
+    hasty.leave()
     cluster.run()
 
     assert (gone.read(), hasty.read(), stays.read()) == ([], [2], [["q", "a"]])
@@ -396,7 +396,7 @@ def test_a_pop_that_waits_for_a_new_master_is_withdrawn(cluster: Cluster, at_mas
     cluster.run()
     assert is_popping(cluster, old)
 
-    leave(client)
+    client.leave()
     cluster.run(10)
     cluster.cut_off.clear()
     cluster.run(10)
@@ -415,7 +415,7 @@ def test_a_moved_element_stays_for_the_worker_that_resumes_it(cluster: Cluster, 
     cluster.run_until(lambda: is_popping(cluster, asked))
     cluster.deaf.add(asked)
     cluster.run()
-    leave(client)
+    client.leave()
     resumed = cluster.ask("LRANGE to 0 -1")
     second = waiting(cluster, cluster.master, "BLMOVE q other LEFT LEFT 0")
 
@@ -433,7 +433,7 @@ def test_what_was_popped_as_its_caller_left_is_put_back(cluster: Cluster, pop: s
     before, client = contents(cluster, push), cluster.connect(asked, pop)
     cluster.run_until(lambda: is_popping(cluster, asked))
 
-    leave(client)
+    client.leave()
     cluster.run()
 
     assert pop.split(maxsplit=1)[0] in cluster.applied()
@@ -519,7 +519,7 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
         clients.append(cluster.connect(rng.choice("ABC"), f"BLPOP q {rng.choice((0, 0.01, 1))}"))
         cluster.run(rng.choice((0, 0.001, 0.002, 0.003, 0.3)))
         if rng.random() < 0.4:
-            leave(rng.choice(clients[-3:]))
+            rng.choice(clients[-3:]).leave()
         if rng.random() < 0.1:
             cluster.cut_off, cluster.deaf = rng.choice([({uid}, set()), (set(), {uid})])
         elif rng.random() < 0.1:
@@ -535,7 +535,7 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: int) -> None:
     """Callers leave at any moment, and servers are cut off, hear nothing, or skip links."""
-    with running(tmp_path, has_master=seed > 0, seed=seed) as cluster:
+    with Cluster(tmp_path, has_master=seed > 0, seed=seed) as cluster:
 
         def forget_links() -> None:
             cluster.forget_links()
@@ -548,7 +548,7 @@ def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: 
 
 def test_the_traces_of_such_a_run_are_linearizable(tmp_path: Path) -> None:
     """They have two commands under the id of each pop that was withdrawn."""
-    with running(tmp_path, seed=2, is_traced=True) as cluster:
+    with Cluster(tmp_path, seed=2, is_traced=True) as cluster:
         check_under_faults(cluster, Random(2), 20)
     traces = sorted(tmp_path.glob("*.trace"))
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from tests.commands.ways import Store
-from tests.waiting.cluster import Cluster, leave
+from tests.servers.cluster import Cluster
 from tests.waiting.test_pops import waiting
 
 from multipaxos.machines.commands.waits import SEEN_MILLISECONDS
@@ -36,7 +36,7 @@ def test_all_readers_get_a_new_entry_and_take_no_link(cluster: Cluster) -> None:
     readers = [cluster.connect(uid, "XREAD BLOCK 0 STREAMS s $") for uid in "AB" + "C" * 200]
     readers.append(waiting(cluster, "B", "XREAD BLOCK 0 STREAMS none s s $ 1 7"))
     patient = waiting(cluster, "B", "XREAD BLOCK 2000 STREAMS s 7")
-    leave(cluster.connect("C", "XREAD BLOCK 0 STREAMS s $"))
+    cluster.connect("C", "XREAD BLOCK 0 STREAMS s $").leave()
 
     cluster.ask("XADD s 2 a 1")
     cluster.run(3)

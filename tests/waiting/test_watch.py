@@ -5,11 +5,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.proxy.wiring import Front
-from tests.scripting import servers
-from tests.users.server import Client
-from tests.waiting import cluster as whole_servers
-from tests.waiting.cluster import Cluster, running
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
+from tests.servers.scripts import SLOW
 
 from multipaxos.chain import watches
 from multipaxos.chain.links import updates_in
@@ -168,15 +167,15 @@ def any_cluster(
 ) -> Iterator[Cluster]:
     """Yield a cluster. A distant master keeps several links in flight."""
     hop_seconds = 0.02 if request.param == "distant master" else 0.0002
-    monkeypatch.setattr(whole_servers, "HOP_SECONDS", hop_seconds)
-    with running(tmp_path, has_master=request.param != "no master") as cluster:
+    monkeypatch.setattr(Cluster, "hop_seconds", hop_seconds)
+    with Cluster(tmp_path, has_master=request.param != "no master") as cluster:
         cluster.run(3)
         yield cluster
 
 
 def race(cluster: Cluster, keys: list[str], scripts: list[bool], gap: float) -> list[Any]:
     """Let a client watch each of *keys*, and set it after another *gap*; return their verdicts."""
-    front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    front = Front(cluster)
     places = [cluster.master or "A"] * 3 + ["A", "B", "C", ""]
     clients = [cluster.connect(uid) if uid else front.connect() for uid in places]
     for client, key in zip(clients, keys, strict=True):
@@ -269,7 +268,7 @@ def test_a_slow_script_is_judged_by_the_link_that_takes_it(
     mine = cluster.connect(cluster.master)
     mine.ask("WATCH", "guard")
     mine.replies = []
-    mine.send(("MULTI",), ("EVAL", b"return 1 " + servers.SLOW, "0"), ("EXEC",))
+    mine.send(("MULTI",), ("EVAL", b"return 1 " + SLOW, "0"), ("EXEC",))
     cluster.run()
 
     cluster.ask("SET guard free" if is_written else "SET other 1")
@@ -315,7 +314,7 @@ def test_a_key_that_is_no_longer_followed_counts_as_written_once_it_is_forgotten
 @pytest.mark.parametrize("is_written", [False, True])
 def test_a_watch_through_a_proxy_survives_a_failover(cluster: Cluster, is_written: bool) -> None:
     """The next server has the history too."""
-    front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    front = Front(cluster)
     cluster.ask("SET guard free")
     mine = front.connect()
     mine.ask("WATCH", "guard")
@@ -335,13 +334,11 @@ def test_before_the_upgrade_is_finished_the_asked_server_catches_up_and_checks(
     version: int, has_script: bool, writes: str, verdict: object
 ) -> None:
     """An older proposer would refuse the new condition, so the transaction compares values."""
-    cluster = servers.Cluster(holds_version=True)
-    cluster.set_rules(machine_version=version)
-    cluster.run_until(lambda: any(one.replica.lease for one in cluster.servers.values()))
-    mine, other = cluster.connect(cluster.follower), cluster.connect(cluster.master)
+    cluster = Cluster(version=version)
+    mine, other = cluster.connect(cluster.followers[0]), cluster.connect(cluster.master)
     assert mine.ask_all(("SET", "guard", "free"), ("WATCH", "guard")) == ["OK", "OK"]
 
-    cluster.cut_off = {cluster.follower}
+    cluster.cut_off = {cluster.followers[0]}
     for write in writes.split(";"):
         other.ask(*write.split())
     cluster.cut_off = set()
@@ -359,7 +356,7 @@ def test_the_empty_key_can_be_watched_in_any_database(
     cluster: Cluster, route: str, keys: tuple[str, ...], write: tuple[str, ...]
 ) -> None:
     """Its stored name is just the tag of its database, with which a command may end too."""
-    front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+    front = Front(cluster)
     uid = cluster.master if route == "master" else cluster.followers[0]
     worker = front.connect() if route == "proxy" else cluster.connect(uid)
     begun = worker.ask_all(("SELECT", "1"), ("SET", "", "old"), ("WATCH", *keys), ("SELECT", "0"))
@@ -372,8 +369,7 @@ def test_the_empty_key_can_be_watched_in_any_database(
 @pytest.mark.parametrize("keys", [("",), ("a", "")])
 def test_the_empty_key_can_be_watched_before_the_upgrade_is_finished(keys: tuple[str, ...]) -> None:
     """The transaction then compares fingerprints."""
-    cluster = servers.Cluster(holds_version=True)
-    cluster.set_rules(machine_version=7)
+    cluster = Cluster(version=7)
     worker = cluster.connect()
 
     assert worker.ask_all(("SELECT", "1"), ("WATCH", *keys), *CLAIM)[1::3] == ["OK", ["OK"]]

@@ -1,7 +1,7 @@
 """Plays sessions at three whole servers and a proxy, in virtual time."""
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from operator import attrgetter
@@ -11,9 +11,10 @@ from traceback import extract_tb, format_exception
 from typing import Any, NamedTuple
 
 import pytest
-from tests.proxy.wiring import Front
-from tests.users.server import Client, user
-from tests.waiting.cluster import Cluster
+from tests.servers.clients import Client
+from tests.servers.cluster import Cluster
+from tests.servers.proxy import Front
+from tests.users.server import user
 from tools.fuzz.sessions import Sending, Session
 from tools.fuzz.words import NOW_MILLISECONDS, PASSWORD, USER
 from typing_extensions import override
@@ -126,17 +127,6 @@ class _Cluster(Cluster):
         """Pass each message through the codec."""
         super().send(decode_envelope(encode_envelope(envelope)))
 
-    @override
-    def run_until(self, condition: Callable[[], object], seconds_max: float = 60) -> None:
-        """Let no time pass while a thread checks a password."""
-
-        def holds() -> object:
-            while any(one.logins._is_hashing for one in self.servers.values()):  # noqa: SLF001
-                self.reactor.from_threads.get()()
-            return condition()
-
-        super().run_until(holds, seconds_max)
-
 
 class Servers:
     """A cluster with a proxy. It is emptied for each session, and replaced after a fault."""
@@ -218,17 +208,12 @@ class Servers:
         passed = Expiring._passed  # noqa: SLF001
         patch.setattr(Expiring, "_passed", lambda *its: 0 if self._holds_time else passed(*its))
         directory = TemporaryDirectory(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
-        self._cluster = cluster = _Cluster(
-            Path(running.enter_context(directory)),
-            has_master=True,
-            seed=0,
-            is_traced=False,
-            client_password=PASSWORD,
+        self._cluster = cluster = running.enter_context(
+            _Cluster(Path(running.enter_context(directory)), client_password=PASSWORD)
         )
         for server in cluster.servers.values():
-            running.callback(server.stop)
             server.logins.take({USER: user(PASSWORD, write=PREFIXES, databases=DATABASES)})
-        self._front = Front(cluster.servers, cluster.reactor, cluster.run_until)
+        self._front = Front(cluster)
         since = str(self._snapshots()[0].charter.since)
         self._administer(("MULTIPAXOS", "RULES", "SET", since, "quota_mib", "1"))
         cluster.run()

@@ -1,13 +1,11 @@
-"""A proxy in virtual time, in front of the servers of any other test."""
+"""A proxy in virtual time, in front of a cluster."""
 
-from collections.abc import Callable, Mapping
 from itertools import count
-from types import SimpleNamespace
 from typing import Any
 
 from msgspec import msgpack
-from tests.runtime.clients import KeptLog, Transport
-from tests.users.server import Client
+from tests.servers.clients import Client, Transport
+from tests.servers.cluster import UIDS, Cluster
 from typing_extensions import override
 
 from multipaxos.client.servers import Servers
@@ -19,6 +17,19 @@ TIMEOUT_SECONDS = 5
 _NUMBERS = count(1)
 
 
+class KeptLog(list[str]):
+    """An operator's log that keeps its sentences."""
+
+    def note(self, event: str, text: str, **_: object) -> None:
+        """Keep *text*."""
+        self.append(f"{event}: {text}")
+
+    alert = note
+
+    def look_at_chain(self, **_: object) -> None:
+        """Log nothing of the chain."""
+
+
 class _Wire(Transport):
     """A connection to the server *uid*: a wire to the proxy, and a transport to the server."""
 
@@ -27,8 +38,8 @@ class _Wire(Transport):
         self.uid, self._front, self._receiver = uid, front, receiver
         self.held = b""
         self.connection: Any = None
-        if uid in front.servers and uid not in front.dead:
-            self.connection = front.servers[uid].port.buildProtocol(None)
+        if uid in front.cluster.servers and uid not in front.dead:
+            self.connection = front.cluster.servers[uid].port.buildProtocol(None)
             self.connection.makeConnection(self)
             front.wires.append(self)
         else:
@@ -60,31 +71,24 @@ class _Wire(Transport):
 
 class Front:
     """
-    A *proxy* with its *log*, and its *wires* to the *servers*.
+    A *proxy* with its *log*, and its *wires* to the servers.
 
     The *dead* ones refuse connections, the *frozen* ones read nothing, and the answers of the
     *mute* ones are lost.
     """
 
-    def __init__(
-        self,
-        servers: Mapping[str, Any],
-        clock: Any,
-        run_until: Callable[[Any], None],
-        given: str = "ABC",
-        own: Credentials = (),
-    ) -> None:
-        """Start a proxy that is *given* some of the servers."""
-        self.servers, self.clock, self.run_until = servers, clock, run_until
+    def __init__(self, cluster: Cluster, given: str = UIDS, own: Credentials = ()) -> None:
+        """Start a proxy that is *given* some of the servers of *cluster*."""
+        self.cluster, self.clock = cluster, cluster.reactor
         self.dead, self.frozen, self.mute = set[str](), set[str](), set[str]()
         self.wires: list[_Wire] = []
         self.log = KeptLog()
-        uids = {one.config.server(uid).client.endpoint: uid for uid, one in servers.items()}
+        uids = {one.options.client_address.endpoint: uid for uid, one in cluster.servers.items()}
         self._uids = uids
         around = Surroundings(
             name=f"proxy-{next(_NUMBERS)}",
             servers=Servers([at for at, uid in uids.items() if uid in given]),
-            clock=clock,
+            clock=self.clock,
             dial=lambda at, receiver: _Wire(self, uids.get(at, ""), receiver),
             log=self.log,
             timeout_seconds=TIMEOUT_SECONDS,
@@ -99,11 +103,7 @@ class Front:
 
     def connect(self, *commands: str) -> Client:
         """Return a client that has sent *commands*."""
-        port = SimpleNamespace(port=self.proxy)
-        site: Any = SimpleNamespace(server=port, run_until=self.run_until)
-        client = Client(site)
-        client.send(*(tuple(command.split()) for command in commands))
-        return client
+        return Client(self.cluster, self.proxy, *commands)
 
     def ask(self, command: str) -> Any:
         """Return the reply to *command*, on a new connection."""

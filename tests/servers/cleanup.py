@@ -1,0 +1,17 @@
+"""Stops the clusters that a test has started. This plugin imports no server, so it loads fast."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+closers: list[Callable[[], None]] = []
+"""Each cluster that runs has its ``close`` in this list."""
+
+
+@pytest.fixture(autouse=True)
+def _close_clusters() -> Iterator[None]:
+    """Spare the clusters of fixtures with a wider scope, which were started earlier."""
+    earlier = [*closers]
+    yield
+    for close in [one for one in closers if one not in earlier]:
+        close()

@@ -1,0 +1,154 @@
+"""A Redis client without a socket."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import hiredis
+from twisted.internet.address import IPv4Address
+
+if TYPE_CHECKING:
+    from tests.servers.cluster import Cluster
+
+HOST = "10.0.0.5"
+"""Where clients are, unless a test names another host."""
+
+
+def request(*words: object) -> bytes:
+    """Encode a request. A word that is no bytes is sent as its text."""
+    texts = [each if isinstance(each, bytes) else str(each).encode() for each in words]
+    return b"*%d\r\n" % len(texts) + b"".join(b"$%d\r\n%b\r\n" % (len(t), t) for t in texts)
+
+
+class Transport:
+    """A TCP transport that keeps what is written."""
+
+    def __init__(self, host: str = "127.0.0.1") -> None:
+        """Begin open, reading and empty, with a client at *host*."""
+        self.host = host
+        self.producer: Any = None
+        """Whoever wants to know whether there is room for more."""
+        self.written = b""
+        self.closed: str | None = None
+        self._reads = True
+
+    def is_open(self) -> bool:
+        """Tell whether the server has not closed the connection."""
+        return self.closed is None
+
+    def is_read(self) -> bool:
+        """Tell whether the server reads what arrives."""
+        return self._reads
+
+    # ruff: disable[N802]
+    def getPeer(self) -> IPv4Address:
+        """Return the client's address."""
+        return IPv4Address("TCP", self.host, 50_000)
+
+    def getHost(self) -> IPv4Address:
+        """Return the server's address."""
+        return IPv4Address("TCP", "127.0.0.1", 7001)
+
+    def write(self, data: bytes) -> None:
+        """Keep *data*."""
+        self.written += data
+
+    def loseConnection(self) -> None:
+        """Close."""
+        self.closed = "after writing"
+
+    def abortConnection(self) -> None:
+        """Close at once."""
+        self.closed = "at once"
+
+    def pauseProducing(self) -> None:
+        """Stop reading."""
+        self._reads = False
+
+    def resumeProducing(self) -> None:
+        """Read."""
+        self._reads = True
+
+    def registerProducer(self, producer: object, streaming: bool) -> None:
+        """Keep *producer*, which the test may pause."""
+        assert streaming, producer
+        self.producer = producer
+
+    def unregisterProducer(self) -> None:
+        """Take note of nothing."""
+
+    def setTcpNoDelay(self, enabled: bool) -> None:
+        """Take note of nothing."""
+        assert enabled
+
+    # ruff: enable[N802]
+
+    def take(self) -> bytes:
+        """Return what was written since the last time."""
+        written, self.written = self.written, b""
+        return written
+
+
+class Client:
+    """One connection. In its replies, strings are texts, and an error begins with a dash."""
+
+    def __init__(self, cluster: "Cluster", port: Any, *commands: str, host: str = HOST) -> None:
+        """Connect from *host* to the *port* of a server or a proxy, and send *commands*."""
+        self.cluster, self.transport = cluster, Transport(host)
+        self.reader: Any = hiredis.Reader()
+        self.decode = _as_text
+        """Converts each reply of the reader."""
+        self.replies: list[Any] = []
+        """The replies that it has read since its last question."""
+        self.again: Sequence[object] | None = None
+        """The command that it sends after each reply."""
+        self.connection: Any = port.buildProtocol(None)
+        self.connection.makeConnection(self.transport)
+        if commands:
+            self.send(*map(str.split, commands))
+
+    def send(self, *commands: Sequence[object]) -> None:
+        """Send *commands* as a pipeline."""
+        self.connection.dataReceived(b"".join(request(*each) for each in commands))
+
+    def repeat(self, *command: object) -> None:
+        """Send *command* now, and after each reply."""
+        self.again = command
+        self.cluster.repeating.append(self)
+        self.send(command)
+
+    def read(self) -> list[Any]:
+        """Return all replies since the last question."""
+        if self.transport.written:
+            self.reader.feed(self.transport.take())
+            while (reply := self.reader.gets()) is not False:
+                self.replies.append(self.decode(reply))
+                if self.again is not None:
+                    self.send(self.again)
+        return self.replies
+
+    def ask_all(self, *commands: Sequence[object]) -> list[Any]:
+        """Send *commands* as a pipeline, and return their replies."""
+        self.replies = []
+        self.send(*commands)
+        self.cluster.run_until(lambda: len(self.read()) >= len(commands))
+        return self.replies
+
+    def ask(self, *command: object) -> Any:
+        """Return the reply to *command*."""
+        return self.ask_all(command)[0]
+
+    def eval(self, script: str, *keys: str) -> Any:
+        """Return the reply of *script*."""
+        return self.ask("EVAL", script, len(keys), *keys)
+
+    def leave(self) -> None:
+        """Close the connection, as the server would notice it."""
+        self.connection.readConnectionLost()
+
+
+def _as_text(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return list(map(_as_text, reply))
+    if isinstance(reply, bytes):
+        return reply.decode(errors="backslashreplace")
+    return f"-{reply}" if isinstance(reply, hiredis.ReplyError) else reply

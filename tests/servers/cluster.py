@@ -1,0 +1,284 @@
+"""Whole servers in one process and in virtual time, whose network the test controls."""
+
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from typing import Any, Self
+
+import pytest
+from tests.servers.cleanup import closers
+from tests.servers.clients import HOST, Client
+from tests.servers.reactor import Reactor
+from tests.servers.scripts import LocalThreads
+
+from multipaxos.chain.effects import Save
+from multipaxos.chain.links import DurableState, Link, updates_in
+from multipaxos.chain.messages import Envelope
+from multipaxos.configuration.config import built_in_config
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.runtime import building
+from multipaxos.runtime.codec.notices import Subscribers
+from multipaxos.runtime.loop.timers import BootTimeClock
+from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.redis.scripting.scripts import Scripts
+from multipaxos.runtime.server import Server
+
+UIDS = "ABC"
+SETTLE_SECONDS = 0.1
+
+
+class Cluster:
+    """
+    Servers as ``build_server`` makes them, and the network between them.
+
+    A cluster that a test starts is closed when that test ends. Anybody else must close it, for
+    example with a ``with`` block.
+    """
+
+    hop_seconds = 0.001
+    """How long a message takes between two servers."""
+
+    def __init__(
+        self,
+        directory: Path | None = None,
+        *,
+        uids: str = UIDS,
+        has_master: bool = True,
+        version: int | None = None,
+        seed: int = 0,
+        is_traced: bool = False,
+        **settings: Any,
+    ) -> None:
+        """
+        Start the servers *uids* with these *settings* of a Config, and wait until they serve.
+
+        They keep their states in *directory*, or without one in memory. With a *version* of the
+        machine, the chain stays at that version until an operator finishes the upgrade.
+        """
+        self._temporary = None if directory else TemporaryDirectory()
+        self.directory = Path(self._temporary.name) if self._temporary else Path(str(directory))
+        self.config = replace(built_in_config(len(uids)), hold_version=bool(version), **settings)
+        self.has_master, self._is_traced = has_master, is_traced
+        self.reactor = Reactor()
+        self.servers: dict[str, Server] = {}
+        """The servers that run."""
+        self.threads: dict[str, LocalThreads] = {}
+        """What runs the scripts of each server."""
+        self.links: dict[str, list[Link]] = {}
+        """The links that each server has applied since its start."""
+        self.told: list[str] = []
+        """The warnings of all servers."""
+        self.cut_off: set[str] = set()
+        """The network loses all messages from and to these servers."""
+        self.deaf: set[str] = set()
+        """The network loses all messages to these servers."""
+        self.blocked: set[tuple[str, str]] = set()
+        """The network loses all messages on these routes, each a sender and a receiver."""
+        self.repeating: list[Client] = []
+        """The clients that read each reply at once, to send their command again."""
+        self._disks: dict[str, SimulatedDisk] = defaultdict(SimulatedDisk)
+        self._seed, self._randoms = seed, dict[str, Random]()
+        closers.append(self.close)
+        self.start(uids)
+        self.run_until_serving()
+        if version:
+            self.set_rules(machine_version=version)
+
+    def __enter__(self) -> Self:
+        """Return the cluster."""
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Close the cluster."""
+        self.close()
+
+    def close(self) -> None:
+        """Stop all servers for good."""
+        closers.remove(self.close)
+        self.stop("".join(self.servers))
+        if self._temporary is not None:
+            self._temporary.cleanup()
+
+    # -- servers and clients -----------------------------------------------------------------------
+
+    @property
+    def server(self) -> Server:
+        """Server A, which is often the only one."""
+        return self.servers["A"]
+
+    @property
+    def master(self) -> str:
+        """The server that holds a lease and can be reached, or nothing."""
+        holders = (uid for uid, one in self.servers.items() if one.replica.lease is not None)
+        return next((uid for uid in holders if uid not in self.cut_off), "")
+
+    @property
+    def followers(self) -> list[str]:
+        """The other servers."""
+        return [uid for uid in sorted(self.servers) if uid != self.master]
+
+    def connect(self, uid: str = "A", *commands: str, host: str = HOST) -> Client:
+        """Return a client of the server *uid* at *host*, which has sent *commands*."""
+        return Client(self, self.servers[uid].port, *commands, host=host)
+
+    def ask(self, command: str, uid: str = "") -> Any:
+        """Return the reply to *command* from *uid*, by default the master."""
+        return self.connect(uid or self.master or "A").ask(*command.split())
+
+    def applied(self) -> list[str]:
+        """Return the names of all commands in the chain."""
+        updates = (
+            update for link in max(self.links.values(), key=len) for update in updates_in(link)
+        )
+        return [one[0] for update in updates for one in commands_of(update.command)]
+
+    # -- time --------------------------------------------------------------------------------------
+
+    def run(self, seconds: float = SETTLE_SECONDS) -> None:
+        """Let *seconds* pass."""
+        end = self.reactor.callLater(seconds, lambda: None)
+        self.run_until(lambda: not end.active(), seconds + 1)
+
+    def run_until(self, condition: Callable[[], object], seconds_max: float = 60) -> None:
+        """Make one call after the other until *condition* holds. Hashing takes no time."""
+        end = self.reactor.seconds() + seconds_max
+        while not condition():
+            assert self.reactor.seconds() < end, "the condition never held"
+            for server in self.servers.values():
+                if server.logins._is_hashing:  # noqa: SLF001
+                    self.finish_hash()
+                    break
+            else:
+                self.reactor.call_next()
+            for client in self.repeating:
+                client.read()
+
+    def run_until_serving(self) -> None:
+        """Wait until the servers that can be reached are ready, with a master if they elect one."""
+        reached = [one for uid, one in self.servers.items() if uid not in self.cut_off]
+        self.run_until(lambda: all(one.why_not_ready() is None for one in reached))
+        self.run_until(lambda: self.master or not self.has_master)
+        self.run()
+
+    def finish_hash(self) -> None:
+        """Wait for the hash that a thread computes, and let its server have it."""
+        self.reactor.from_threads.get()()
+
+    # -- restarts and gaps -------------------------------------------------------------------------
+
+    def start(self, uids: str) -> None:
+        """Start the servers *uids* with the states that they have saved."""
+        for uid in uids:
+            self.servers[uid] = server = self._build(uid)
+            self.links[uid] = []
+            server.driver.host = replace(server.driver.host, on_learned=partial(self._note, server))
+            self._plug_in(server)
+            Node.start(server)  # It has no sockets, which Server.start would pause.
+
+    def stop(self, uids: str) -> None:
+        """Stop those of the servers *uids* that run."""
+        for uid in filter(self.servers.__contains__, uids):
+            self.servers.pop(uid).stop()
+
+    def restart(self, uid: str, state: DurableState | None) -> None:
+        """Restart *uid* with this *state* in memory; with None, it has lost its state."""
+        self.stop(uid)
+        if state is None:
+            self._disks[uid].wipe()
+        else:
+            self._disks[uid].write(None, Save(state=state))
+        self.start(uid)
+
+    def set_rules(self, value: object = None, /, **rules: int) -> None:
+        """Restart all servers as if their chain had always had these *rules*, and this *value*."""
+        self.run(1)
+        for uid, server in tuple(self.servers.items()):
+            state = server.replica.durable
+            charter = state.snapshot.charter
+            assert charter is not None
+            charter = replace(charter, rules=replace(charter.rules, **rules))
+            snapshot = replace(state.snapshot, charter=charter, value=value or state.snapshot.value)
+            self.restart(uid, replace(state, snapshot=snapshot))
+        self.run_until_serving()
+
+    def forget_links(self) -> None:
+        """Leave a server that lags no other way to catch up than a snapshot."""
+        for server in self.servers.values():
+            replica: Any = server.replica
+            replica.kept.clear()
+            replica.kept_characters = 0
+
+    def skip_links(self, uid: str) -> None:
+        """Let *uid* forward its requests, and then learn of them only from a snapshot."""
+        self.reactor.advance(0)
+        self.cut_off = {uid}
+        self.run(2)
+        for other in sorted(self.servers.keys() - {uid}):
+            self.restart(other, self.servers[other].replica.durable)
+        self.cut_off = set()
+
+    # -- what a subclass may replace ---------------------------------------------------------------
+
+    def send(self, envelope: Envelope) -> None:
+        """Deliver *envelope* a moment later."""
+        route = envelope.sender, envelope.receiver
+        is_lost = self.cut_off.intersection(route) or route in self.blocked
+        if not is_lost and envelope.receiver not in self.deaf:
+            self.reactor.callLater(self.hop_seconds, self._arrive, envelope)
+
+    def _plug_in(self, server: Server) -> None:
+        """Connect *server* to the network."""
+        server.driver.messenger = self
+
+    def _options(self, uid: str) -> ServerOptions:
+        return ServerOptions(
+            config=self.config,
+            uid=uid,
+            directory=self.directory,
+            is_master=self.has_master,
+            trace=self.directory / f"{uid}.trace" if self._is_traced else None,
+        )
+
+    def _halted(self, uid: str, reason: str) -> None:
+        pytest.fail(f"{uid} has halted: {reason}")
+
+    # -- internals ---------------------------------------------------------------------------------
+
+    def _build(self, uid: str) -> Server:
+        def scripts_of(server: Server) -> Scripts:
+            self.threads[uid] = LocalThreads(server)
+            return Scripts(server, self.threads[uid])
+
+        rng = self._randoms.setdefault(uid, Random(f"{uid}{self._seed}"))
+        with pytest.MonkeyPatch.context() as patch:
+            clock = partial(BootTimeClock, seconds=self.reactor.seconds)
+            patch.setattr(building, "BootTimeClock", clock)
+            patch.setattr(building, "SystemRandom", lambda: rng)
+            patch.setattr(Server, "_make_scripts", scripts_of)
+            if self._temporary is not None:
+                patch.setattr(building, "_open_storage", lambda *_: self._disks[uid].open())
+            return building.build_server(
+                self._options(uid),
+                reactor=self.reactor,
+                on_halt=partial(self._halted, uid),
+                tell=self.told.append,
+            )
+
+    def _note(self, server: Server, link: Link) -> None:
+        self.links[server.uid].append(link)
+        server.link_learned(link)
+
+    def _arrive(self, envelope: Envelope) -> None:
+        """Do what the receiver's messenger would."""
+        if (server := self.servers.get(envelope.receiver)) is None:
+            return
+        server._greeted(envelope)  # noqa: SLF001
+        if not isinstance(envelope.message, Subscribers):
+            server.last_heard[envelope.sender] = self.reactor.seconds()
+            server.driver.receive(envelope)
