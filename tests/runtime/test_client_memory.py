@@ -7,8 +7,8 @@ from pathlib import Path
 import hiredis
 import pytest
 from tests.allocations import start_tracing
-from tests.runtime.clients import Service, with_replica
 from tests.servers.clients import Transport, request
+from tests.servers.held import HeldServer
 
 from multipaxos.chain.links import Chosen
 from multipaxos.machines.pipelines import commands_of
@@ -27,7 +27,7 @@ LARGE = "x" * 100_000
 MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")
 
 
-def read_slowly(service: Service, connection: ClientConnection, transport: Transport) -> None:
+def read_slowly(service: HeldServer, connection: ClientConnection, transport: Transport) -> None:
     """Let each write to *transport* fill its buffer."""
     write = transport.write
 
@@ -54,7 +54,7 @@ def test_a_transaction_is_dropped_as_soon_as_it_is_too_large(
 ) -> None:
     """Whatever it consists of. The connection stays usable."""
     monkeypatch.setattr(transactions, "COMMAND_BYTES_MAX", 2000)
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(MULTI + request(*words) * 50)
@@ -69,7 +69,7 @@ def test_a_transaction_is_dropped_as_soon_as_it_is_too_large(
 def test_a_connection_watches_a_limited_number_of_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys that it watches already count once."""
     monkeypatch.setattr(transactions, "WATCHED_KEYS_MAX", 2)
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("WATCH", "a", "b"))
     service.answer(Chosen(link=5, result=0))
@@ -95,7 +95,7 @@ def test_a_long_reply_is_encoded_as_the_client_reads_it(asked: bytes, result: Re
     replies: list[bytes] = []
     parts: list[bytes] = []
     for is_slow in (False, True):
-        service = Service()
+        service = HeldServer()
         connection, transport = service.connect()
         connection.dataReceived(asked + request("PING"))
         transport.take()
@@ -138,7 +138,7 @@ def test_a_write_whose_result_was_lost_is_not_answered_with_err(
     asked: bytes, result: Result
 ) -> None:
     """ERR promises that nothing changed."""
-    service = Service()
+    service = HeldServer()
     service.port.on_served = None
     connection, transport = service.connect()
 
@@ -161,7 +161,7 @@ def test_a_write_whose_result_was_lost_is_not_answered_with_err(
 )
 def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) -> None:
     """The others go on."""
-    service = Service(value_bytes_max=2**20)
+    service = HeldServer(value_bytes_max=2**20)
     service.port.budget.bytes_max = 450_000
     (largest, its_transport), (other, other_transport) = service.connect(), service.connect()
 
@@ -172,7 +172,7 @@ def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) ->
 
     assert its_transport.closed == "at once"
     assert other_transport.is_open()
-    assert info_of(with_replica(service).port)["Stats"]["evicted_clients"] == 1
+    assert info_of(service.port)["Stats"]["evicted_clients"] == 1
 
 
 def test_a_long_backlog_of_requests_is_never_copied_as_a_whole() -> None:
@@ -194,7 +194,7 @@ def test_a_long_backlog_of_requests_is_never_copied_as_a_whole() -> None:
 
 def test_a_closed_connection_releases_its_buffers() -> None:
     """The garbage collector may not come for a long time."""
-    connection, _ = Service(value_bytes_max=2**20).connect()
+    connection, _ = HeldServer(value_bytes_max=2**20).connect()
     connection.dataReceived(MULTI + (request("SET", "k", LARGE) * 2)[:-10])
 
     connection.connectionLost()
@@ -204,7 +204,7 @@ def test_a_closed_connection_releases_its_buffers() -> None:
 
 def test_unread_replies_count_until_they_are_read() -> None:
     """An idle client counts for nothing, however much it has sent."""
-    service = Service(value_bytes_max=2**20)
+    service = HeldServer(value_bytes_max=2**20)
     connection, transport = service.connect()
     read_slowly(service, connection, transport)
 
@@ -219,7 +219,7 @@ def test_unread_replies_count_until_they_are_read() -> None:
 @pytest.mark.parametrize("is_shared, evicted", [(True, 0), (False, 2)])
 def test_the_values_behind_unread_replies_count_once(is_shared: bool, evicted: int) -> None:
     """Slow readers keep values alive that the state has replaced since."""
-    service = Service()
+    service = HeldServer()
     service.port.budget.bytes_max = 25 * len(LARGE)
     values = tuple(LARGE + str(number) for number in range(10))
     connections = []
@@ -240,7 +240,7 @@ def test_the_values_behind_unread_replies_count_once(is_shared: bool, evicted: i
 
 def test_a_long_result_counts_no_more_once_it_is_read() -> None:
     """Of a list with very many items, a sample is measured."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("MGET", "k"))
     connection.pauseProducing()
@@ -256,8 +256,8 @@ def test_a_long_result_counts_no_more_once_it_is_read() -> None:
 
 def test_a_pipeline_is_cut_where_its_commands_cost_much() -> None:
     """The client must read the first replies before the next are computed."""
-    service = Service()
-    service.port.on_served = None
+    service = HeldServer()
+    vars(service.server.requests).update(affordable=lambda commands: min(len(commands), 30))
     connection, _ = service.connect()
 
     connection.dataReceived(request("GETRANGE", "long", "0", "-1") * 100)
@@ -313,7 +313,7 @@ def test_each_librarys_way_of_running_out_of_memory_is_known() -> None:
 def test_short_words_count_as_the_memory_that_they_take(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every server would hold them. They do not make the transaction too large."""
     monkeypatch.setattr(transactions, "COMMAND_BYTES_MAX", 10_000)
-    connection, transport = Service().connect()
+    connection, transport = HeldServer().connect()
 
     connection.dataReceived(MULTI + request("DEL", *["ab"] * 1000))
 
@@ -327,7 +327,7 @@ def test_a_long_transaction_is_packed_while_others_are_served(
 ) -> None:
     """Its client's next request waits. If the client leaves meanwhile, nothing is proposed."""
     monkeypatch.setattr(dispatch, "LONG_TRANSACTION_BYTES", 0)
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(MULTI + GET + EXEC + request("PING"))
@@ -345,7 +345,7 @@ def test_a_long_transaction_is_packed_while_others_are_served(
 @pytest.mark.parametrize("first, factor", [("x", 1), ("😀", 11)])
 def test_wide_texts_count_as_the_memory_that_they_take(first: str, factor: int) -> None:
     """With one emoji in each value, three transactions of 72 MB would end servers with 2 GiB."""
-    connection, _ = Service().connect()
+    connection, _ = HeldServer().connect()
     caller = connection.intake.caller._replace(queued=())
 
     queued = transactions.queue(

@@ -1,10 +1,13 @@
 """The client port: bytes in, commands to the protocol, replies out, in order and within bounds."""
 
+import json
+
 import pytest
 from immutables import Map
 from tests.chain.support import Hand, link_of, stored
-from tests.runtime.clients import Service, with_replica
 from tests.servers.clients import Transport, request
+from tests.servers.cluster import Cluster
+from tests.servers.held import HeldServer
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import (
@@ -22,7 +25,8 @@ from multipaxos.configuration.address import Address
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import value_of
-from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.status import Role
+from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.request_reader import REQUEST_BYTES_MAX
 from multipaxos.runtime.redis.port import connection as client_connection
@@ -36,7 +40,7 @@ DONE = Chosen(link=5, result=True)
 
 def test_value_is_set_and_got() -> None:
     """SET is answered OK and GET the value, once the protocol has chosen them."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("SET", "v"))
@@ -55,7 +59,7 @@ def test_value_is_set_and_got() -> None:
 @pytest.mark.parametrize("is_packed", [False, True])
 def test_json_has_packed_values_only_for_a_client_that_asks(count: int, *, is_packed: bool) -> None:
     """Older client libraries know only the escapes."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PACKED") * is_packed)
 
@@ -87,7 +91,7 @@ def test_errors_have_codes_only_for_a_client_that_asks(
     outcome: Outcome, code: str, words: str, *, asks: bool
 ) -> None:
     """Older client libraries decide on retries by exactly these words."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "CODES") * asks)
     transport.take()
@@ -100,7 +104,7 @@ def test_errors_have_codes_only_for_a_client_that_asks(
 
 def test_hello_to_the_right_server_is_answered() -> None:
     """HELLO tells the link in progress, and what follows is served."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "HELLO", "main", "A") + request("PING"))
@@ -112,7 +116,7 @@ def test_hello_to_the_right_server_is_answered() -> None:
 @pytest.mark.parametrize("cluster, uid", [("other", "A"), ("main", "B"), ("MAIN", "A")])
 def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str) -> None:
     """The server identifies itself and runs nothing."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "HELLO", cluster, uid) + request("SET", "v"))
@@ -125,7 +129,7 @@ def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str)
 
 def test_requests_of_a_connection_run_one_at_a_time() -> None:
     """The next one starts when the previous one is answered."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("SET", "a"))
@@ -144,8 +148,8 @@ def test_requests_of_a_connection_run_one_at_a_time() -> None:
 
 def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
     """A server that answers at once serves thousands of waiting requests without recursion."""
-    service = Service()
-    service.at_once = lambda _: Chosen(link=5, result=None)
+    service = HeldServer()
+    service.at_once = Chosen(link=5, result=None)
     connection, transport = service.connect()
     named = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")
 
@@ -165,7 +169,7 @@ def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
 )
 def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: bytes) -> None:
     """Or the reason why there is none."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "set", "v"))
@@ -178,7 +182,7 @@ def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: 
 
 def test_two_connections_may_wait_for_one_request() -> None:
     """A client that retries through a second connection gets its answer there too."""
-    service = Service()
+    service = HeldServer()
     first, first_transport = service.connect()
     second, second_transport = service.connect()
     propose = request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET")
@@ -192,7 +196,7 @@ def test_two_connections_may_wait_for_one_request() -> None:
 
 def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
     """The request continues without its client."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
 
@@ -201,12 +205,12 @@ def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
 
     assert transport.take() == b""
     assert not service.port.connections
-    assert not service.clock.getDelayedCalls()
+    assert not service.leftover_calls()
 
 
 def test_a_half_closed_connection_gets_all_its_replies() -> None:
     """As with ``printf ... | nc -N``: everything sent is answered before the close."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "a") * 200 + request("PING") + request("GET")[:-1])
 
@@ -223,10 +227,11 @@ def test_a_half_closed_connection_gets_all_its_replies() -> None:
 
 def test_a_half_closed_connection_without_a_request_is_closed() -> None:
     """The same holds for a watcher."""
-    service = Service()
+    service = HeldServer()
     idle, idle_transport = service.connect()
     watching, watching_transport = service.connect()
     watching.dataReceived(request("MULTIPAXOS", "WATCH", "7", "0"))
+    service.clock.advance(0)
 
     idle.readConnectionLost()
     watching.readConnectionLost()
@@ -236,7 +241,7 @@ def test_a_half_closed_connection_without_a_request_is_closed() -> None:
 
 def test_unread_replies_survive_a_half_close() -> None:
     """A client that has sent all may take its time to read."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.pauseProducing()
     connection.dataReceived(request("PING"))
@@ -252,7 +257,7 @@ def test_unread_replies_survive_a_half_close() -> None:
 @pytest.mark.parametrize("ends", ["the stream", "the connection"])
 def test_a_request_is_withdrawn_when_its_client_gives_up(ends: str) -> None:
     """Otherwise every retry would run in addition to it."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
     ((request_id, _),) = service.asked
@@ -268,7 +273,7 @@ def test_a_request_is_withdrawn_when_its_client_gives_up(ends: str) -> None:
 
 def test_a_request_with_an_id_outlives_its_connection() -> None:
     """Its client may ask for its outcome through another one."""
-    service = Service()
+    service = HeldServer()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "SET", "v"))
 
@@ -282,7 +287,7 @@ DOWN = b"-CLUSTERDOWN not done: too few servers answer to decide anything\r\n"
 
 def test_without_a_majority_a_request_is_refused_at_once() -> None:
     """It gets the error that Redis clients know. Commands that need no quorum still work."""
-    service = Service()
+    service = HeldServer()
     service.lose_majority()
     connection, transport = service.connect()
 
@@ -290,7 +295,7 @@ def test_without_a_majority_a_request_is_refused_at_once() -> None:
 
     assert transport.take() == DOWN * 2 + b"+PONG\r\n" + DOWN
     assert service.asked == []
-    service.contact.why_cut_off = None
+    service.server.contact.why_cut_off = None
     connection.dataReceived(request("GET"))
     service.answer(CHOSEN)
     assert transport.take() == b"$5\r\nvalue\r\n"
@@ -298,7 +303,7 @@ def test_without_a_majority_a_request_is_refused_at_once() -> None:
 
 def test_losing_the_majority_ends_waiting_requests() -> None:
     """A write gets UNKNOWN, because it may still be chosen; a read is refused."""
-    service = Service()
+    service = HeldServer()
     (writer, writes), (reader, reads), (namer, names) = (service.connect() for _ in range(3))
     writer.dataReceived(request("SET", "a") + request("GET"))
     reader.dataReceived(request("GET"))
@@ -317,7 +322,7 @@ def test_losing_the_majority_ends_waiting_requests() -> None:
 
 def test_a_request_is_measured_until_its_answer() -> None:
     """The metrics learn what a client asked, how it ended, and how long that took."""
-    service = Service()
+    service = HeldServer()
     connection, _ = service.connect()
 
     propose = request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET")
@@ -331,7 +336,7 @@ def test_a_request_is_measured_until_its_answer() -> None:
 @pytest.mark.parametrize("ends", ["the client leaves", "the server stops", "it takes too long"])
 def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ends: str) -> None:
     """The metrics count it at once, and not again when the outcome arrives."""
-    service = Service()
+    service = HeldServer()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
 
@@ -349,22 +354,31 @@ def test_a_call_whose_connection_ends_is_counted_once_as_unknown(ends: str) -> N
     assert unknown == (returned if ends != "the client leaves" else [])
 
 
-def test_status_and_history_are_answered_locally() -> None:
+def test_status_and_history_are_answered_locally(monkeypatch: pytest.MonkeyPatch) -> None:
     """A damaged history gives an error."""
-    service = Service()
-    connection, transport = service.connect()
 
-    connection.dataReceived(request("MULTIPAXOS", "STATUS"))
-    assert transport.take() == b'$12\r\n{"uid": "A"}\r\n'
-    connection.dataReceived(request("MULTIPAXOS", "HISTORY", "3"))
-    assert transport.take() == b"$3\r\n[3]\r\n"
-    connection.dataReceived(request("MULTIPAXOS", "HISTORY", "13"))
-    assert transport.take() == b"-ERR the history is damaged\r\n"
+    def fail(_count: int) -> None:
+        raise StorageError("the history is damaged")
+
+    cluster = Cluster(uids="A")
+    client = cluster.connect()
+    for number in range(4):
+        client.ask("SET", number)
+    link = cluster.server.instance
+
+    assert json.loads(client.ask("MULTIPAXOS", "STATUS"))["uid"] == "A"
+    assert len(json.loads(client.ask("MULTIPAXOS", "HISTORY", 3))) == 3
+    monkeypatch.setattr(cluster.server.storage, "history", fail)
+    assert client.ask("MULTIPAXOS", "HISTORY", 3) == "-ERR the history is damaged"
+    assert cluster.server.instance == link
 
 
-def test_members_are_listed_locally_and_changed_through_the_chain() -> None:
+def test_members_are_listed_locally_and_changed_through_the_chain(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Only CHECK asks the other servers; a change is an ordinary request."""
-    service = Service()
+    service = HeldServer()
+    monkeypatch.setattr(service.server, "members", lambda *, asks_around: f"[{asks_around}]")
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "MEMBERS"))
@@ -377,18 +391,21 @@ def test_members_are_listed_locally_and_changed_through_the_chain() -> None:
 
 def test_recover_requires_the_name_of_the_current_chain() -> None:
     """The reply is the new chain's name, or a refusal with the reason."""
-    service = Service()
-    connection, transport = service.connect()
+    cluster = Cluster()
+    client, old = cluster.connect(), cluster.server.replica.chain_id
+    cluster.stop("BC")
 
-    connection.dataReceived(request("MULTIPAXOS", "RECOVER", "other"))
-    assert transport.take() == b"-REFUSED server A keeps chain old\r\n"
-    connection.dataReceived(request("MULTIPAXOS", "RECOVER", "old"))
-    assert transport.take() == b"$3\r\nnew\r\n"
+    refusal = client.ask("MULTIPAXOS", "RECOVER", "other")
+    assert refusal == f"-REFUSED server A keeps chain {old}, not other"
+    while (reply := client.ask("MULTIPAXOS", "RECOVER", old)).startswith("-REFUSED"):
+        assert cluster.reactor.seconds() < 60, reply
+        cluster.run(1)
+    assert reply == cluster.server.replica.chain_id != old
 
 
 def test_quit_ends_the_connection() -> None:
     """QUIT is answered, and nothing after it is served."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("QUIT") + request("PING"))
@@ -399,7 +416,7 @@ def test_quit_ends_the_connection() -> None:
 
 def test_a_protocol_error_is_reported_and_closes_the_connection() -> None:
     """Requests before the error are served; those after it are not read."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("PING") + b"*1\r\n!" + request("PING"))
@@ -420,7 +437,7 @@ def test_an_oversized_request_is_refused_without_closing_the_connection(
     arguments: list[str], excess: str
 ) -> None:
     """A client whose value is too large is told so, and can go on with a smaller one."""
-    service = Service(value_bytes_max=2 * 2**20)
+    service = HeldServer(value_bytes_max=2 * 2**20)
     connection, transport = service.connect()
 
     connection.dataReceived(request(*arguments) + request("PING"))
@@ -433,7 +450,7 @@ def test_an_oversized_request_is_refused_without_closing_the_connection(
 
 def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
     """Beyond the limit a client is turned away; when another leaves there is room again."""
-    service = Service(connections_max=1)
+    service = HeldServer(connections_max=1)
     first, _ = service.connect()
     turned_away = service.port.buildProtocol(None)
     transport = Transport()
@@ -448,7 +465,7 @@ def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
 
 def test_a_client_may_rest_between_requests() -> None:
     """As in Redis, for however long. One that does not read its replies may not."""
-    service = Service()
+    service = HeldServer()
     (_, resting), (connection, deaf) = service.connect(), service.connect()
     connection.pauseProducing()
 
@@ -459,7 +476,7 @@ def test_a_client_may_rest_between_requests() -> None:
 
 def test_an_unfinished_request_ends_its_connection() -> None:
     """A client that is waiting for an answer gets more time."""
-    service = Service()
+    service = HeldServer()
     idle_connection, idle = service.connect()
     idle_connection.dataReceived(b"*1\r\n")
     waiting_connection, waiting = service.connect()
@@ -479,7 +496,7 @@ def test_an_unfinished_request_ends_its_connection() -> None:
 
 def test_the_idle_timeout_restarts_after_an_answer() -> None:
     """The answer timeout likewise restarts with each request."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     for waits_seconds in (client_connection.ANSWER_SECONDS_MAX - 1, 2):
@@ -497,7 +514,7 @@ def test_the_idle_timeout_restarts_after_an_answer() -> None:
 
 def test_client_that_does_not_read_is_not_served() -> None:
     """It is still read: redis-py sends a whole pipeline before it reads the first reply."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.pauseProducing()
@@ -510,7 +527,7 @@ def test_client_that_does_not_read_is_not_served() -> None:
 
 def test_client_that_only_sends_is_evicted() -> None:
     """Its requests count towards the memory of all clients."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.port.budget.bytes_max = 100_000
 
@@ -523,7 +540,7 @@ def test_client_that_only_sends_is_evicted() -> None:
 
 def test_reading_pauses_when_too_much_input_is_buffered() -> None:
     """A client that keeps sending cannot fill the memory."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("GET"))
     assert transport.is_read()
@@ -537,7 +554,7 @@ def test_reading_pauses_when_too_much_input_is_buffered() -> None:
 
 def test_any_request_resets_the_idle_clock() -> None:
     """A client that asks now and then stays; one that stalls in a request does not."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     for _ in range(3):
@@ -553,12 +570,12 @@ def test_any_request_resets_the_idle_clock() -> None:
 
     assert transport.closed == "at once"
     connection.connectionLost()
-    assert not service.clock.getDelayedCalls()
+    assert not service.leftover_calls()
 
 
 def test_a_finishing_port_answers_pending_requests() -> None:
     """Then it closes; idle connections close at once."""
-    service = Service()
+    service = HeldServer()
     (asking, waits), (_, idle) = service.connect(), service.connect()
     asking.dataReceived(request("SET", "x") + request("PING"))
 
@@ -573,7 +590,7 @@ def test_a_finishing_port_answers_pending_requests() -> None:
 
 def test_closing_the_port_closes_all_connections() -> None:
     """A waiting client does not learn its outcome."""
-    service = Service()
+    service = HeldServer()
     _, first = service.connect()
     _, second = service.connect()
 
@@ -587,7 +604,7 @@ def test_closing_the_port_closes_all_connections() -> None:
 
 def test_a_client_is_served_only_after_authentication() -> None:
     """Nothing reaches the protocol before that, even from the same packet."""
-    service = Service(password="sesame")
+    service = HeldServer(password="sesame")
     connection, transport = service.connect()
 
     connection.dataReceived(request("GET") + request("AUTH", "wrong") + request("GET"))
@@ -606,7 +623,7 @@ def test_a_client_is_served_only_after_authentication() -> None:
 
 def test_a_large_request_before_authentication_is_not_read() -> None:
     """An unauthenticated client cannot make the server buffer much."""
-    service = Service(password="sesame")
+    service = HeldServer(password="sesame")
     connection, transport = service.connect()
 
     connection.dataReceived(b"*2\r\n$4\r\nAUTH\r\n$1000000\r\n")
@@ -617,7 +634,7 @@ def test_a_large_request_before_authentication_is_not_read() -> None:
 
 def test_the_password_is_not_recorded() -> None:
     """Requests are recorded, but authentication is not."""
-    service = Service(password="sesame")
+    service = HeldServer(password="sesame")
     connection, _ = service.connect()
 
     connection.dataReceived(request("AUTH", "sesame") + request("GET"))
@@ -630,7 +647,7 @@ def test_the_password_is_not_recorded() -> None:
 
 def test_a_connection_may_change_its_protocol() -> None:
     """HELLO is answered in the protocol that it asks for, and all that follows."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("HELLO", "3"))
@@ -645,7 +662,7 @@ def test_a_connection_may_change_its_protocol() -> None:
 
 def test_connections_have_numbers_and_addresses() -> None:
     """A client can say which connection it is."""
-    service = Service()
+    service = HeldServer()
     service.connect()
     connection, transport = service.connect()
 
@@ -656,7 +673,7 @@ def test_connections_have_numbers_and_addresses() -> None:
 
 def test_the_list_of_clients_tells_what_each_did_last_and_when() -> None:
     """Also after a long rest. A name that is no command cannot forge a field."""
-    service = Service()
+    service = HeldServer()
     (resting, _), (odd, _), (asking, transport) = (service.connect() for _ in range(3))
     service.clock.advance(5)
     resting.dataReceived(request("PING"))
@@ -670,10 +687,11 @@ def test_the_list_of_clients_tells_what_each_did_last_and_when() -> None:
         assert b" age=705 %b " % fields in listed
 
 
-def test_role_and_info_come_from_the_server() -> None:
+def test_role_and_info_come_from_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
     """ROLE names the master; INFO counts the clients and what they asked."""
-    service = with_replica(Service(connections_max=2))
-    service.master = Address(host="127.0.0.1", port=7002)
+    service = HeldServer(connections_max=2)
+    role = Role(link=6, master=Address(host="127.0.0.1", port=7002), is_followed=True)
+    monkeypatch.setattr(service.server, "role", lambda: role)
     connection, transport = service.connect()
     service.connect()
     service.port.buildProtocol(None)
@@ -697,7 +715,7 @@ def test_role_and_info_come_from_the_server() -> None:
 
 def test_inline_commands_are_served() -> None:
     """A person with a plain terminal is a client, too."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(b"ping\r\nSET 'two words'\r\n")
@@ -708,12 +726,12 @@ def test_inline_commands_are_served() -> None:
 
 def test_stale_reads_are_answered_locally() -> None:
     """The reply has this server's value and its link."""
-    service = Service()
-    connection, transport = service.connect()
+    cluster = Cluster()
+    client = cluster.connect()
+    client.ask("SET", "v")
+    cluster.stop("BC")
 
-    connection.dataReceived(request("MULTIPAXOS", "STALE", "get"))
-
-    assert transport.take() == b'*2\r\n:6\r\n$5\r\n"GET"\r\n'
+    assert client.ask("MULTIPAXOS", "STALE", "get") == [cluster.server.instance - 1, '"v"']
 
 
 # -- backups ---------------------------------------------------------------------------------------
@@ -721,9 +739,9 @@ def test_stale_reads_are_answered_locally() -> None:
 
 def test_a_backup_is_a_snapshot_at_one_link() -> None:
     """It includes everything acknowledged before it, and nothing decided later."""
-    service = Service()
+    service = HeldServer()
     hand = Hand(state=stored(snapshot=Snapshot(value=Map({"a": "1"}))), machine=Dictionary())
-    service.replica = hand.value
+    service.server.replica = hand.value
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTIPAXOS", "BACKUP"))
@@ -745,14 +763,14 @@ def test_a_backup_is_a_snapshot_at_one_link() -> None:
 
 def test_a_stale_backup_needs_no_majority_and_is_marked() -> None:
     """A server without a state has nothing to copy."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
-    service.replica = Hand(memoryless=True).value
+    service.server.replica = Hand(memoryless=True).value
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "STALE"))
     assert transport.take() == b"-REFUSED this server has no state\r\n"
 
-    service.replica = Hand().value
+    service.server.replica = Hand().value
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "STALE"))
     connection.dataReceived(request("MULTIPAXOS", "BACKUP", "NEXT"))
     assert b'"possibly_behind":1' in transport.take()
@@ -760,8 +778,8 @@ def test_a_stale_backup_needs_no_majority_and_is_marked() -> None:
 
 def test_open_backups_are_limited_and_abandoned_ones_are_released() -> None:
     """Each holds a state in memory."""
-    service = Service()
-    service.replica = Hand().value
+    service = HeldServer()
+    service.server.replica = Hand().value
     connections = [service.connect() for _ in range(BACKUPS_MAX + 1)]
 
     for connection, _ in connections[:-1]:
@@ -794,7 +812,7 @@ def write_to(key: str) -> Update:
 @pytest.mark.parametrize("is_named", [False, True])
 def test_long_list_is_encoded_in_slices(items: tuple[Result, ...], *, is_named: bool) -> None:
     """Others are served in between; the reply is what it would be in one go."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     result = items * resp.ITEMS_TOGETHER * 2
     asked = ("MULTIPAXOS", "PROPOSE", "client", "1", "0", "GET") if is_named else ("GET",)
@@ -808,7 +826,7 @@ def test_long_list_is_encoded_in_slices(items: tuple[Result, ...], *, is_named: 
 
 def test_list_is_not_encoded_for_a_client_that_is_gone() -> None:
     """It may have given up because the list is so long."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(request("GET"))
     request_id, _ = service.asked.pop()
@@ -826,21 +844,21 @@ def test_list_is_not_encoded_for_a_client_that_is_gone() -> None:
 
 def test_watchers_take_turns_and_get_batched_changes() -> None:
     """Thousands may watch one key; one that is behind gets several changes at once."""
-    service = Service()
-    service.change_log = ChangeLog(7)
+    service = HeldServer()
     watchers = [service.connect() for _ in range(6)]
     for connection, transport in watchers:
         connection.dataReceived(request("MULTIPAXOS", "WATCH", "7", "0", "k"))
+        service.clock.advance(0)
         assert transport.take() == b"+OK\r\n"
 
     for link in (8, 9):
-        service.change_log.take(Changes(link=link, changes=(("k", str(link)),)))
+        service.server.change_log.take(Changes(link=link, changes=(("k", str(link)),)))
     assert [transport.take() for _, transport in watchers] == [b""] * 6
     watchers[1][0].abort()
     service.clock.advance(0)
 
     told = [transport.take().count(b"change") for _, transport in watchers]
     assert told == [2, 0, 2, 2, 2, 2]
-    service.change_log.take(Changes(link=10, changes=(("k", "10"),)))
+    service.server.change_log.take(Changes(link=10, changes=(("k", "10"),)))
     service.clock.advance(0)
     assert watchers[0][1].take().count(b"change") == 1

@@ -4,8 +4,8 @@ import json
 from dataclasses import replace
 
 import pytest
-from tests.runtime.clients import Service
 from tests.servers.clients import request
+from tests.servers.held import HeldServer
 from typing_extensions import override
 
 from multipaxos.chain.links import Chosen, RequestID
@@ -24,7 +24,7 @@ def shared(*commands: object, text: str | None = None) -> bytes:
 
 def test_commands_of_many_callers_are_one_request_of_one_client() -> None:
     """They are a pipeline under the client's id; the reply has the link and all results."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(shared(["SET", "a"], ["CAS", "a", "é"], ["GET"]))
@@ -39,7 +39,7 @@ def test_commands_of_many_callers_are_one_request_of_one_client() -> None:
 
 def test_an_invalid_command_does_not_block_the_others() -> None:
     """A placeholder takes its position, so the results still line up."""
-    service = Service()
+    service = HeldServer()
     connection, _ = service.connect()
 
     wrong: tuple[list[str], ...] = (
@@ -67,7 +67,7 @@ class Credulous(Register):
 
 def test_coalescing_is_refused_if_the_machine_would_run_the_placeholder() -> None:
     """The callers then send their commands separately."""
-    service = Service()
+    service = HeldServer()
     service.port.rules = replace(service.port.rules, machine=Credulous())
     connection, transport = service.connect()
 
@@ -78,7 +78,7 @@ def test_coalescing_is_refused_if_the_machine_would_run_the_placeholder() -> Non
 
 def test_coalesced_reads_are_one_read_with_a_bounded_reply() -> None:
     """A caller whose value would make the reply too long must ask alone."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     text = "x" * (BATCH_CHARACTERS_MAX // 2)
 
@@ -92,7 +92,7 @@ def test_coalesced_reads_are_one_read_with_a_bounded_reply() -> None:
 
 def test_a_failure_of_the_whole_request_is_passed_on() -> None:
     """The chain may remember only that the commands ran."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(shared(["GET"], ["GET"]))
@@ -116,7 +116,7 @@ def test_a_failure_of_the_whole_request_is_passed_on() -> None:
 )
 def test_a_malformed_request_is_refused_as_a_whole(asked: bytes, reason: bytes) -> None:
     """None of it runs."""
-    service = Service(value_bytes_max=100 if b"xxx" in asked else 10_000)
+    service = HeldServer(value_bytes_max=100 if b"xxx" in asked else 10_000)
     connection, transport = service.connect()
 
     connection.dataReceived(asked)
@@ -128,7 +128,7 @@ def test_a_malformed_request_is_refused_as_a_whole(asked: bytes, reason: bytes) 
 
 def test_texts_are_normalized_before_they_are_proposed() -> None:
     """Equal bytes become the same text in the chain."""
-    service = Service(value_bytes_max=1000)
+    service = HeldServer(value_bytes_max=1000)
     connection, _ = service.connect()
 
     connection.dataReceived(shared(["SET", "\U0010ffc3\U0010ffa9"], ["SET", "\U0010ffff"]))

@@ -1,13 +1,14 @@
 """Pipelines at the client port: what was sent together goes through the chain as one."""
 
 import pytest
-from tests.runtime.clients import Service, with_replica
 from tests.servers.clients import request
+from tests.servers.held import HeldServer
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
 from multipaxos.machines.execution import Pipelined
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
+from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure
 
 SET_A, SET_B, GET = request("SET", "a"), request("SET", "b"), request("GET")
@@ -19,7 +20,7 @@ def chosen(*results: object) -> Chosen:
     return Chosen(link=5, result=results)  # type: ignore[arg-type]
 
 
-def waiting(service: Service) -> list[Command]:
+def waiting(service: HeldServer) -> list[Command]:
     """Return the commands of the one request that waits for its answer."""
     (command,) = service.commands()
     return list(pipelines.commands_of(command))
@@ -27,7 +28,7 @@ def waiting(service: Service) -> list[Command]:
 
 def test_requests_that_arrive_together_form_one_pipeline() -> None:
     """Their replies come in their order, each as if its request had come alone."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + request("CAS", "x", "y"))
@@ -40,7 +41,7 @@ def test_requests_that_arrive_together_form_one_pipeline() -> None:
 
 def test_a_request_that_came_alone_stays_alone() -> None:
     """What comes while it is in the protocol is gathered for the next turn."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A)
@@ -60,7 +61,7 @@ def test_a_request_that_came_alone_stays_alone() -> None:
 
 def test_a_pipeline_of_reads_counts_as_a_read() -> None:
     """A master may then answer them alone; with one write among them it may not."""
-    service = Service()
+    service = HeldServer()
     connection, _ = service.connect()
     connection.dataReceived(GET * 3)
     reads = service.commands()[0]
@@ -68,7 +69,7 @@ def test_a_pipeline_of_reads_counts_as_a_read() -> None:
     connection.dataReceived(GET + SET_A)
     mixed = service.commands()[0]
 
-    machine = Pipelined(service.machine)
+    machine = Pipelined(Register())
     assert (reads, machine.is_read(reads)) == (("READS", *("1", "GET") * 3), True)
     assert not machine.is_read(mixed)
 
@@ -88,7 +89,7 @@ def test_a_pipeline_of_reads_counts_as_a_read() -> None:
 )
 def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) -> None:
     """Its reply comes between those of the two parts."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + between + SET_B + GET)
@@ -106,7 +107,7 @@ def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) 
 
 def test_requests_after_hello_are_answered_in_the_new_protocol() -> None:
     """Earlier requests keep the protocol in which they were sent."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(GET + GET + request("HELLO", "3") + GET + GET)
@@ -119,7 +120,7 @@ def test_requests_after_hello_are_answered_in_the_new_protocol() -> None:
 
 def test_a_transaction_goes_through_the_chain_alone() -> None:
     """The requests around it are not part of it."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + request("MULTI") + SET_B + SET_B + request("EXEC") + GET)
@@ -149,7 +150,7 @@ def test_connection_commands_are_refused_in_a_transaction(
     words: tuple[str, ...],
 ) -> None:
     """EXEC then runs nothing."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTI") + request(*words) + SET_A + request("EXEC") + GET)
@@ -171,7 +172,7 @@ def test_connection_commands_are_refused_in_a_transaction(
 )
 def test_watch_and_exec_report_what_became_of_them(outcome: Outcome, reply: bytes) -> None:
     """A WATCH that has failed can be sent again."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("WATCH", "k"))
@@ -187,7 +188,7 @@ def test_watch_and_exec_report_what_became_of_them(outcome: Outcome, reply: byte
 
 def test_a_pipeline_begins_only_after_authentication() -> None:
     """Earlier requests are refused one by one."""
-    service = Service(password="sesame")
+    service = HeldServer(password="sesame")
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + SET_A + request("AUTH", "sesame") + SET_B + GET)
@@ -206,7 +207,7 @@ def test_a_pipeline_begins_only_after_authentication() -> None:
 )
 def test_quit_and_garbage_wait_for_earlier_requests(last: bytes, reply: bytes) -> None:
     """The pipeline is answered first; nothing after them is served."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + last + SET_B)
@@ -220,7 +221,7 @@ def test_quit_and_garbage_wait_for_earlier_requests(last: bytes, reply: bytes) -
 
 def test_requests_with_an_id_are_served_one_by_one() -> None:
     """Each has its own place in the chain, under its own name: so a client can ask again."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + SET_A + NAMED + NAMED + SET_B + GET)
@@ -236,7 +237,7 @@ def test_requests_with_an_id_are_served_one_by_one() -> None:
 
 def test_a_pipeline_has_a_command_limit() -> None:
     """The rest goes into the next ones; none is lost, and none comes out of turn."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     sent = [("SET", str(number)) for number in range(2 * PIPELINE_COMMANDS_MAX + 3)]
 
@@ -253,7 +254,7 @@ def test_a_pipeline_has_a_command_limit() -> None:
 
 def test_a_pipeline_has_a_size_limit() -> None:
     """It is proposed as soon as it reaches the limit."""
-    service = Service(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
+    service = HeldServer(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
     connection, _ = service.connect()
     half, whole = (request("SET", "x" * (PIPELINE_CHARACTERS_MAX // n)) for n in (2, 1))
 
@@ -278,7 +279,7 @@ def test_a_failure_of_the_pipeline_is_reported_for_each_request(
     outcome: Outcome, reply: bytes
 ) -> None:
     """A client counts on one reply to each request."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + SET_B + request("PING"))
@@ -289,7 +290,7 @@ def test_a_failure_of_the_pipeline_is_reported_for_each_request(
 
 def test_a_failing_command_does_not_affect_the_others() -> None:
     """As if each had come alone."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + SET_B)
@@ -300,7 +301,7 @@ def test_a_failing_command_does_not_affect_the_others() -> None:
 
 def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
     """The proposed pipeline continues, and is counted as unknown."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
     connection.dataReceived(SET_A + GET + NAMED + SET_B)
 
@@ -310,13 +311,13 @@ def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
     assert transport.take() == b""
     assert service.asked == []
     assert not service.port.connections
-    assert not service.clock.getDelayedCalls()
+    assert not service.leftover_calls()
     assert service.served == [([("SET", "a"), ("GET",)], Unknown, 0)]
 
 
 def test_each_request_of_a_pipeline_counts() -> None:
     """INFO tells how many requests there were, not how many links they took."""
-    service = with_replica(Service())
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + SET_B + request("PING"))
@@ -330,7 +331,7 @@ def test_each_request_of_a_pipeline_counts() -> None:
 @pytest.mark.parametrize("name", ["PIPELINE", "READS", "pipeline"])
 def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
     """They get the error for an unknown command."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request(name, "1", "GET"))
@@ -343,7 +344,7 @@ def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
 
 def test_a_transaction_that_is_sent_at_once_is_answered_at_once() -> None:
     """Each reply of its own would wake the client."""
-    service = Service()
+    service = HeldServer()
     connection, transport = service.connect()
 
     connection.dataReceived(request("MULTI") + SET_A + GET + request("EXEC"))
@@ -365,7 +366,7 @@ def test_a_transaction_that_is_sent_at_once_is_answered_at_once() -> None:
 )
 def test_no_reply_waits_for_an_exec_that_has_not_come(rest: bytes, reply: bytes) -> None:
     """The client may be waiting for it."""
-    connection, transport = Service().connect()
+    connection, transport = HeldServer().connect()
 
     connection.dataReceived(request("MULTI") + SET_A + rest)
 

@@ -13,37 +13,13 @@ from functools import cache
 from pathlib import Path
 
 import hiredis
-from tests.runtime.clients import Service
+from tests.servers.cluster import Cluster
 
-from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.client.wire import pack
-from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, apply_within
-from multipaxos.machines.keyspace.quota import tally_of
 from multipaxos.runtime.redis.commands.request_reader import split_quoted
 
 PATH = Path(__file__).with_name("redis_replies.txt")
 SECOND = "2> "
-
-
-class LivingService(Service):
-    """A server that does at once what it is asked for."""
-
-    machine = Pipelined(Dictionary())  # type: ignore[assignment]
-
-    def __init__(self) -> None:
-        """Begin without a key."""
-        super().__init__(value_bytes_max=2**20)
-        self.tally = tally_of(self.machine.initial())
-        self.at_once = self._apply
-
-    def _apply(self, request_id: RequestID) -> Outcome:
-        command = dict(self.asked)[request_id]
-        self.asked.clear()
-        self.tally, result, _, written = apply_within(0, self.machine, self.tally, command, 0)
-        self.write_history.record(self.instance, written)
-        self.instance += 1
-        return Chosen(link=self.instance - 1, result=result)
 
 
 def _shown(reply: bytes) -> str:
@@ -58,14 +34,15 @@ def _request(line: str) -> bytes:
 
 def test_replies_match_those_of_redis() -> None:
     """One after the other, on one state."""
-    service = LivingService()
-    clients = {is_second: service.connect() for is_second in (False, True)}
+    cluster = Cluster(uids="A", has_master=False, state="dictionary")
+    clients = {is_second: cluster.connect() for is_second in (False, True)}
     lines = PATH.read_text(encoding="ascii").splitlines()
     differences = []
     for line, expected in zip(lines[::2], lines[1::2], strict=True):
-        connection, transport = clients[line.startswith(SECOND)]
-        connection.dataReceived(_request(line.removeprefix(SECOND)))
-        reply = _shown(transport.take())
+        client = clients[line.startswith(SECOND)]
+        client.connection.dataReceived(_request(line.removeprefix(SECOND)))
+        cluster.reactor.advance(0)
+        reply = _shown(client.transport.take())
         if reply != expected.strip():
             differences.append((line, reply, expected.strip()))
 

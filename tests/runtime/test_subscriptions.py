@@ -5,12 +5,13 @@ from typing import Any
 
 import hiredis
 import pytest
-from tests.runtime.clients import Service
 from tests.servers.clients import request
+from tests.servers.held import HeldServer
 
 from multipaxos.configuration.address import Address
 from multipaxos.machines.texts.patterns import matcher
 from multipaxos.runtime.loop.slices import SLICE_SECONDS
+from multipaxos.runtime.node.status import Role
 from multipaxos.runtime.redis.port.channels import PATTERNS_MAX
 from multipaxos.runtime.redis.port.connection import IDLE_SECONDS_MAX
 
@@ -22,7 +23,7 @@ class Subscriber:
 
     def __init__(self, *commands: str) -> None:
         """Connect, and send *commands*."""
-        self.service = Service()
+        self.service = HeldServer()
         self.connection, self.transport = self.service.connect()
         self.ask(*commands)
 
@@ -36,7 +37,8 @@ class Subscriber:
 
     def hear_of_new_master(self) -> list[Any]:
         """Change the master, and return what arrives."""
-        self.service.master = NEW_MASTER
+        role = Role(link=6, master=NEW_MASTER, is_followed=True)
+        vars(self.service.server).update(role=lambda: role)
         self.service.clock.pump([0.1] * 5)
         return self.ask()
 

@@ -131,6 +131,7 @@ class Client:
         self.replies = []
         self.send(*commands)
         self.cluster.run_until(lambda: len(self.read()) >= len(commands))
+        assert len(self.replies) == len(commands), "there are more replies than commands"
         return self.replies
 
     def ask(self, *command: object) -> Any:

@@ -50,6 +50,7 @@ class Cluster:
         *,
         uids: str = UIDS,
         has_master: bool = True,
+        state: str = "register",
         version: int | None = None,
         seed: int = 0,
         is_traced: bool = False,
@@ -58,13 +59,13 @@ class Cluster:
         """
         Start the servers *uids* with these *settings* of a Config, and wait until they serve.
 
-        They keep their states in *directory*, or without one in memory. With a *version* of the
-        machine, the chain stays at that version until an operator finishes the upgrade.
+        They keep their states in *directory*, or without one in memory. *state* names the machine.
+        With a *version*, the chain stays at that version until an operator finishes the upgrade.
         """
         self._temporary = None if directory else TemporaryDirectory()
         self.directory = Path(self._temporary.name) if self._temporary else Path(str(directory))
         self.config = replace(built_in_config(len(uids)), hold_version=bool(version), **settings)
-        self.has_master, self._is_traced = has_master, is_traced
+        self.has_master, self._state, self._is_traced = has_master, state, is_traced
         self.reactor = Reactor()
         self.servers: dict[str, Server] = {}
         """The servers that run."""
@@ -241,6 +242,7 @@ class Cluster:
             config=self.config,
             uid=uid,
             directory=self.directory,
+            state=self._state,
             is_master=self.has_master,
             trace=self.directory / f"{uid}.trace" if self._is_traced else None,
         )

@@ -3,8 +3,8 @@
 import ssl
 from typing import Any
 
-from tests.runtime.clients import Service
 from tests.servers.clients import Transport
+from tests.servers.held import HeldServer
 from tests.tls.certificates import Authority
 from twisted.internet.task import Clock
 
@@ -88,7 +88,7 @@ class Port:
     def __init__(self, files: TlsFiles, *, connections_max: int = 1000) -> None:
         """Listen with the certificate in *files*."""
         self.told: list[str] = []
-        self.service = Service(value_bytes_max=10_000_000, connections_max=connections_max)
+        self.service = HeldServer(value_bytes_max=10_000_000, connections_max=connections_max)
         self.clock = self.service.clock
         self.certificate = ServerCertificate(files, tell=self.told.append)
         self.tls = TlsConnections(

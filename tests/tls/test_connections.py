@@ -60,7 +60,7 @@ def test_reading_pauses_when_much_input_waits(port: Port, context: ssl.SSLContex
     client = port.connect(context)
 
     client.ask(request("GET"))
-    size = limits_for(port.service.value_bytes_max).request_bytes_max
+    size = limits_for(port.service.server.value_bytes_max).request_bytes_max
     client.ask(request("GET", "x" * 1000) * (size // len(request("GET", "x" * 1000)) + 1))
     assert not client.transport.is_read()
     port.service.answer(Chosen(link=1, result=None))
