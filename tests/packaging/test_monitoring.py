@@ -65,7 +65,7 @@ def shown() -> dict[str, set[str]]:
     server = Watched(3)
     server.silence = {"B": 1.0, "C": None}
     server.hear_clock("B")
-    server.certificate = SimpleNamespace(ends=datetime.now(UTC))
+    server.node.certificate = SimpleNamespace(ends=datetime.now(UTC), trouble=None)
     found: dict[str, set[str]] = {name: set(labels) for name, labels in FROM_PROMETHEUS.items()}
     around = Surroundings(
         name="proxy",

@@ -12,14 +12,7 @@ from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.runtime.node.alarms import is_nearly_full
 from multipaxos.runtime.node.health import REFUSING_SECONDS, Room
-from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.peers.arrivals import Refusal
-
-
-def alarms(server: Watched) -> dict[str, str]:
-    """Return what *server* would say."""
-    watched: object = server
-    return Node.alarms(watched)  # type: ignore[arg-type]
 
 
 def founded(directory: Path) -> Watched:
@@ -32,8 +25,8 @@ def founded(directory: Path) -> Watched:
 
 def test_a_healthy_server_has_no_alarm(tmp_path: Path) -> None:
     """Nor does a server that is still starting: its phase reports that."""
-    assert alarms(founded(tmp_path)) == {}
-    assert alarms(Watched(3, directory=tmp_path)) == {}
+    assert founded(tmp_path).alarms() == {}
+    assert Watched(3, directory=tmp_path).alarms() == {}
 
 
 def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_path: Path) -> None:
@@ -41,16 +34,16 @@ def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_pat
     server = founded(tmp_path)
     server.driver.submit(RequestID("c", 1), ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"))
     server.driver.submit(RequestID("c", 2), ("SET", "k", "x" * 800_000))
-    assert alarms(server) == {}
+    assert server.alarms() == {}
 
     server.driver.submit(RequestID("c", 3), ("SET", "k", "x" * 900_000))
-    assert [*alarms(server)] == ["MultipaxosQuotaNearlyReached"]
+    assert [*server.alarms()] == ["MultipaxosQuotaNearlyReached"]
     assert server.samples()["quota_bytes"] == 2**20
     assert server.samples()["quota_used_bytes"] == 900_129
     server.requests.headroom.state_bytes_max = 2**20
 
     said = "has a state of 0.9 MiB, and memory for one of 1 MiB"
-    assert alarms(server)["MultipaxosMemoryNearlyFull"] == said
+    assert server.alarms()["MultipaxosMemoryNearlyFull"] == said
 
 
 def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
@@ -68,11 +61,11 @@ def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
     server.health.heard(ahead)
     server.health.look()
     server.reactor.advance(30)
-    assert alarms(server) == {}
+    assert server.alarms() == {}
 
     server.reactor.advance(60)
 
-    assert alarms(server) == {
+    assert server.alarms() == {
         "MultipaxosServerBehind": (
             "is behind: the others had a link 90 s ago that it has not reached"
         )
@@ -86,7 +79,7 @@ def test_repeated_slow_saves_raise_an_alarm(tmp_path: Path) -> None:
     for number in range(1, 4):
         server.disk.stall = partial(server.stall, 0.6)
         server.driver.submit(RequestID("ann", number), ("SET", "x"))
-        said.append(alarms(server))
+        said.append(server.alarms())
 
     assert said[:2] == [{}, {}]
     assert said[2].keys() == {"MultipaxosSlowSaves"}
@@ -97,8 +90,8 @@ def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
     """It clears when the digests match again."""
     server = Watched(2, directory=tmp_path)
     other = Watched(2, directory=tmp_path)
-    server.replica.digests.append(1)  # type: ignore[attr-defined]
-    other.replica.digests.append(2)  # type: ignore[attr-defined]
+    server.replica.digests.append(1)
+    other.replica.digests.append(2)
 
     def hear(digest: int) -> dict[str, str]:
         told = Sync(votes_from=0, digest=(0, digest))
@@ -106,7 +99,7 @@ def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
             cluster="main", chain_id="", instance=0, sender="B", receiver="A", message=told
         )
         server.replica.receive_sync(envelope, told)
-        return alarms(server)
+        return server.alarms()
 
     assert hear(2) == {
         "MultipaxosStatesDiffer": "keeps another state than B, though they applied the same links"
@@ -121,18 +114,18 @@ def test_the_drift_of_a_server_that_is_gone_is_forgotten(tmp_path: Path) -> None
 
     server.hear_clock("B", minutes=31)
 
-    assert alarms(server) == {}
+    assert server.alarms() == {}
 
 
 def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
     """Drift within the allowance for both clocks does not."""
     server = founded(tmp_path)
     server.hear_clock("B", rate=1.015)
-    assert alarms(server) == {}
+    assert server.alarms() == {}
 
     server.hear_clock("C", rate=1 / 1.03)
 
-    assert alarms(server) == {
+    assert server.alarms() == {
         "MultipaxosClocksDrift": (
             "has a clock that runs 2.9% faster than that of C, and each may be wrong by 1.0%"
         )
@@ -142,9 +135,9 @@ def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
 def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
     """The server keeps running, but would fail to restart."""
     server = founded(tmp_path)
-    server.problems = ("cluster_key_file: line 2 of keys is no key",)
+    server.key_watch.trouble = "cluster_key_file: line 2 of keys is no key"
 
-    assert alarms(server) == {
+    assert server.alarms() == {
         "MultipaxosFilesRefused": (
             "does not use what was changed: cluster_key_file: line 2 of keys is no key"
         )
@@ -165,9 +158,10 @@ def test_an_expiring_certificate_raises_an_alarm(
 ) -> None:
     """Early enough to get a new one."""
     server = founded(tmp_path)
-    server.certificate = SimpleNamespace(ends=datetime.now(UTC) + timedelta(days=days))
+    ends = datetime.now(UTC) + timedelta(days=days)
+    server.node.certificate = SimpleNamespace(ends=ends, trouble=None)
 
-    assert alarms(server).get("MultipaxosCertificateEnds") == said
+    assert server.alarms().get("MultipaxosCertificateEnds") == said
 
 
 def test_many_messages_refused_through_misconfiguration_raise_an_alarm(tmp_path: Path) -> None:
@@ -175,16 +169,16 @@ def test_many_messages_refused_through_misconfiguration_raise_an_alarm(tmp_path:
     server = founded(tmp_path)
     server.messenger.refused[Refusal.UNREACHABLE] += 500
     server.messenger.refused[Refusal.OTHER_CLUSTER] += 3
-    assert alarms(server) == {}
+    assert server.alarms() == {}
 
     for _ in range(40):
         server.messenger.refuse(Refusal.UNKNOWN_KEY, "D has another key", ("10.0.0.4", 7101))
     server.health.look()
 
     said = "refuses messages: unknown key (40 times, last from 10.0.0.4:7101)"
-    assert alarms(server) == {"MultipaxosMessagesRefused": said}
+    assert server.alarms() == {"MultipaxosMessagesRefused": said}
     server.stall(REFUSING_SECONDS)
-    assert alarms(server) == {}, "it ends with the refusals, as after a change of the key"
+    assert server.alarms() == {}, "it ends with the refusals, as after a change of the key"
 
 
 @pytest.mark.parametrize(
@@ -212,4 +206,4 @@ def test_a_nearly_full_disk_raises_an_alarm(tmp_path: Path) -> None:
     with server.options.state_path.open("wb") as file:
         file.truncate(2**43)  # The file is all hole.
 
-    assert "a state of 8796.1 GB" in alarms(server)["MultipaxosDiskNearlyFull"]
+    assert "a state of 8796.1 GB" in server.alarms()["MultipaxosDiskNearlyFull"]

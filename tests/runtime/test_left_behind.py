@@ -31,10 +31,10 @@ NO_DATA = "-CLUSTERDOWN not done: this server is not a member of the cluster"
 class Hosts(Cluster):
     """Servers that exchange datagrams. Each has a folder with its configuration, key and state."""
 
+    may_halt = True
+
     def __init__(self, folder: Path) -> None:
         """Start A, B and C, and write a value."""
-        self.halted: dict[str, str] = {}
-        """Why each server has stopped by itself."""
         CliRunner().invoke(main, ["keygen", str(folder / "first.key")])
         super().__init__(folder)
         assert self.ask("SET key before", "A") == "OK"
@@ -50,7 +50,6 @@ class Hosts(Cluster):
                 (own / "cluster.key").write_bytes((self.directory / "first.key").read_bytes())
             head = 'cluster = "main"\ncluster_key_file = "cluster.key"\n'
             (own / "cluster.toml").write_text(head + tables_of(map(SERVERS.__getitem__, lists)))
-            self.halted.pop(uid, None)
         super().start(uids)
 
     def change_key(self, uids: str) -> None:
@@ -89,10 +88,6 @@ class Hosts(Cluster):
     @override
     def _plug_in(self, server: Server) -> None:
         vars(server.messenger.udp)["send"] = partial(self._send, server.uid)
-
-    @override
-    def _halted(self, uid: str, reason: str) -> None:
-        self.halted[uid] = reason
 
     def _send(self, sender: str, datagram: bytes, _receiver: str, address: SocketAddress) -> None:
         def arrive() -> None:

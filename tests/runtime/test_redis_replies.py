@@ -34,7 +34,7 @@ def _request(line: str) -> bytes:
 
 def test_replies_match_those_of_redis() -> None:
     """One after the other, on one state."""
-    cluster = Cluster(uids="A", has_master=False, state="dictionary")
+    cluster = Cluster(uids="A", has_master=False, options={"state": "dictionary"})
     clients = {is_second: cluster.connect() for is_second in (False, True)}
     lines = PATH.read_text(encoding="ascii").splitlines()
     differences = []

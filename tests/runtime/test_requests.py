@@ -3,29 +3,22 @@
 from dataclasses import replace
 from functools import partial
 from itertools import count, repeat
-from random import Random
 from threading import Thread
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from tests.servers.cluster import Cluster
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID, Update
-from multipaxos.composition import SHORTCUTS, compose, strategy_names
-from multipaxos.configuration.config import built_in_config
-from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
-from multipaxos.machines import find_machine
-from multipaxos.machines.charter import Rules
+from multipaxos.composition import SHORTCUTS
 from multipaxos.machines.execution import TOO_COSTLY
 from multipaxos.machines.keyspace.work import Meter
 from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import VALUE_BYTES_DEFAULT
-from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop import long_work
-from multipaxos.runtime.loop.slices import Slices
-from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.background import WARY_SECONDS, LinkThread
 from multipaxos.runtime.node.change_log import CHANGES_MAX, ChangeLog
 from multipaxos.runtime.node.requests import (
@@ -35,8 +28,6 @@ from multipaxos.runtime.node.requests import (
     Requests,
 )
 from multipaxos.runtime.node.trials import WORK_TOGETHER
-from multipaxos.runtime.peers.messenger import PeerMessenger
-from multipaxos.runtime.ports import Host
 from multipaxos.system.memory import Headroom
 
 
@@ -45,37 +36,14 @@ def serving(
     is_plain: bool = False,
     state: DurableState | None = None,
     machine: str = "dictionary",
-    **how: Any,
+    version: int | None = None,
 ) -> tuple[Requests, Clock]:
     """Return the requests of a cluster of one server, and its clock."""
-    config, reactor = built_in_config(1), Clock()
-    replica = compose(strategy_names(master=False, without=(SHORTCUTS, "upgrade")))(
-        membership=config.membership("A"),
-        settings=config.settings,
-        machine=find_machine(machine),
-        state=state,
-        rng=Random(0),
-    )
-    requests = Requests(replica, reactor, Slices(reactor), ChangeLog(0), is_plain=is_plain, **how)
-    requests.driver = Driver(
-        replica,
-        host=Host(on_answer=requests.answer, on_halt=pytest.fail),
-        storage=SimulatedDisk().open(),
-        messenger=PeerMessenger(config, "A", lambda _: None, lambda *_: None),
-        clock=BootTimeClock(reactor, seconds=reactor.seconds),
-    )
-    requests.driver.start()
-    reactor.pump([config.settings.founding_grace_seconds] * 2)
-    return requests, reactor
-
-
-def serving_version(version: int) -> tuple[Requests, Clock]:
-    """Return the same for a chain that stays at this *version* of the machine."""
-    state = serving()[0].driver.replica.durable
-    assert state.snapshot.charter is not None
-    rules = Rules(sessions_max=9, machine_version=version, quota_mib=9)
-    snapshot = replace(state.snapshot, charter=replace(state.snapshot.charter, rules=rules))
-    return serving(state=replace(state, snapshot=snapshot))
+    options = {"state": machine, "without": ("upgrade", *[SHORTCUTS] * is_plain)}
+    cluster = Cluster(uids="A", has_master=False, version=version, options=options)
+    if state is not None:
+        cluster.restart("A", state)
+    return cluster.server.requests, cluster.reactor
 
 
 def outcomes_of(requests: Requests, reactor: Clock, *commands: str) -> list[Outcome]:
@@ -210,7 +178,7 @@ def test_a_transaction_that_would_stall_the_cluster_is_refused(
     version: int, outcome: Outcome
 ) -> None:
     """Its commands are short, but each copies a long value. Nothing of it remains."""
-    requests, reactor = serving_version(version)
+    requests, reactor = serving(version=version)
     outcomes_of(requests, reactor, f"SET k {'é' * 2**20}")
     transaction = pack_conditional([], [("INCR", "n"), *[("APPEND", "k", "y")] * 1000])
 
@@ -252,7 +220,7 @@ def test_long_requests_do_not_pile_up_in_an_outage(monkeypatch: pytest.MonkeyPat
 
 def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> None:
     """Its older servers know no other form."""
-    requests, reactor = serving_version(2)
+    requests, reactor = serving(version=2)
 
     outcomes_of(requests, reactor, "SET k v EXAT 9 NOW 7000")
 
@@ -283,7 +251,8 @@ UNION = "SUNION" + " s" * 50
 def hurried(log: ChangeLog | None = None) -> tuple[Requests, Clock]:
     """Return a server that finds all costly commands slow, and holds the set of UNION."""
     stopwatch = partial(next, count(1000))
-    requests, reactor = serving(stopwatch=stopwatch)
+    requests, reactor = serving()
+    vars(requests).update(_stopwatch=stopwatch)
     outcomes_of(requests, reactor, f"SADD s {'x' * 8000}")
     driver, log = requests.driver, log or ChangeLog(0)
     driver.host = replace(driver.host, on_changes=log.take)
@@ -421,7 +390,7 @@ def test_a_large_vote_beside_a_checkpoint_is_saved_in_the_background(
         driver.worker.wait = lambda: seen.append("k" in driver.replica.snapshot.value) or save()
         reactor.callLater(0, on_done)
 
-    driver.worker = SimpleNamespace(begin=begin)
+    driver.worker = SimpleNamespace(begin=begin, close=lambda: None)
     if has_checkpoint:
         driver.expect_long_save()
 

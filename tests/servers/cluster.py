@@ -1,12 +1,13 @@
 """Whole servers in one process and in virtual time, whose network the test controls."""
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from tempfile import TemporaryDirectory
+from shutil import rmtree
+from tempfile import mkdtemp
 from typing import Any, Self
 
 import pytest
@@ -43,6 +44,8 @@ class Cluster:
 
     hop_seconds = 0.001
     """How long a message takes between two servers."""
+    may_halt = False
+    """Whether the test goes on if a server stops by itself."""
 
     def __init__(
         self,
@@ -50,22 +53,24 @@ class Cluster:
         *,
         uids: str = UIDS,
         has_master: bool = True,
-        state: str = "register",
         version: int | None = None,
         seed: int = 0,
         is_traced: bool = False,
+        starts: bool = True,
+        options: Mapping[str, Any] | None = None,
         **settings: Any,
     ) -> None:
         """
-        Start the servers *uids* with these *settings* of a Config, and wait until they serve.
+        Start the servers *uids*, and wait until they serve. Unless it *starts*, none runs yet.
 
-        They keep their states in *directory*, or without one in memory. *state* names the machine.
-        With a *version*, the chain stays at that version until an operator finishes the upgrade.
+        *settings* are fields of their Config, and *options* are fields of their ServerOptions.
+        They keep their states in *directory*, or without one in memory. With a *version* of the
+        machine, the chain stays at that version until an operator finishes the upgrade.
         """
-        self._temporary = None if directory else TemporaryDirectory()
-        self.directory = Path(self._temporary.name) if self._temporary else Path(str(directory))
+        self._is_in_memory = directory is None
+        self.directory = directory or Path(mkdtemp())
         self.config = replace(built_in_config(len(uids)), hold_version=bool(version), **settings)
-        self.has_master, self._state, self._is_traced = has_master, state, is_traced
+        self.has_master, self._is_traced, self._given = has_master, is_traced, options or {}
         self.reactor = Reactor()
         self.servers: dict[str, Server] = {}
         """The servers that run."""
@@ -75,6 +80,8 @@ class Cluster:
         """The links that each server has applied since its start."""
         self.told: list[str] = []
         """The warnings of all servers."""
+        self.halted: dict[str, str] = {}
+        """Why each server has stopped by itself since its start."""
         self.cut_off: set[str] = set()
         """The network loses all messages from and to these servers."""
         self.deaf: set[str] = set()
@@ -83,11 +90,13 @@ class Cluster:
         """The network loses all messages on these routes, each a sender and a receiver."""
         self.repeating: list[Client] = []
         """The clients that read each reply at once, to send their command again."""
-        self._disks: dict[str, SimulatedDisk] = defaultdict(SimulatedDisk)
+        self.disks: dict[str, SimulatedDisk] = defaultdict(SimulatedDisk)
+        """Where the servers keep their states, unless those are in files."""
         self._seed, self._randoms = seed, dict[str, Random]()
         closers.append(self.close)
-        self.start(uids)
-        self.run_until_serving()
+        if starts:
+            self.start(uids)
+            self.run_until_serving()
         if version:
             self.set_rules(machine_version=version)
 
@@ -103,8 +112,8 @@ class Cluster:
         """Stop all servers for good."""
         closers.remove(self.close)
         self.stop("".join(self.servers))
-        if self._temporary is not None:
-            self._temporary.cleanup()
+        if self._is_in_memory:
+            rmtree(self.directory)
 
     # -- servers and clients -----------------------------------------------------------------------
 
@@ -173,11 +182,34 @@ class Cluster:
 
     # -- restarts and gaps -------------------------------------------------------------------------
 
+    def build(self, uid: str) -> Server:
+        """Return the server *uid*, which is neither started nor connected to the network."""
+
+        def scripts_of(server: Server) -> Scripts:
+            self.threads[uid] = LocalThreads(server)
+            return Scripts(server, self.threads[uid])
+
+        rng = self._randoms.setdefault(uid, Random(f"{uid}{self._seed}"))
+        with pytest.MonkeyPatch.context() as patch:
+            clock = partial(BootTimeClock, seconds=self.reactor.seconds)
+            patch.setattr(building, "BootTimeClock", clock)
+            patch.setattr(building, "SystemRandom", lambda: rng)
+            patch.setattr(Server, "_make_scripts", scripts_of)
+            if self._is_in_memory:
+                patch.setattr(building, "_open_storage", lambda *_: self.disks[uid].open())
+            return building.build_server(
+                self._options(uid),
+                reactor=self.reactor,
+                on_halt=partial(self._halted, uid),
+                tell=self.told.append,
+            )
+
     def start(self, uids: str) -> None:
         """Start the servers *uids* with the states that they have saved."""
         for uid in uids:
-            self.servers[uid] = server = self._build(uid)
+            self.servers[uid] = server = self.build(uid)
             self.links[uid] = []
+            self.halted.pop(uid, None)
             server.driver.host = replace(server.driver.host, on_learned=partial(self._note, server))
             self._plug_in(server)
             Node.start(server)  # It has no sockets, which Server.start would pause.
@@ -191,9 +223,9 @@ class Cluster:
         """Restart *uid* with this *state* in memory; with None, it has lost its state."""
         self.stop(uid)
         if state is None:
-            self._disks[uid].wipe()
+            self.disks[uid].wipe()
         else:
-            self._disks[uid].write(None, Save(state=state))
+            self.disks[uid].write(None, Save(state=state))
         self.start(uid)
 
     def set_rules(self, value: object = None, /, **rules: int) -> None:
@@ -238,39 +270,21 @@ class Cluster:
         server.driver.messenger = self
 
     def _options(self, uid: str) -> ServerOptions:
-        return ServerOptions(
+        usual = ServerOptions(
             config=self.config,
             uid=uid,
             directory=self.directory,
-            state=self._state,
             is_master=self.has_master,
             trace=self.directory / f"{uid}.trace" if self._is_traced else None,
         )
-
-    def _halted(self, uid: str, reason: str) -> None:
-        pytest.fail(f"{uid} has halted: {reason}")
+        return replace(usual, **self._given)
 
     # -- internals ---------------------------------------------------------------------------------
 
-    def _build(self, uid: str) -> Server:
-        def scripts_of(server: Server) -> Scripts:
-            self.threads[uid] = LocalThreads(server)
-            return Scripts(server, self.threads[uid])
-
-        rng = self._randoms.setdefault(uid, Random(f"{uid}{self._seed}"))
-        with pytest.MonkeyPatch.context() as patch:
-            clock = partial(BootTimeClock, seconds=self.reactor.seconds)
-            patch.setattr(building, "BootTimeClock", clock)
-            patch.setattr(building, "SystemRandom", lambda: rng)
-            patch.setattr(Server, "_make_scripts", scripts_of)
-            if self._temporary is not None:
-                patch.setattr(building, "_open_storage", lambda *_: self._disks[uid].open())
-            return building.build_server(
-                self._options(uid),
-                reactor=self.reactor,
-                on_halt=partial(self._halted, uid),
-                tell=self.told.append,
-            )
+    def _halted(self, uid: str, reason: str) -> None:
+        self.halted[uid] = reason
+        if not self.may_halt:
+            pytest.fail(reason)
 
     def _note(self, server: Server, link: Link) -> None:
         self.links[server.uid].append(link)

@@ -6,12 +6,10 @@ from typing import Any
 
 from tests.servers.clients import Client
 from tests.servers.cluster import Cluster
-from typing_extensions import override
 
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.password_hash import hash_password
 from multipaxos.configuration.users import User, Users, written
-from multipaxos.runtime.options import ServerOptions
 
 SERVER = '\n[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
 RELOAD_SECONDS = 2
@@ -41,8 +39,8 @@ class Site(Cluster):
             self.save("users.toml", written(users))
             settings += '\nusers_file = "users.toml"'
         config = load_config(self.save("cluster.toml", f'cluster = "main"\n{settings}{SERVER}'))
-        self._own = ServerOptions(config=config, uid="A", directory=directory, state=state)
-        super().__init__(directory, uids="A", has_master=False)
+        options = {"config": config, "state": state}
+        super().__init__(directory, uids="A", has_master=False, options=options)
 
     def save(self, name: str, text: str) -> Path:
         """Write a private file."""
@@ -61,10 +59,6 @@ class Site(Cluster):
         client = self.connect()
         assert client.ask("AUTH", name, password) == "OK"
         return client
-
-    @override
-    def _options(self, uid: str) -> ServerOptions:
-        return self._own
 
 
 running = Site
