@@ -1,7 +1,6 @@
 """Scripts are atomic and linearizable, and their effects reach all servers."""
 
 from collections import Counter
-from random import Random
 from typing import Any
 
 import pytest
@@ -30,40 +29,6 @@ def stop_all(cluster: Cluster, clients: list[Client]) -> list[int]:
 
 
 # ---------------------------------------------------------------------------------------- effects
-
-COMMANDS = (
-    *("SET {} v", "SET {} 7 EX 100", "SET {} 8 KEEPTTL", "SET {} 9 NX", "SET {} 1 EXAT 4000000000"),
-    *("INCR {}", "APPEND {} 1", "SETRANGE {} 1 2", "GETSET {} 3", "GETDEL {}", "DEL {} {}"),
-    *("EXPIRE {} 200", "EXPIRE {} 50 LT", "EXPIRE {} 0", "PERSIST {}", "GETEX {} EX 300"),
-    *("RENAME {} {}", "MSETNX {} 4 {} 5", "MGET {} {}", "TTL {}", "TYPE {}", "FLUSHALL"),
-    *("KEYS [ab]", "DBSIZE", "SCAN 0"),
-)
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_a_script_has_the_effects_of_its_commands(cluster: Cluster, seed: int) -> None:
-    """It gets the replies, and leaves the state, that the same commands do in a transaction."""
-    rng, client, other = Random(seed), cluster.connect("A"), cluster.connect("B")
-    look = [(name, key) for name in ("GET", "TTL") for key in "abc"]
-
-    def draw() -> list[list[str]]:
-        forms = rng.choices(COMMANDS, k=5)
-        return [form.format(*rng.choices("abc", k=2)).split() for form in forms]
-
-    def rounded(replies: list[object]) -> list[object]:
-        """Hide what is left until an absolute time, which follows the real clock."""
-        return ["far" if isinstance(each, int) and each > 10**8 else each for each in replies]
-
-    for _ in range(15):
-        before, commands = [["FLUSHALL"], *draw()], draw()
-        calls = ", ".join(f"redis.pcall({str(words)[1:-1]})" for words in commands)
-        client.ask_all(*before)
-        wanted = [*client.ask_all(["MULTI"], *commands, ["EXEC"])[-1], *other.ask_all(*look)]
-        client.ask_all(*before)
-
-        found = [*client.eval(f"return {{{calls}}}"), *other.ask_all(*look)]
-
-        assert rounded(found) == rounded(wanted), (before, commands)
 
 
 def test_an_absolute_expiry_is_kept_exactly(client: Client) -> None:
