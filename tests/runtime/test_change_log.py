@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 from immutables import Map
 from tests.chain.support import CHARTER, link_of, request
-from tests.runtime import clients
+from tests.servers import clients
+from tests.servers.held import HeldServer
 from typing_extensions import override
 
 from multipaxos.chain.effects import Applied, Changes
@@ -382,8 +383,8 @@ def test_recent_links_are_examined_in_steps_that_gain_on_new_ones() -> None:
 
 def test_the_first_watch_begins_once_recent_links_are_examined() -> None:
     """No more pile up while that watcher lags."""
-    chain, service = Chain(), clients.Service()
-    service.change_log = chain.log
+    chain, service = Chain(), HeldServer()
+    service.server.change_log = chain.log
     chain.apply(("SET", "k", "value"))
     connection, transport = service.connect()
 
