@@ -6,10 +6,11 @@ from typing import Any
 import pytest
 from tests.servers.clients import Client
 from tests.servers.cluster import UIDS, Cluster
+from tests.servers.proxy import Front
 from tests.servers.scripts import LocalThreads
 
 from multipaxos.chain.evaluation import has_scripts
-from multipaxos.chain.links import RequestID
+from multipaxos.chain.links import RequestID, updates_in
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import Command, Result
@@ -319,6 +320,23 @@ def test_a_link_holds_no_script_that_it_could_skip(cluster: Cluster) -> None:
 
     counts = sorted(one.read()[0] for one in clients if isinstance(one.read()[0], int))
     assert counts == list(range(1, int(clients[0].ask("GET", "k")) + 1))
+
+
+def test_a_link_holds_no_more_scripts_than_proxies_have_sessions(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The link would skip the last ones, and their proposer would give their writes to others."""
+    for module in ("proxy_sessions", "evaluation"):
+        monkeypatch.setattr(f"multipaxos.chain.{module}.SESSIONS_MAX", 2)
+    fronts = [Front(cluster) for _ in range(7)]
+    cluster.run(0.5)
+    for front in fronts:
+        front.connect().send(["EVAL", ADD, 1, "k"])
+
+    cluster.run(1)
+
+    names = ([one.command[0] for one in updates_in(link)] for link in cluster.links[cluster.master])
+    assert max(each.count("TRANSACTION") for each in names) == 2
 
 
 def test_no_client_proposes_effects(client: Client) -> None:

@@ -23,6 +23,7 @@ from multipaxos.chain.links import Link, Snapshot, Update, Updates, updates_in
 from multipaxos.chain.proxy_sessions import (
     NO_SESSIONS,
     OF_PROXY,
+    SESSIONS_MAX,
     size_of,
 )
 from multipaxos.chain.request_queue import RequestQueue
@@ -220,7 +221,7 @@ class ScriptEvaluation(RequestQueue):
                 scripts.setdefault(update.request_id.client, update)
             else:
                 others.append(update)
-        return [*scripts.values()][: self.sessions_max], others
+        return [*scripts.values()][: min(self.sessions_max, SESSIONS_MAX)], others
 
 
 def _up_to_a_refusal(done: list[Evaluated], before: Snapshot) -> list[Evaluated]:
