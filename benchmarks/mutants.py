@@ -1,7 +1,7 @@
 """
 Plant mistakes by machine: ``python benchmarks/mutants.py``; needs ``pip install cosmic-ray``.
 
-Cosmic Ray makes the mutants. Each meets the tests that run its line, and then a short campaign. All
+Cosmic Ray makes the mutants. Each meets the tests that run its line, and a short campaign. All
 this happens in a copy of the checkout, and a run that was interrupted resumes where it stopped.
 """
 
@@ -33,16 +33,7 @@ from cosmic_ray.plugins import get_operator, operator_names
 from rich.console import Console
 
 CHECKOUT = Path(__file__).resolve().parent.parent
-COPIED = ("src", "spec", "example", "tests", "benchmarks")
-MUTATED = ("chain/*.py", "strategies/*.py", "speed/*.py", "runtime/driver.py")
-TESTS = (
-    *("tests/chain", "tests/strategies", "tests/test_composition.py"),
-    *(f"tests/runtime/test_{name}.py" for name in ("driver", "early_votes", "old_copies")),
-    *(f"tests/runtime/test_{name}.py" for name in ("codec", "long_messages", "requests")),
-)
-CAMPAIGN = ("simulate", "--runs", "56", "--seed", "1", "--jobs", "1")
-"""Two runs for each level of faults and each combination of strategies."""
-CAMPAIGN_SECONDS_MAX = 60
+COPIED = ("src", "spec", "example", "tests", "benchmarks", "docs")
 SPARE_SECONDS = 5
 """A mutant hangs if a test takes this much more processor time than it took under coverage."""
 QUICK_SECONDS = 0.01
@@ -51,8 +42,52 @@ ONLY_FOR_TYPES = ("override", "final", "overload", "abstractmethod")
 VERDICT = Path("verdict.txt")
 """What a child process is trying at the moment, and so what has killed the mutant if it fails."""
 SURVIVED = "survived"
+CAMPAIGN = "the campaign"
 
 console = Console(markup=False, highlight=False, soft_wrap=True)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Part:
+    """The files that are *mutated*, their *tests*, and the options of their *campaign*."""
+
+    mutated: tuple[str, ...]
+    tests: tuple[str, ...]
+    campaign: tuple[str, ...]
+    campaign_seconds_max: float
+    is_campaign_first: bool = False
+    """If true, the tests only meet the mutants that the campaign alone has missed."""
+
+    def paths(self) -> list[Path]:
+        """Return the mutated files."""
+        return sorted(path for one in self.mutated for path in Path("src/multipaxos").glob(one))
+
+
+PARTS = {
+    "protocol": Part(
+        mutated=("chain/*.py", "strategies/*.py", "speed/*.py", "runtime/driver.py"),
+        tests=(
+            *("tests/chain", "tests/strategies", "tests/test_composition.py"),
+            *(f"tests/runtime/test_{name}.py" for name in ("driver", "early_votes", "old_copies")),
+            *(f"tests/runtime/test_{name}.py" for name in ("codec", "long_messages", "requests")),
+        ),
+        # Two runs for each level of faults and each combination of strategies.
+        campaign=("--runs", "56", "--protocol-only"),
+        campaign_seconds_max=60,
+    ),
+    "service": Part(
+        mutated=("machines/**/*.py", "runtime/node/*.py", "runtime/redis/**/*.py", "proxy/*.py"),
+        # These look at what clients are told.
+        tests=(
+            *("tests/commands", "--ignore=tests/commands/test_costs.py"),
+            *("tests/proxy", "tests/scripting", "tests/users", "tests/waiting"),
+            *(f"tests/runtime/test_{name}.py" for name in ("client_port", "redis_replies")),
+        ),
+        campaign=("--runs", "60"),
+        campaign_seconds_max=400,
+        is_campaign_first=True,
+    ),
+}
 
 
 @dataclass(kw_only=True)
@@ -109,11 +144,10 @@ def places(path: Path) -> list[list[tuple[Path, Any, int]]]:
     return list(found.values())
 
 
-def draw(count: int, seed: int) -> list[Mutant]:
+def draw(part: Part, count: int, seed: int) -> list[Mutant]:
     """Draw places, and one mutation for each: else the eleven ways to spoil a ``+`` dominate."""
     rng = random.Random(seed)
-    paths = sorted(path for pattern in MUTATED for path in Path("src/multipaxos").glob(pattern))
-    population = [place for path in paths for place in places(path)]
+    population = [place for path in part.paths() for place in places(path)]
     console.print(f"Drawing {count} of {len(population):,} places.")
     return [mutant_of(*rng.choice(place)) for place in rng.sample(population, count)]
 
@@ -136,8 +170,8 @@ def mutant_of(path: Path, operator: object, occurrence: int) -> Mutant:
 class Survey:
     """A pytest plugin that notes the lines and the processor time of each test."""
 
-    def __init__(self) -> None:
-        include = [f"src/multipaxos/{pattern}" for pattern in MUTATED]
+    def __init__(self, part: Part) -> None:
+        self.part, include = part, [*map(str, part.paths())]
         self.coverage = coverage.Coverage(data_file=None, config_file=False, include=include)
         self.seconds: dict[str, float] = {}
 
@@ -153,8 +187,8 @@ class Survey:
     def write(self, path: Path) -> bool:
         """Run all tests; if they and the campaign pass, write the survey to *path*."""
         with self.coverage.collect():
-            failed = pytest.main([*TESTS, "-x", "-q"], plugins=[self])
-        if failed or not passes_campaign():
+            failed = pytest.main([*self.part.tests, "-x", "-q"], plugins=[self])
+        if failed or not passes_campaign(self.part):
             return False
         measured = self.coverage.get_data()
         lines = {
@@ -167,7 +201,7 @@ class Survey:
 
 def tests_of(mutant: Mutant, survey: dict[str, Any]) -> list[dict[str, float]]:
     """Return the tests that can notice *mutant*, with their seconds: the likeliest file first."""
-    lines = survey["lines"][mutant.path]
+    lines = survey["lines"].get(mutant.path, {})
     tests = {*lines.get(str(mutant.line), ())} - {""}
     if not tests:  # The line runs at import, as that of a constant does: any test may depend on it.
         tests = {test for each in lines.values() for test in each} - {""}
@@ -205,12 +239,15 @@ def begin(what: str, seconds: float) -> None:
     signal.setitimer(signal.ITIMER_PROF, seconds)
 
 
-def passes_campaign() -> bool:
-    """Run the short campaign."""
-    from multipaxos.cli import main  # noqa: PLC0415 - only a child may import the mutated code
+def passes_campaign(part: Part) -> bool:
+    """Run the short campaign. A failing run is not shrunk."""
+    # Only a child may import the mutated code.
+    from multipaxos.cli import main  # noqa: PLC0415
+    from multipaxos.instruments.simulation.campaigns.shrink import Shrinking  # noqa: PLC0415
 
-    begin("the campaign", CAMPAIGN_SECONDS_MAX)
-    sys.argv = ["multipaxos", *CAMPAIGN]
+    Shrinking.smallest = lambda self: self.plan  # type: ignore[method-assign]
+    begin(CAMPAIGN, part.campaign_seconds_max)
+    sys.argv = ["multipaxos", "simulate", "--seed", "1", "--jobs", "1", *part.campaign]
     try:
         main()
     except SystemExit as end:
@@ -218,14 +255,16 @@ def passes_campaign() -> bool:
     return True
 
 
-def passes(files: list[dict[str, float]]) -> bool:
-    """Run the tests, file by file, and then the campaign; stop at the first failure."""
+def passes(part: Part, files: list[dict[str, float]]) -> bool:
+    """Run the campaign and the tests, file by file; stop at the first failure."""
+    if part.is_campaign_first and not passes_campaign(part):
+        return False
     for tests in files:
         file = next(iter(tests)).partition("::")[0]
         begin(file, 4 * SPARE_SECONDS)
         if pytest.main([file, "-x", "-q", "--tb=no", "--assert=plain"], plugins=[Selection(tests)]):
             return False
-    return passes_campaign()
+    return part.is_campaign_first or passes_campaign(part)
 
 
 def in_child(work: Callable[[], bool]) -> int:
@@ -244,7 +283,7 @@ def in_child(work: Callable[[], bool]) -> int:
         os._exit(1)
 
 
-def judge(mutant: Mutant, survey: dict[str, Any]) -> str:
+def judge(part: Part, mutant: Mutant, survey: dict[str, Any]) -> str:
     """Plant *mutant* in the copy, and return its fate."""
     path = Path(mutant.path)
     source = (Path("original") / path).read_text(encoding="utf-8")
@@ -254,7 +293,7 @@ def judge(mutant: Mutant, survey: dict[str, Any]) -> str:
     mutant.line = line
     try:
         rewrite(path, mutant.planted(source))
-        status = in_child(partial(passes, tests_of(mutant, survey)))
+        status = in_child(partial(passes, part, tests_of(mutant, survey)))
     finally:
         rewrite(path, source)
     if status == 0:
@@ -271,7 +310,7 @@ def rewrite(path: Path, source: str) -> None:
 # -- the whole run ---------------------------------------------------------------------------------
 
 
-def enter_copy(copy: Path) -> dict[str, Any]:
+def enter_copy(part: Part, copy: Path) -> dict[str, Any]:
     """Make *copy* the source that is imported, and return its survey. Create both if need be."""
     survey = copy / "survey.json"
     if not survey.exists():
@@ -284,10 +323,10 @@ def enter_copy(copy: Path) -> dict[str, Any]:
     sys.path.insert(0, str(copy / "src"))
     sys.dont_write_bytecode = False
     os.environ |= {"PYTHONPATH": str(copy / "src"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    for pattern in MUTATED:  # A run that was killed leaves its mutant behind.
-        for path in Path("src/multipaxos").glob(pattern):
-            rewrite(path, (Path("original") / path).read_text(encoding="utf-8"))
-    if not survey.exists() and in_child(lambda: Survey().write(survey)):
+    for path in part.paths():  # A run that was killed leaves its mutant behind.
+        if path.read_bytes() != (original := Path("original") / path).read_bytes():
+            rewrite(path, original.read_text(encoding="utf-8"))
+    if not survey.exists() and in_child(lambda: Survey(part).write(survey)):
         sys.exit(f"The checks fail even without a mutant: see {copy / 'output.txt'}.")
     return dict(json.loads(survey.read_text(encoding="utf-8")))
 
@@ -295,26 +334,28 @@ def enter_copy(copy: Path) -> dict[str, Any]:
 def main() -> None:
     """Judge each mutant that has no fate yet, and print the survivors."""
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("part", nargs="?", choices=PARTS, default="protocol")
     parser.add_argument("--seed", type=int, default=1, help="default: 1")
     parser.add_argument("--sample", type=int, default=300, help="default: 300")
     parser.add_argument("--keep", type=Path, default=CHECKOUT / "build/mutants", metavar="FOLDER")
     parser.add_argument("--again", action="store_true", help="retry the survivors on a new copy")
     options = parser.parse_args()
-    folder = options.keep.resolve() / f"{options.sample}-of-seed-{options.seed}"
+    part = PARTS[options.part]
+    folder = options.keep.resolve() / f"{options.part}-{options.sample}-of-seed-{options.seed}"
     kept = folder / "mutants.json"
     if options.again:
         shutil.rmtree(folder / "copy", ignore_errors=True)
-    survey = enter_copy(folder / "copy")
+    survey = enter_copy(part, folder / "copy")
     if kept.exists():
         mutants = [Mutant(**each) for each in json.loads(kept.read_text(encoding="utf-8"))]
     else:
-        mutants = draw(options.sample, options.seed)
+        mutants = draw(part, options.sample, options.seed)
     for mutant in mutants:
         if options.again and mutant.fate == SURVIVED:
             mutant.fate = None
     for number, mutant in enumerate(mutants, start=1):
         if mutant.fate is None:
-            mutant.fate = judge(mutant, survey)
+            mutant.fate = judge(part, mutant, survey)
             console.print(f"{number:3} {mutant.path}:{mutant.line} {mutant.fate}")
             draft = kept.with_suffix(".new")
             draft.write_text(json.dumps([*map(asdict, mutants)], indent=1), encoding="utf-8")
@@ -324,6 +365,11 @@ def main() -> None:
         console.print(f"\n{mutant.path}:{mutant.line}")
         console.print(f"- {mutant.before.strip()}\n+ {mutant.after.strip()}")
     console.print(f"\n{len(survivors)} of {len(mutants)} mutants survived.")
+    if part.is_campaign_first:
+        alone = sum(str(mutant.fate).endswith(CAMPAIGN) for mutant in mutants)
+        console.print(
+            f"Of the {len(mutants) - len(survivors)} others, the campaign killed {alone}."
+        )
 
 
 if __name__ == "__main__":
