@@ -19,13 +19,21 @@ SIMULATED := tests/invariants tests/lab tests/scenarios tests/simulation tests/t
 # What learners run: the course and the exercises; the example and the proof.
 TEACHING_1 := tests/attack tests/practice
 TEACHING_2 := tests/example tests/spec
+# The search for costly requests, campaigns of the recipes, and what builds and installs wheels.
+SLOW := tests/commands/test_costs.py tests/recipes/test_campaign.py tests/cli/test_install.py tests/packaging
+# A first look at real processes and sockets.
+LIVE_0 := tests/live/test_redis.py tests/live/test_proxy.py
 # About half the time of tests/live.
 LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 # Half a minute of tests: the algorithm and its strategies, following the paper clause by clause.
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
+# Makes the targets $(2), $(1) at a time. List the longest first, so that no core is idle for long at the end.
+together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
+	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) --output-sync=target $(2) && \
+	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
+.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -56,19 +64,19 @@ quick: test-venv  ## run a one-minute sanity check
 quick-tests: test-venv
 	$(BIN)/pytest --quiet $(QUICK)
 
-test: check  ## install into .venv and run everything that CI runs
-
-check: test-venv  ## run all checks below; the first failures show within seconds
+test: test-venv  ## install into .venv and run all checks but the slowest; the first failures show within seconds
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target bytecode format-check lint layers
-	@mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED)
-	@# The tests of real servers often wait, so they run beside a job for each core.
-	@# The longest come first and the shortest last, so that no core is idle for long at the end.
-	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
-		$(MAKE) --no-print-directory --jobs=4 --output-sync=target \
-		live-2 live-1 others simulated attacks coverage browser teaching-2 teaching-1 types
-	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
+	+@$(call together,3,coverage others simulated types live-0)
 
-# Otherwise the four jobs that start together would each compile the project, Twisted and pytest.
+test-slow: test-venv  ## run the rest: real servers, the browser, explorations, the proof and the course
+	@$(MAKE) --no-print-directory bytecode
+	@# The tests of real servers often wait, so they run beside a job for each core.
+	+@$(call together,4,live-2 live-1 attacks browser slow teaching-2 teaching-1)
+
+check: test  ## run everything that CI runs: test, and then test-slow
+	@$(MAKE) --no-print-directory test-slow
+
+# Otherwise the jobs that start together would each compile the project, Twisted and pytest.
 bytecode: test-venv
 	@$(BIN)/pytest --collect-only --quiet tests/live/test_redis.py tests/simulation/test_plan.py >/dev/null || :
 
@@ -97,11 +105,14 @@ coverage simulated teaching-1 teaching-2 attacks: export GLIBC_TUNABLES := \
 	glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864:glibc.malloc.mmap_threshold=33554432
 
 coverage: test-venv  ## run the tests of the algorithm; require full branch coverage
-	$(BIN)/coverage run -m pytest $(ALGORITHM)
+	$(BIN)/coverage run -m pytest $(ALGORITHM) $(patsubst %,--ignore=%,$(SLOW))
 	$(BIN)/coverage report
 
 others: test-venv  ## run the tests that no other target runs
-	$(BIN)/pytest $(patsubst %,--ignore=%,$(ALGORITHM) $(ATTACKS) $(SIMULATED) $(TEACHING_1) $(TEACHING_2) tests/live tests/browser)
+	$(BIN)/pytest $(patsubst %,--ignore=%,$(ALGORITHM) $(ATTACKS) $(SIMULATED) $(TEACHING_1) $(TEACHING_2) $(SLOW) tests/live tests/browser)
+
+slow: test-venv
+	$(BIN)/pytest $(SLOW)
 
 simulated: test-venv  ## run the tests of the simulator, and of the tools that show its runs
 	$(BIN)/pytest $(SIMULATED) $(patsubst %,--ignore=%,$(ATTACKS))
@@ -117,18 +128,21 @@ teaching-2: test-venv
 attacks: test-venv  ## explore exhaustively, and find every bug that can be switched on
 	$(BIN)/pytest $(ATTACKS)
 
-live: live-1 live-2  ## run the tests with real processes and sockets; --jobs=2 halves the time
+live: live-0 live-1 live-2  ## run the tests with real processes and sockets; --jobs=2 halves the time
+
+live-0: test-venv
+	$(BIN)/pytest $(LIVE_0)
 
 live-1: test-venv
 	$(BIN)/pytest $(LIVE_1)
 
 live-2: test-venv
-	$(BIN)/pytest tests/live $(patsubst %,--ignore=%,$(LIVE_1))
+	$(BIN)/pytest tests/live $(patsubst %,--ignore=%,$(LIVE_0) $(LIVE_1))
 
 browser: test-venv  ## test the lab in a real browser, if there is one
 	$(BIN)/pytest tests/browser
 
-proof: test-venv  ## prove the protocol's rules safe, and show that each is needed; make test does too
+proof: test-venv  ## prove the protocol's rules safe, and show that each is needed; make test-slow does too
 	@$(BIN)/python -m spec.proof
 
 one-value: test-venv  ## prove that one instance of Paxos is safe; WITHOUT=RULE shows how it fails
