@@ -417,3 +417,12 @@ def test_missing_dask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 
     assert result.exit_code == 2
     assert "install multipaxos[campaign]" in result.output
+
+
+@pytest.mark.parametrize("state", ["register", "dictionary"])
+def test_a_run_says_when_its_focus_gets_no_redis_clients(state: str) -> None:
+    """Otherwise it would seem to have tested the service."""
+    result = simulate("--focus", "service", "--state", state, "--seconds", "0.1", "--seed", "1")
+
+    assert result.exit_code == 0
+    assert ("This run has ordinary clients" in result.output) == (state == "register")

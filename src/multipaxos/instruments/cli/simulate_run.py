@@ -17,6 +17,7 @@ from multipaxos.instruments.invariants.names import ALL_RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
 from multipaxos.instruments.simulation.garbage import collecting_seldom
+from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RunResult
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
@@ -28,6 +29,10 @@ from multipaxos.trace.words.values import counted
 SILENT_SECONDS = 10.0
 """Without a terminal, a search for a smaller run reports this often."""
 DIAGRAM_LINES_MAX = 120
+NO_REDIS_CLIENTS = (
+    "This run has ordinary clients. Redis clients need --state-machine dictionary, fixed members, "
+    "and with a master the strategies forwarding and detours."
+)
 
 
 def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
@@ -75,6 +80,8 @@ def _tell_plan(page: Page, plan: RunPlan) -> None:
     for line in (*plan.fault_plan().describe(), *plan.swarm.describe(plan.strategies)):
         label, _, text = line.partition(": ")
         page.label(label, text)
+    if plan.focus and FOCUSES[plan.focus].has_redis_clients and not plan.has_redis_clients:
+        page.say(NO_REDIS_CLIENTS, style=AMBER)
     page.say()
 
 
@@ -161,7 +168,7 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     if run.redis is None:
         lines = [*text_diagram(run.cluster.trace.events, width=page.diagram_width).split("\n")]
     else:
-        lines = [*map(Text, run.redis.transcript())]
+        lines = [*map(Text, run.redis.transcript(violation.explanation))]
     for line in _shortened(lines):
         page.console.print(line)
 

@@ -256,6 +256,9 @@ class RunPlan:
         swarm = draw_swarm_config(number, self.uids, self.strategies)
         if self.focus is not None:
             swarm = focused(swarm, FOCUSES[self.focus], RandomSource(f"{number}/focus"))
+        if self.has_redis_clients:
+            # These describe how ordinary clients retry.
+            swarm = replace(swarm, patience=1, are_loyal=False, echoes=0.0, has_listeners=False)
         if self.changes_members:
             # Without it, a server hears only the members that its own files name.
             swarm = swarm.keeping("strangers")

@@ -135,7 +135,7 @@ class FaultPlan:
         if self.stale_votes:
             lines.append(f"stale votes: after {self.stale_votes:.0%} of the requests to accept")
         if self.lost_replies:
-            lines.append(f"lost replies: a fault at {self.lost_replies:.0%} of those to proxies")
+            lines.append(f"lost replies: a fault at {self.lost_replies:.1%} of those to proxies")
         if self.replay_seconds:
             lines.append(
                 f"replays: every {self.replay_seconds:g} s, also when the faults have ended"

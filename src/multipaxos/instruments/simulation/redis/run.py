@@ -295,9 +295,13 @@ class RedisRun:
                 forgotten=self._forgotten,
             ).check()
 
-    def transcript(self) -> list[str]:
-        """Return a heading, and a line for each call that began before the faults ended."""
-        calls = (call for call in self.record.calls() if call.called.seconds < self._plan.seconds)
+    def transcript(self, explanation: str = "") -> list[str]:
+        """Return the calls from before the faults ended, and those of clients in *explanation*."""
+        calls = (
+            call
+            for call in self.record.calls()
+            if call.called.seconds < self._plan.seconds or call.connection.name in explanation
+        )
         return ["What the clients sent and got, by seconds:", *map(shown_exchange, calls)]
 
     def ended(self) -> Counter[str]:
