@@ -102,13 +102,16 @@ class Limit:
     """Whether it may close a connection."""
     value_bytes_max: int = VALUE_BYTES_DEFAULT
     """The setting of that name, for all servers."""
+    share: float = 0.12
+    """The share of runs in which it is tight."""
 
 
 LIMITS: tuple[Limit, ...] = (
     Limit(
         # The default quota is 2,048 of these.
-        {"machines.keyspace.quota.MIB": (2, 4, 10)},
+        {"machines.keyspace.quota.MIB": (1, 2, 4)},
         errors=("OOM",),
+        share=0.35,
     ),
     Limit(
         {"chain.ledger.RESULT_CHARACTERS_MAX": (300,), "chain.ledger.TAKEN_BYTES_MAX": (300,)},
@@ -155,15 +158,13 @@ OF_SETTINGS = {"queue_max": ("REFUSED busy",), "sessions_max": ("REFUSED busy", 
 
 TIGHTNESS = (0.0, 0.2, 0.5, 0.9)
 """The average share of the thresholds that are tight in a run."""
-LIMITED = 0.12
-"""The share of runs in which a limit is tight."""
 
 
 def draw_thresholds(seed: int) -> tuple[dict[str, float], list[Limit]]:
     """Return the tight values of a run by name, and the limits that are among them."""
     rng = Random(f"{seed}/thresholds")
     tightness = rng.choice(TIGHTNESS)
-    limits = [limit for limit in LIMITS if rng.random() < LIMITED]
+    limits = [limit for limit in LIMITS if rng.random() < limit.share]
     tight = {name: values for name, values in THRESHOLDS.items() if rng.random() < tightness}
     for limit in limits:
         tight |= limit.values
