@@ -19,8 +19,10 @@ SIMULATED := tests/invariants tests/lab tests/scenarios tests/simulation tests/t
 # What learners run: the course and the exercises; the example and the proof.
 TEACHING_1 := tests/attack tests/practice
 TEACHING_2 := tests/example tests/spec
-# The search for costly requests, campaigns of the recipes, and what builds and installs wheels.
-SLOW := tests/commands/test_costs.py tests/recipes/test_campaign.py tests/cli/test_install.py tests/packaging
+# The search for costly requests.
+COSTS := tests/commands/test_costs.py::test_a_command_pays_for_its_work_as_it_goes
+# Campaigns of the recipes, and what builds and installs wheels.
+SLOW := tests/recipes/test_campaign.py tests/cli/test_install.py tests/packaging
 # A first look at real processes and sockets.
 LIVE_0 := tests/live/test_redis.py tests/live/test_proxy.py
 # About half the time of tests/live.
@@ -105,14 +107,14 @@ coverage simulated teaching-1 teaching-2 attacks: export GLIBC_TUNABLES := \
 	glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864:glibc.malloc.mmap_threshold=33554432
 
 coverage: test-venv  ## run the tests of the algorithm; require full branch coverage
-	$(BIN)/coverage run -m pytest $(ALGORITHM) $(patsubst %,--ignore=%,$(SLOW))
+	$(BIN)/coverage run -m pytest $(ALGORITHM) --deselect=$(COSTS)
 	$(BIN)/coverage report
 
 others: test-venv  ## run the tests that no other target runs
 	$(BIN)/pytest $(patsubst %,--ignore=%,$(ALGORITHM) $(ATTACKS) $(SIMULATED) $(TEACHING_1) $(TEACHING_2) $(SLOW) tests/live tests/browser)
 
 slow: test-venv
-	$(BIN)/pytest $(SLOW)
+	$(BIN)/pytest $(COSTS) $(SLOW)
 
 simulated: test-venv  ## run the tests of the simulator, and of the tools that show its runs
 	$(BIN)/pytest $(SIMULATED) $(patsubst %,--ignore=%,$(ATTACKS))
