@@ -177,7 +177,8 @@ class Ordering:
             yield from self._copy.outcomes(call, places[at])
             if (first := places[self._earliest[call]].machine).version < places[at].machine.version:
                 # A script of an older chain runs before its link, and the upgrade may come between.
-                yield from self._copy.outcomes(call, places[at], known=first.forms)
+                older = places[at]._replace(machine=first.at(places[at].machine.time))
+                yield from self._copy.outcomes(call, older)
             return
         # In XREAD, ``$`` stands for the last id at any moment of the wait so far.
         pins = (

@@ -1,6 +1,6 @@
 """What a single Redis would do with a call, if it had the state of a certain place."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -57,16 +57,10 @@ class SingleCopy:
         self.rights = {name: Rights.of(name, user) for name, user in users.items()}
         self._parsed: dict[tuple[Words, int], Command | Failure] = {}
 
-    def outcomes(
-        self, call: Call, place: Place, words: Words | None = None, known: Collection[str] = ()
-    ) -> Iterator[Outcome]:
-        """
-        Yield what *call* may do at *place*.
-
-        If *words* are given, they replace its command. If *known* is, only those commands exist.
-        """
+    def outcomes(self, call: Call, place: Place, words: Words | None = None) -> Iterator[Outcome]:
+        """Yield what *call* may do at *place*. If *words* are given, they replace its command."""
         for day in self._days:
-            run = _Run(self, call, place, day, known or place.machine.forms)
+            run = _Run(self, call, place, day)
             replies = run.replies_to(call.requests if words is None else (words,))
             yield Outcome(replies, run.writes)
             if not run.has_used_day:
@@ -105,7 +99,6 @@ class _Run:
     call: Call
     place: Place
     day: int
-    known: Collection[str]
     writes: list[Command] = field(default_factory=list)
     has_used_day: bool = False
 
@@ -174,7 +167,7 @@ class _Run:
             if refusal := rights.refusal(command, rules.machine):
                 return _read(Encoding(resp).result(Failure(refusal)))
         before = self.place
-        if command[0] not in self.known:
+        if command[0] not in before.machine.forms:
             return Exception("ERR ")  # The upgrade is not finished, as some servers explain.
         self.place, result, _ = before.after(command)
         if not rules.machine.is_read(command) and needs_caller(command, result):
