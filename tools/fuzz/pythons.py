@@ -11,8 +11,9 @@ from random import Random
 
 import click
 from tools.fuzz.sessions import Mutator
-from tools.fuzz.words import LOOKALIKES, NEW_CHARACTERS, NOW_MILLISECONDS
+from tools.fuzz.words import LOOKALIKES, NEW_CHARACTERS
 
+from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution import Pipelined, command_from, in_database
 from multipaxos.machines.keyed import COMMANDS

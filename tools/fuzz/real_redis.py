@@ -14,10 +14,10 @@ from typing import Any
 from tests.commands.ways import encoded
 from tools.fuzz.servers import Heard
 from tools.fuzz.sessions import Sending
-from tools.fuzz.words import NOW_MILLISECONDS, PASSWORD, USER
+from tools.fuzz.words import PASSWORD, USER
 
 from multipaxos.instruments.simulation.redis.replies import Reader
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS, Words
 
 ALLOWED = "~* &* +@all -@admin -migrate +client|list +client|kill +config|get +role"
 """A fuzzed client can reach no file and no other host."""

@@ -16,12 +16,12 @@ from tests.servers.cluster import Cluster
 from tests.servers.proxy import Front
 from tests.users.server import user
 from tools.fuzz.sessions import Sending, Session
-from tools.fuzz.words import NOW_MILLISECONDS, PASSWORD, USER
+from tools.fuzz.words import PASSWORD, USER
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.redis.replies import Reader
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS, Words
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.internal_errors import observers
 from multipaxos.machines.keyspace.databases import databases_in, tagged

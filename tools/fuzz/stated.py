@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 from tests.commands.ways import encoded
 from tools.fuzz.servers import Heard
-from tools.fuzz.words import NOW_MILLISECONDS, USER, equalizing
+from tools.fuzz.words import USER, equalizing
 
 from multipaxos.instruments.simulation.redis.replies import Typed
-from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS, Words
 from multipaxos.machines.declaring.syntax import DRAW, NOW, SYNTAX
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed import COMMANDS

@@ -27,8 +27,6 @@ from multipaxos.runtime.redis.scripting.scripts import announcement
 
 PASSWORD, USER = "secret", "limited"
 """The password of the default user, and of a second user who has few rights."""
-NOW_MILLISECONDS = 1_800_000_000_000
-"""The time of day, which stands still."""
 
 
 def _words(text: str) -> tuple[bytes, ...]:

@@ -53,7 +53,7 @@ class SimulatedRequests(Requests):
     A real server's :class:`Requests`, on a simulated *clock*, for the process with that *name*.
 
     *on_call* and *on_return* hear what a real server would trace. That includes the requests that
-    the server makes itself, for long reads and scripts. If it *gathers*, the requests of one
+    the server makes itself, for long reads. If it *gathers*, the requests of one
     instant share an event, as those of one turn of the reactor do.
     """
 
